@@ -5,9 +5,11 @@
 //! What it is not    a clock.
 //! Source            docs/internals/decisions/clocks.md.
 
+mod certificates;
 mod corrections;
 mod status;
 
+pub use certificates::CertificateTime;
 pub use corrections::{CORRECTIONS_CONFIG, ClockTag, Correction, Corrections, PeriodCorrection};
 pub use status::{CLOCK_TOLERANCE_MS, ClockStatus, EvidenceWait, STEP_MIN_MS};
 
@@ -40,15 +42,19 @@ pub trait ExpiryClock {
     /// The present time, ms since 1970.
     fn now_ms(&self) -> i64;
 
-    /// The true present time; `None` unless a time service or a centre confirms it.
+    /// The true present time, to about a second; `None` unless a time service or a centre shows it.
     fn confirmed_now_ms(&self) -> Option<i64> {
         None
     }
 
-    /// Whether a timestamp is older than the machine's last boot. A board without a battery has not
-    /// counted the time for which it was off.
-    fn precedes_boot(&self, _timestamp_ms: i64) -> bool {
-        false
+    /// The time by which another machine's timestamps are measured; `None` while it is unknown.
+    fn remote_now_ms(&self) -> Option<i64> {
+        self.confirmed_now_ms()
+    }
+
+    /// The true time of a timestamp, if this site's clock has shown it before the last boot.
+    fn before_boot_ms(&self, _timestamp_ms: i64) -> Option<i64> {
+        None
     }
 
     /// The least time that has passed since a timestamp; `None` if that is unknown.
@@ -77,8 +83,12 @@ impl<T: ExpiryClock + ?Sized> ExpiryClock for &T {
         T::confirmed_now_ms(self)
     }
 
-    fn precedes_boot(&self, timestamp_ms: i64) -> bool {
-        T::precedes_boot(self, timestamp_ms)
+    fn remote_now_ms(&self) -> Option<i64> {
+        T::remote_now_ms(self)
+    }
+
+    fn before_boot_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        T::before_boot_ms(self, timestamp_ms)
     }
 
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {

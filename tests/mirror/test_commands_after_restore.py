@@ -128,7 +128,40 @@ def test_a_replacement_continues_after_its_predecessor(tmp_path, centre):
         valve = session(gateway, "valve", "cmd/valve")
         relay.mend()
         assert commands_until(valve, "close") == ["close"]
+        wait_until(lambda: held_count(gateway) == 0, "the delivered command to leave the list")
     relay.close()
+
+
+def test_a_new_card_holds_a_command_that_has_reached_nobody(tmp_path, centre):
+    with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
+        send(centre, "open")
+        wait_for_position(centre, 1)
+        gateway.kill()
+        shutil.rmtree(gateway.data_dir)
+        send(centre, "close")
+        gateway.start()
+        wait_for_position(centre, 2)
+        assert "holds 1 command" in findings(gateway, "commands hq")[0]
+        valve = session(gateway, "valve", "cmd/valve")
+        assert held_count(gateway, "--deliver") == 1
+        assert commands_until(valve, "close") == ["close"]
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_the_first_topic_may_be_created_after_the_gateway(tmp_path, is_running):
+    with (
+        Broker(tmp_path / "centre") as centre,
+        Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway,
+    ):
+        wait_until(lambda: "does not exist at the centre" in gateway.log(), "the first search")
+        session(gateway, "valve", "cmd/valve").disconnect()
+        if not is_running:
+            gateway.stop()
+        centre.cli("topic", "create", TOPIC)
+        send(centre, "open")
+        if not is_running:
+            gateway.start()
+        assert commands_until(session(gateway, "valve"), "open") == ["open"]
 
 
 @pytest.mark.parametrize(

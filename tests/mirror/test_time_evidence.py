@@ -211,14 +211,16 @@ class CertifiedCentre(Broker):
     ("is_authenticated", "validity", "refusal"),
     [
         (True, (-1, 90), None),
-        # These two may have been issued, or have expired, while the gateway had no power.
-        (True, (5, 90), None),
-        (True, (-1, 5), "has expired"),
+        # It may have been issued while the gateway had no power.
+        (True, (200, 90), None),
+        (True, (-1, 5), None),
         (True, (-5, 2), "has expired"),
-        (False, (-1, 90), "not valid yet"),
+        (False, (-1, 90), None),
+        # The gateway learns that only from the server that shows it.
+        (False, (-5, 2), "has expired"),
     ],
 )
-def test_a_slow_clock_takes_a_renewed_certificate_by_an_authenticated_time(
+def test_a_slow_clock_takes_a_renewed_certificate_unless_it_is_known_to_have_expired(
     stack, tmp_path, is_authenticated, validity, refusal
 ):
     centre = stack.enter_context(CertifiedCentre(tmp_path / "centre"))

@@ -53,27 +53,6 @@ def test_a_command_expires_during_an_outage_whatever_the_clock_shows(tmp_path, c
         wait_until(lambda: "a command that has expired" in gateway.status_text(), "the warning")
 
 
-@pytest.mark.parametrize(("has_booted", "expected"), [(True, []), (False, ["waiting"])])
-def test_an_unconfirmed_boot_expires_a_waiting_command(tmp_path, centre, has_booted, expected):
-    clock = WallClock(tmp_path)
-    clock.boot(0)
-    gateway = gateway_of(tmp_path, centre, f"{RULE} expiry=1h")
-    gateway.environment |= clock.environment
-    with gateway:
-        session(gateway, "valve", "cmd/valve").disconnect()
-        send(centre, "waiting")
-        wait_until_copied(gateway, 1)
-        gateway.stop()
-        centre.stop()
-        if has_booted:
-            clock.boot(0)
-        gateway.start()
-        valve = session(gateway, "valve")
-        centre.start()
-        send(centre, "fresh")
-        assert commands_until(valve, "fresh") == [*expected, "fresh"]
-
-
 @pytest.mark.parametrize("prefix", ["", "$share/valves/"])
 def test_a_command_expires_in_an_offline_session(tmp_path, centre, prefix):
     with gateway_of(tmp_path, centre, f"{RULE} expiry=2s") as gateway:

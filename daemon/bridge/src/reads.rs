@@ -18,7 +18,7 @@ use mirror::SourceKey;
 use mqtt::forward::{Selected, Selection};
 use mqtt::history::{Decoder, is_dead_letter};
 use mqtt::record::{Provenance, StoredMessage};
-use mqtt_server::bridging::withhold_restored;
+use mqtt_server::bridging::{awaits_time, withhold_restored};
 use mqtt_server::{refusals, rules};
 use node::housekeeping;
 use node::leader_call::Answered;
@@ -174,6 +174,21 @@ impl Selector {
         }
     }
 
+    /// Whether this bridge would send a command whose age is unknown.
+    fn awaits_time(
+        &self,
+        shard: &Shard,
+        (key, offset): (SourceKey, i64),
+        stored: &StoredMessage,
+    ) -> bool {
+        let selected = || {
+            self.selection
+                .select(stored, &self.own_clients, shard.expiry_clock())
+        };
+        awaits_time(shard, (name_of(key), offset), stored)
+            && !matches!(selected(), Selected::Other | Selected::Loop)
+    }
+
     /// Holds a command that this bridge would send, if it was waiting in a restored backup.
     fn withholds(
         &self,
@@ -248,14 +263,20 @@ pub(super) async fn read(
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
     let mut unnamed = Vec::new();
-    let end = sendable_end(first_offset).max(first_offset);
+    let mut end = sendable_end(first_offset).max(first_offset);
     let visited = visit(&pieces, first_offset, |batch, record| {
         if record.offset >= end {
             return false;
         }
-        if let Some(stored) = message_of(topic, &decoder, (batch, record), &mut unnamed)
-            && !selector.withholds(&shard, (key, record.offset), &stored)
-        {
+        let Some(stored) = message_of(topic, &decoder, (batch, record), &mut unnamed) else {
+            return true;
+        };
+        if selector.awaits_time(&shard, (key, record.offset), &stored) {
+            // The forwarder repeats a read that has not advanced.
+            end = record.offset;
+            return false;
+        }
+        if !selector.withholds(&shard, (key, record.offset), &stored) {
             bytes += selector.add(&mut chunk, record.offset, batch.clock_tag(), stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES

@@ -59,8 +59,9 @@ impl Runner {
                 centre_id: u32::from_be_bytes(murmur2(self.config().name.as_bytes()).to_be_bytes()),
                 time_ms,
                 is_authenticated: self
-                    .transport()
-                    .is_some_and(|transport| transport.route.tls.is_some()),
+                    .links()
+                    .expiry()
+                    .is_some_and(|expiry| expiry.handle_server_time(time_ms)),
             };
             let interval = self
                 .config()
@@ -123,5 +124,22 @@ impl Runner {
     /// From now on, the mirror reads the centre's clock even if it has nothing to send.
     pub(super) fn request_centre_time(self: &Rc<Self>) {
         self.input(mirror::Mirror::keep_reading_centre_time);
+    }
+
+    /// Whether a reading of the centre's clock is needed, and may arrive soon.
+    pub(super) fn awaits_centre_time(&self) -> bool {
+        let shard = self.shard();
+        if !self.inspect(|mirror, _| mirror.is_timed_by_status()) {
+            return self.inspect(mirror::Mirror::is_reading_centre_time);
+        }
+        shard.expiry_clock().confirmed_now_ms().is_none()
+            || (shard.clock_status().is_in_doubt && shard.is_centre_time_overdue())
+    }
+
+    /// The downlink has reached the centre, so that reading need not wait for its turn.
+    pub(super) fn hasten_centre_time(self: &Rc<Self>) {
+        self.shard().expire_centre_time();
+        self.request_status_record();
+        self.input(mirror::Mirror::hasten_positions);
     }
 }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use config::HostPort;
 use config::mirror::MirrorConfig;
 use config::security::Security;
+use config::tls::validity::Expiry;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
 use mirror::{Address, CloseCause, ConnectionId};
@@ -122,6 +123,15 @@ impl Links {
         }
     }
 
+    /// The earliest among the certificates of the open connections; `None` without TLS.
+    pub(super) fn expiry(&self) -> Option<Expiry> {
+        self.0
+            .borrow()
+            .values()
+            .filter_map(|link| link.expiry.get())
+            .min()
+    }
+
     /// Ends all connections.
     pub(super) fn close_all(&self) {
         for link in self.0.take().into_values() {
@@ -153,6 +163,8 @@ struct Link {
     /// Answers that are to come: one for each frame.
     owed: Cell<usize>,
     arriving: Arriving,
+    /// Of the broker's certificate, once the connection is open.
+    expiry: Cell<Option<Expiry>>,
 }
 
 /// What has come of a frame that is not whole yet.
@@ -179,6 +191,11 @@ impl Arriving {
 }
 
 impl Link {
+    /// A gateway with a slow clock learns that only after the handshake.
+    fn has_expired(&self) -> bool {
+        self.expiry.get().is_some_and(Expiry::has_passed)
+    }
+
     fn check_open(&self) -> io::Result<()> {
         match self.is_closed.get() {
             true => Err(io::Error::other("closed")),
@@ -221,7 +238,14 @@ async fn run<H: Host>(host: Rc<H>, link: Rc<Link>, id: ConnectionId, address: Ad
     count_overhead(&host, meter.take());
     let Closed { cause, error } = match opened {
         Err(closed) => closed,
-        Ok(opened) => serve(&host, &link, id, opened).await,
+        Ok(opened) => {
+            let closed = serve(&host, &link, id, opened).await;
+            if link.has_expired() {
+                refuse_certificate(&*host).await
+            } else {
+                closed
+            }
+        }
     };
     let route = host.transport().map(|one| one.route).unwrap_or_default();
     let reason = outbound::explain(error, &target, &route).to_string();
@@ -237,14 +261,28 @@ fn count_overhead<H: Host>(host: &Rc<H>, (sent, received): (u64, u64)) {
     }
 }
 
+/// A resumed TLS session would keep the expired certificate, so the sessions are dropped too.
+async fn refuse_certificate<H: Host>(host: &H) -> Closed {
+    let expired = io::Error::other("the broker's certificate has expired, by the centre's clock");
+    Closed {
+        cause: CloseCause::Tls,
+        error: load_security(host).await.err().unwrap_or(expired),
+    }
+}
+
+async fn load_security<H: Host>(host: &H) -> io::Result<()> {
+    let config = Box::new(host.config().clone());
+    let loading = host.lookups().helper().run(move || Security::load(&config));
+    let security = loading.await.map_err(io::Error::other)?;
+    let service = host.shard().service::<MirrorService>();
+    service.replace_security(&host.config().name, &security);
+    Ok(())
+}
+
 /// Reads the files of a mirror that has started without them. Nothing is sent before that.
 async fn load_transport<H: Host>(host: &H) -> io::Result<Transport> {
     if host.transport().is_none() {
-        let config = Box::new(host.config().clone());
-        let loading = host.lookups().helper().run(move || Security::load(&config));
-        let security = loading.await.map_err(io::Error::other)?;
-        let service = host.shard().service::<MirrorService>();
-        service.replace_security(&host.config().name, &security);
+        load_security(host).await?;
     }
     host.transport()
         .ok_or_else(|| io::Error::other("the mirror is starting"))
@@ -307,6 +345,12 @@ async fn serve<H: Host>(
         return error.into();
     }
     link.descriptor.set(Some(stream.descriptor()));
+    link.expiry.set(
+        stream
+            .peer_certificates()
+            .first()
+            .and_then(|leaf| Expiry::of(leaf)),
+    );
     let (mut reader, writer) = stream.split();
     let token = host.transport().and_then(|transport| transport.token);
     let writing = task::spawn_joinable(write(Rc::clone(link), writer));
@@ -406,7 +450,7 @@ async fn write(link: Rc<Link>, mut writer: Writer) {
             link.added.wait().await;
             continue;
         };
-        if writer.write_all(piece).await.is_err() {
+        if link.has_expired() || writer.write_all(piece).await.is_err() {
             // The reader hears of the end as well and tells it.
             if let Some(descriptor) = link.descriptor.get() {
                 socket::shut_down(descriptor);

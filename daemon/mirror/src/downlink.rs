@@ -63,9 +63,9 @@ impl DownlinkRunner {
     pub(super) fn new(uplink: &Rc<Runner>, downlink: Downlink) -> Rc<Self> {
         Rc::new(Self {
             uplink: Rc::clone(uplink),
+            commands: Commands::new(uplink, &downlink),
             downlink: RefCell::new(downlink),
             links: Links::default(),
-            commands: Commands::new(uplink),
             sources: Rc::default(),
             reserved: RefCell::default(),
             counted: Cell::default(),
@@ -129,6 +129,8 @@ impl DownlinkRunner {
         }
         self.commands
             .follow(|key| self.downlink.borrow().position(key));
+        self.commands
+            .note_awaited(self.downlink.borrow().awaited_topics());
         self.count_bytes();
         self.timer_changed.notify();
     }

@@ -4,6 +4,7 @@
 //! the clocks of a site share their time source and their power cuts, and so go wrong together.
 
 mod exchange;
+pub mod plausible;
 mod timeline;
 
 use std::io;
@@ -19,12 +20,13 @@ use kafka_lite::wall_clock::ClockStatus;
 use runtime::clock_files;
 use runtime::lock::lock;
 use runtime::task;
-use storage::RecoveredLog;
 use storage::age::{Ages, ClockHistory, Sample};
+use storage::{LogKey, RecoveredLog};
 use tracing::{info, warn};
 
 pub(crate) use self::exchange::serve;
-pub(crate) use self::timeline::{handle_no_agreement, marked};
+pub use self::exchange::share;
+pub(crate) use self::timeline::{handle_no_agreement, marked, true_time_ms};
 use crate::controller::CONTROLLER_SHARD;
 use crate::housekeeping::ages::note_arrivals;
 use crate::limits::TIMELINE_SAVE_INTERVAL;
@@ -190,6 +192,14 @@ pub(crate) fn with_ages<T>(shard: &Shard, work: impl FnOnce(&mut Ages) -> T) -> 
         clock.log_verdict(history);
     }
     Some(work(ages))
+}
+
+/// The least time for which this node has stored a record, whatever its clock shows.
+pub fn stored_for_ms(shard: &Shard, key: LogKey, offset: i64) -> i64 {
+    let age_ms = with_ages(shard, |ages| {
+        ages.logs.get(&key)?.running_age_ms(&ages.history, offset)
+    });
+    age_ms.flatten().unwrap_or(0)
 }
 
 /// Loads the state on the first shard, before anything is stamped.

@@ -126,12 +126,24 @@ fn harm_of_ignoring(condition: Condition, routes: &Routes) -> Option<String> {
              have {}",
             applied_command_option(routes.catalog())?
         )),
+        Condition::RuleOptions => Some(format!(
+            "would run without mirrors, bridges and MQTT rules, because the applied site settings \
+             have {} in a rule",
+            applied_rule_option(routes.catalog())?
+        )),
         Condition::SiteKeys(keys) => Some(format!(
             "would run without mirrors, bridges and MQTT rules, because the applied site settings \
              have keys that it does not know ({})",
             applied_keys(routes.catalog(), keys)?.join(", ")
         )),
     }
+}
+
+fn applied_rule_option(catalog: &CatalogSnapshot) -> Option<String> {
+    let (revision, text) = History::of(catalog).ok()?.text(catalog).ok()??;
+    let applied = parse_stored(text, revision).ok()?;
+    let mut rules = applied.mqtt_publish_rules.rules().iter();
+    rules.find_map(|rule| rule.later_options().pop())
 }
 
 fn applied_command_option(catalog: &CatalogSnapshot) -> Option<&'static str> {

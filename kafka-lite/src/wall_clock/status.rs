@@ -42,6 +42,14 @@ pub struct ClockStatus {
 }
 
 impl ClockStatus {
+    /// Whether a timestamp that has just arrived from another machine is from the present boot,
+    /// by this clock. After a power cut that the clock has not counted, it would be ahead.
+    #[must_use]
+    pub fn fits(&self, now_ms: i64, timestamp_ms: i64) -> bool {
+        Some(timestamp_ms) >= self.running_since_ms
+            && timestamp_ms <= now_ms.saturating_add_unsigned(CLOCK_TOLERANCE_MS)
+    }
+
     /// [`Self::ahead_of_centre_ms`], if it is more than the tolerance.
     #[must_use]
     pub fn disagreement_ms(&self) -> Option<i64> {

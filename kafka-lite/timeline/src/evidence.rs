@@ -53,7 +53,7 @@ impl Confirmation {
             .min(other.distance_ms(self.first_ms))
     }
 
-    fn is_fresh_at(&self, boot_ms: i64) -> bool {
+    pub(crate) fn is_fresh_at(&self, boot_ms: i64) -> bool {
         self.distance_ms(boot_ms) <= EXTRAPOLATION_MAX_MS
     }
 
@@ -142,11 +142,13 @@ impl Evidence {
         true
     }
 
-    /// Whether any source has shown this origin.
-    pub(crate) fn has_shown(&self, origin_ms: i64) -> bool {
-        self.confirmations
+    /// Whether any source has shown this origin recently.
+    pub(crate) fn shows(&self, origin_ms: i64, boot_ms: i64) -> bool {
+        let mut fresh = self
+            .confirmations
             .iter()
-            .any(|known| known.origin_ms.abs_diff(origin_ms) < CENTRE_JITTER_MS)
+            .filter(|known| known.is_fresh_at(boot_ms));
+        fresh.any(|known| known.origin_ms.abs_diff(origin_ms) < CENTRE_JITTER_MS)
     }
 
     /// The origin of the centre's clock that was read last.

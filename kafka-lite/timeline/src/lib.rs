@@ -22,7 +22,7 @@ mod table;
 mod tests;
 
 use kafka_lite::wall_clock::{
-    CLOCK_SET_MS, ClockStatus, ClockTag, Correction, Corrections, STEP_MIN_MS,
+    CLOCK_SET_MS, CertificateTime, ClockStatus, ClockTag, Correction, Corrections, STEP_MIN_MS,
     WALL_CLOCK_PLAUSIBLE_MS,
 };
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use crate::evidence::{Confirmation, Evidence, Source, Stretch};
 pub use crate::legacy::LegacyTimeline;
 use crate::limits::{
-    LEASE_MS, POWER_OFF_MAX_MS, RELAYED_AGE_MAX_MS, REVIEW_INTERVAL_MS, TIME_MAX_MS, UNSAVED_MAX_MS,
+    LEASE_MS, RELAYED_AGE_MAX_MS, REVIEW_INTERVAL_MS, TIME_MAX_MS, UNSAVED_MAX_MS,
 };
 use crate::period::Period;
 use crate::table::Table;
@@ -84,6 +84,9 @@ pub struct Timeline {
     /// The origin that a time service has confirmed at the latest sample.
     #[serde(skip)]
     synchronized_origin_ms: Option<i64>,
+    /// The latest confirmation of another node, with its exact origin.
+    #[serde(skip)]
+    relayed_reading: Option<Confirmation>,
     #[serde(skip)]
     next_review_ms: i64,
     #[serde(skip)]
@@ -122,6 +125,7 @@ impl Timeline {
         }
         self.evidence = Evidence::default();
         self.own_reading = None;
+        self.relayed_reading = None;
         self.authenticated_origin_ms = self
             .authenticated_origin_ms
             .map(|origin_ms| origin_ms.saturating_add(self.boot_ms));
@@ -245,8 +249,14 @@ impl Timeline {
             let may_be_outdated =
                 reading.last_ms < other.stepped_at_ms && other.present_correction().is_marked();
             if !may_be_outdated {
-                self.evidence
-                    .add(Confirmation::at(reading.source, boot_ms, origin_ms));
+                let relayed = Confirmation::at(reading.source, boot_ms, origin_ms);
+                self.evidence.add(relayed);
+                if self
+                    .relayed_reading
+                    .is_none_or(|known| known.last_ms < boot_ms)
+                {
+                    self.relayed_reading = Some(relayed);
+                }
             }
             if other.authenticated_origin_ms == Some(reading.origin_ms) {
                 self.authenticated_origin_ms = self.authenticated_origin_ms.max(Some(origin_ms));
@@ -277,17 +287,33 @@ impl Timeline {
         self.marked_count
     }
 
-    /// With the boot clock added, the latest time that an authenticated centre's clock may show. A
-    /// certificate that is valid then has not expired.
+    /// The true time at the latest sample. Unlike a correction, it follows the latest reading
+    /// exactly, however small the error of the wall clock is.
     #[must_use]
-    pub fn authenticated_origin_ms(&self) -> Option<i64> {
-        let origin_ms = self.authenticated_origin_ms?;
-        if self.evidence.has_shown(origin_ms) {
-            return Some(origin_ms);
+    pub fn true_time_ms(&self) -> Option<i64> {
+        let origin_ms = self.synchronized_origin_ms.or_else(|| {
+            let readings = self.own_reading.into_iter().chain(self.relayed_reading);
+            let latest = readings.max_by_key(|reading| reading.last_ms)?;
+            // A later step may have ended a pause of the machine.
+            let is_current =
+                latest.last_ms >= self.stepped_at_ms || !self.present_correction().is_marked();
+            (is_current && latest.is_fresh_at(self.boot_ms)).then_some(latest.origin_ms)
+        })?;
+        Some(origin_ms.saturating_add(self.boot_ms))
+    }
+
+    /// What certificates are verified by, beside the system's clock.
+    #[must_use]
+    pub fn certificate_time(&self) -> CertificateTime {
+        if self.synchronized_origin_ms.is_some() {
+            return CertificateTime::SYSTEM;
         }
-        // The reading is from an earlier boot. A time service knows better how long ago that was.
-        let latest_ms = origin_ms.saturating_add(POWER_OFF_MAX_MS);
-        Some(self.synchronized_origin_ms.unwrap_or(latest_ms))
+        let origin_ms = self.authenticated_origin_ms;
+        CertificateTime {
+            origin_ms,
+            is_confirmed: origin_ms
+                .is_some_and(|origin_ms| self.evidence.shows(origin_ms, self.boot_ms)),
+        }
     }
 
     /// The present state.

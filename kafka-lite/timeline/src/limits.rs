@@ -15,10 +15,6 @@ pub(crate) const CENTRE_JITTER_MS: u64 = 15_000;
 /// An older confirmation of another node is ignored: the two boot clocks have drifted apart.
 pub(crate) const RELAYED_AGE_MAX_MS: i64 = 86_400_000;
 
-/// The time without power that is assumed since an authenticated centre was read in an earlier
-/// boot. It is half of what a certificate usually has left when it is renewed.
-pub(crate) const POWER_OFF_MAX_MS: i64 = 14 * 86_400_000;
-
 /// A time source that shows more than this, the year 10889, is broken and is ignored.
 pub(crate) const TIME_MAX_MS: i64 = 1 << 48;
 

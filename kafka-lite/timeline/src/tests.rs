@@ -2,7 +2,7 @@
 
 use kafka_lite::wall_clock::{ClockTag, Correction};
 
-use crate::limits::{CONFIRMATIONS_MAX, PERIODS_MAX, POWER_OFF_MAX_MS};
+use crate::limits::{CONFIRMATIONS_MAX, PERIODS_MAX};
 use crate::{CentreReading, LegacyTimeline, Sample, Timeline};
 
 const START: i64 = 1_800_000_000_000;
@@ -148,18 +148,36 @@ fn a_clock_that_keeps_stepping_uses_bounded_space() {
 }
 
 #[test]
-fn only_an_authenticated_time_is_kept_and_a_boot_allows_for_a_power_cut() {
+fn only_an_authenticated_time_is_kept_and_after_a_boot_it_is_a_lower_bound() {
     let mut node = Node::new(-240 * HOUR, 1);
+    let verified_at = |node: &Node, chain_start_ms| {
+        let time = node.timeline.certificate_time();
+        time.for_chain(node.now().wall_ms, node.boot_ms, chain_start_ms) - START
+    };
     node.read_centre(1, 0, true);
     node.read_centre(2, HOUR, false);
-    assert_eq!(node.timeline.authenticated_origin_ms(), Some(START));
+    assert_eq!(verified_at(&node, START + 9000 * HOUR), 0);
     node.run();
     node.boot_ms = 0;
     node.timeline.handle_start(2, node.now(), 500);
-    assert_eq!(
-        node.timeline.authenticated_origin_ms(),
-        Some(START + 2 * HOUR + POWER_OFF_MAX_MS)
-    );
+    assert_eq!(verified_at(&node, START + 9000 * HOUR), 9000 * HOUR);
+    assert_eq!(verified_at(&node, START), 2 * HOUR);
+    node.set(HOUR, true);
+    assert_eq!(verified_at(&node, START + 9000 * HOUR), HOUR);
+}
+
+#[test]
+fn the_true_time_follows_the_latest_reading_of_any_node_until_the_next_boot() {
+    let mut node = Node::new(50_000, 1);
+    let mut peer = Node::new(50_000, 100);
+    assert_eq!(node.timeline.true_time_ms(), None);
+    node.read_centre(1, 9000, false);
+    node.read_centre(1, 0, false);
+    assert_eq!(node.timeline.true_time_ms(), Some(START));
+    peer.timeline.merge(&node.timeline);
+    assert_eq!(peer.timeline.true_time_ms(), Some(START));
+    peer.timeline.handle_start(2, peer.now(), 500);
+    assert_eq!(peer.timeline.true_time_ms(), None);
 }
 
 #[test]

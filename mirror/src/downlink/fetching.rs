@@ -91,8 +91,8 @@ impl Downlink {
         self.identity(inlet).as_ref() == Some(&inlet.cursor.identity)
     }
 
-    /// How long the centre may wait: until a partition of this leader has paused, or one without a
-    /// leader is looked up again.
+    /// How long the centre may wait: until a partition of this leader has paused, or a missing
+    /// leader or topic is looked up again.
     fn wait_for(&self, now: &Now, address: &Address) -> Duration {
         let is_led = |inlet: &&Inlet| {
             let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
@@ -113,7 +113,9 @@ impl Downlink {
         };
         let soon = now.monotonic + WAIT_TOLERATED;
         let lookup_at = metadata.poll_timeout().map_or(soon, |at| at.max(soon));
-        self.inlets.values().any(lacks_leader).then_some(lookup_at)
+        let is_needed =
+            metadata.absent_names().next().is_some() || self.inlets.values().any(lacks_leader);
+        is_needed.then_some(lookup_at)
     }
 
     fn send_fetch(

@@ -57,6 +57,18 @@ pub struct Position {
 }
 
 impl Downlink {
+    /// The local names of the selected topics that the centre does not have.
+    #[must_use]
+    pub fn awaited_topics(&self) -> Vec<String> {
+        let metadata = &self.link.metadata;
+        let absent = metadata
+            .absent_names()
+            .filter(|name| metadata.is_missing(name));
+        absent
+            .map(|name| self.options.topics.local_of(name))
+            .collect()
+    }
+
     /// `None` until the centre has responded to a fetch of the partition.
     #[must_use]
     pub fn position(&self, key: SourceKey) -> Option<Position> {
@@ -75,6 +87,8 @@ enum Evidence {
     Awaited,
     /// The site has had exactly the records below this offset.
     Position(i64),
+    /// The same, by the card that this one replaces.
+    Replaced(i64),
     /// Another gateway with this site's name has had the records below this offset. It may have
     /// stood in for this one, or have devices of its own.
     OtherGateway(i64),
@@ -144,9 +158,8 @@ impl Repeats {
         // Otherwise the commits had stopped before the backup was made.
         let usable = stored.filter(|stored| stored.next_offset >= own_offset);
         self.evidence = match usable {
-            Some(stored) if stored.is_own || self.may_have_predecessor => {
-                Evidence::Position(stored.next_offset)
-            }
+            Some(stored) if stored.is_own => Evidence::Position(stored.next_offset),
+            Some(stored) if self.may_have_predecessor => Evidence::Replaced(stored.next_offset),
             Some(stored) => Evidence::OtherGateway(stored.next_offset),
             None => Evidence::Missing,
         };
@@ -158,6 +171,12 @@ impl Repeats {
         let own_offset = self.backlog.map_or(0, |backlog| backlog.next_offset);
         let is_ahead = matches!(self.evidence, Evidence::Position(end) if end > own_offset);
         is_ahead && !self.has_caught_up()
+    }
+
+    /// Whether the next records were sent to a card whose MQTT sessions are lost.
+    #[must_use]
+    pub fn lacks_sessions(&self) -> bool {
+        matches!(self.evidence, Evidence::Replaced(_)) && !self.has_caught_up()
     }
 
     /// Whether only the uplink's records at the centre could still reveal a restore.
@@ -188,7 +207,9 @@ impl Repeats {
             return None;
         }
         match self.evidence {
-            Evidence::Position(end) => (offset < end).then_some(Repeat::Certain),
+            Evidence::Position(end) | Evidence::Replaced(end) => {
+                (offset < end).then_some(Repeat::Certain)
+            }
             Evidence::OtherGateway(end) => (offset < end).then_some(Repeat::Possible),
             Evidence::Awaited | Evidence::Missing | Evidence::Searched => {
                 let is_unknown = self.may_have_predecessor && !run_ms.contains(&timestamp_ms);

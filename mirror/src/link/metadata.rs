@@ -31,6 +31,9 @@ use crate::time::Now;
 /// Time that the centre gets to create topics, ms.
 const CREATE_TIMEOUT_MS: i32 = 30_000;
 
+/// The shortest pause between two requests for a topic that the centre does not have yet.
+const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(2);
+
 /// A topic of the centre.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TopicInfo {
@@ -61,6 +64,8 @@ pub(crate) struct Metadata {
     refresh_at: Option<Duration>,
     /// Pauses while a topic of a local one does not exist at the centre, up to the usual time.
     absence: Backoff,
+    /// The same for a full name of the selection, within the budget of refusals.
+    search: Streak,
     /// Topics that lanes want, and how many partitions one that is missing gets.
     wanted: BTreeMap<String, i32>,
     missing: BTreeSet<String>,
@@ -107,6 +112,7 @@ impl Metadata {
             selection,
             refresh_at: None,
             absence: Backoff::default(),
+            search: Streak::default(),
             wanted: BTreeMap::new(),
             missing: BTreeSet::new(),
             awaited: BTreeSet::new(),
@@ -332,14 +338,36 @@ impl Metadata {
             .wanted
             .keys()
             .all(|name| self.topics.contains_key(name));
-        let pause = match has_all {
+        let mut pause = match has_all {
             true => selection.age,
             false => self.absence.fail(random, METADATA_PAUSE.0, selection.age),
         };
         if has_all {
             self.absence.reset();
         }
+        if self.absent_names().next().is_some() {
+            // Each request also ends a fetch early.
+            let cost = self
+                .search
+                .fail(now.monotonic, self.exchange_bytes + EXCHANGE_BYTES);
+            pause = pause.min(cost.max(SEARCH_PAUSE_MIN));
+        } else {
+            self.search = Streak::default();
+        }
         self.refresh_at = Some(now.monotonic + pause);
+    }
+
+    /// The full names of the selection that have not been found yet.
+    pub(crate) fn absent_names(&self) -> impl Iterator<Item = &str> {
+        let patterns = self
+            .selection
+            .iter()
+            .flat_map(|selection| selection.patterns.iter());
+        patterns.filter(|name| {
+            !name.contains('*')
+                && !self.topics.contains_key(*name)
+                && !self.wanted.contains_key(*name)
+        })
     }
 
     /// A list of all topics says by its silence which are gone.

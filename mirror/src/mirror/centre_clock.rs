@@ -31,6 +31,9 @@ use crate::time::Now;
 /// Time between two readings of the centre's clock. A free-running clock drifts by seconds in it.
 const READ_INTERVAL: Duration = Duration::from_secs(86_400);
 
+/// The same for a site with commands that expire, whose clock may drift by a second.
+const PRECISE_READ_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
 /// The same while the clocks disagree, or after the request was lost several times.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -97,10 +100,7 @@ impl Clocks {
     }
 
     pub(super) fn wants_link(&self, now: &Now) -> bool {
-        self.is_always_read
-            && !self.own.is_confirmed
-            && !self.is_timed_by_status()
-            && self.is_read_due(now)
+        self.is_always_read && !self.is_timed_by_status() && self.is_read_due(now)
     }
 
     pub(super) fn handle_disconnected(&mut self) {
@@ -127,6 +127,7 @@ impl Clocks {
         self.centre_ms = Some(centre_ms.saturating_add(delay_ms));
         self.next_read_at = match now.wall_ms.abs_diff(centre_ms) > CLOCK_TOLERANCE_MS {
             true => now.monotonic + RETRY_INTERVAL,
+            false if self.is_always_read => now.monotonic + PRECISE_READ_INTERVAL,
             false => now.monotonic + READ_INTERVAL,
         };
     }
@@ -193,10 +194,16 @@ impl Mirror {
         self.clocks.is_timed_by_status()
     }
 
-    /// From now on, reads the centre's clock while the own is unconfirmed, even if no record waits.
+    /// From now on, reads the centre's clock without a time service even if no record waits.
     pub fn keep_reading_centre_time(&mut self, now: &Now) {
         self.clocks.is_always_read = true;
         self.drive(now);
+    }
+
+    /// Whether such a reading is due or in flight.
+    #[must_use]
+    pub fn is_reading_centre_time(&self, now: &Now) -> bool {
+        self.clocks.sent_at.is_some() || self.clocks.wants_link(now)
     }
 
     /// The topic of which the centre has refused a timestamp since the last call, if there is one.

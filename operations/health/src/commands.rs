@@ -40,8 +40,8 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (mirror, number) in sums(shards().flat_map(|shard| &shard.held)) {
         let detail = format!(
-            "mirror {mirror} holds {}: this gateway is new or restored, and cannot tell what an \
-             earlier one has delivered",
+            "mirror {mirror} holds {}: this gateway is new or restored, and has not seen a \
+             device receive them",
             count(number, "command")
         );
         let advice = format!(

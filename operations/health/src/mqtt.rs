@@ -20,6 +20,8 @@ pub struct Intake {
     pub bypasses: Vec<String>,
     /// The connected subscribers that keep falling behind.
     pub slow_subscribers: Vec<SlowSubscriber>,
+    /// The MQTT topic of a command that waits until the time is known.
+    pub untimed_command: Option<String>,
 }
 
 /// How many of the MQTT topics that a user may read are overdue.
@@ -105,7 +107,26 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
     });
     let drops = of_drops(all().flat_map(|one| &one.drops).collect());
     let slow = of_slow_subscribers(&Vec::from_iter(all().flat_map(|one| &one.slow_subscribers)));
-    bypasses.chain(postponed).chain(drops).chain(slow).collect()
+    let untimed = all().find_map(|intake| intake.untimed_command.as_deref());
+    let untimed = untimed.map(|topic| of_untimed(topic, facts.process.hides_clients));
+    bypasses
+        .chain(postponed)
+        .chain(drops)
+        .chain(slow)
+        .chain(untimed)
+        .collect()
+}
+
+fn of_untimed(topic: &str, hides_clients: bool) -> Finding {
+    let mut detail =
+        "commands wait until the time is known, because they may have expired".to_owned();
+    if !hides_clients {
+        detail = format!("{detail}; for example, {topic:?}");
+    }
+    Finding::warning("commands", detail).advise(
+        "they are judged when the centre or a time server responds; if the uplink works, set the \
+         mirror's status.interval, or enable NTP",
+    )
 }
 
 fn of_slow_subscribers(all: &[&SlowSubscriber]) -> Option<Finding> {

@@ -14,7 +14,7 @@ use kafka_lite::record_batch::{BatchBuilder, BuildError, Record, RecordHeader};
 use kafka_lite::wall_clock::ExpiryClock;
 use smallvec::SmallVec;
 
-use crate::commands::expiry::{remote_age_ms, shorter};
+use crate::commands::expiry::{age_ms, shorter};
 use crate::filter::{is_clean, is_topic_name};
 use crate::mapping::Target;
 use crate::message::{Message, MessageProperties, Qos};
@@ -296,25 +296,29 @@ impl StoredMessage {
         }
     }
 
-    /// Seconds of message expiry that are left; `Err` when it is over.
+    /// Its whole expiry.
+    #[must_use]
+    pub fn expiry_seconds(&self) -> Option<u32> {
+        self.message.properties.as_ref()?.expiry_seconds
+    }
+
+    /// Whether it can be neither delivered nor dropped yet. `stored_ms` gives the least time for
+    /// which the site has had it.
+    pub fn awaits_time(&self, clock: impl ExpiryClock, stored_ms: impl FnOnce() -> i64) -> bool {
+        self.expiry_seconds().is_some_and(|seconds| {
+            age_ms(&clock, self).is_none() && stored_ms() < i64::from(seconds) * 1000
+        })
+    }
+
+    /// Seconds of message expiry that are left, unless it [awaits the time](Self::awaits_time).
     ///
     /// # Errors
     /// [`Expired`].
     pub fn expiry_left(&self, clock: impl ExpiryClock) -> Result<Option<u32>, Expired> {
-        let properties = self.message.properties.as_ref();
-        let Some(seconds) = properties.and_then(|properties| properties.expiry_seconds) else {
+        let Some(seconds) = self.expiry_seconds() else {
             return Ok(None);
         };
-        let age_ms = if let Provenance::Remote {
-            has_rule_expiry: true,
-        } = self.provenance
-        {
-            remote_age_ms(&clock, self.timestamp_ms).ok_or(Expired)?
-        } else {
-            // What was stored before the clock was set has all its time.
-            clock.message_age_ms(self.timestamp_ms).unwrap_or(0)
-        };
-        let passed_ms = age_ms.max(0);
+        let passed_ms = age_ms(&clock, self).ok_or(Expired)?.max(0);
         let passed = u32::try_from(passed_ms.div_euclid(1000)).unwrap_or(u32::MAX);
         match seconds.checked_sub(passed) {
             Some(left) if left > 0 => Ok(Some(left)),

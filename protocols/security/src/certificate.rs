@@ -107,6 +107,12 @@ impl<'a> Certificate<'a> {
         })
     }
 
+    /// The start of its validity, in seconds since 1970.
+    #[must_use]
+    pub fn start_seconds(&self) -> Option<u64> {
+        self.validity.children().next()?.seconds()
+    }
+
     /// The end of its validity, in seconds since 1970.
     #[must_use]
     pub fn expiry_seconds(&self) -> Option<u64> {

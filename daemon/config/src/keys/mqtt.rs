@@ -93,7 +93,8 @@ pub(super) static KEYS: &[Key] = &[
         })
         .with_change(Change::Site),
     Key::new("mqtt.publish.rules", "off", "RULES|off",
-        "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC qos=1 expiry=30s`, \
+        "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC topic=rule qos=1 \
+         expiry=30s`, \
          one rule per line; the MQTT topic may hold {topic} and {key}",
         |config, text| {
             let rules = rules("off", "a rule `KAFKA-TOPIC -> MQTT-TOPIC`", text)?;

@@ -145,7 +145,7 @@ impl ClientCertVerifier for Unrevoked {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = super::validity::verify(now, |time| {
+        let verified = super::validity::verify_client(now, leaf, intermediates, |time| {
             self.inner.verify_client_cert(leaf, intermediates, time)
         })?;
         let others = intermediates.iter().map(|one| &**one);

@@ -1,55 +1,105 @@
-//! Lets a gateway with a slow clock accept a certificate that was issued after that clock's time.
-//!
-//! Invariants        1. only the time of a centre that TLS has authenticated is used.
-//!                   2. it is used only if it is later than the system's, so a certificate that has
-//!                      expired by either time is refused.
+//! Verifies certificates at the [`CertificateTime`] of this process, whose clock may be slow.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::iter::once;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kafka_lite::wall_clock::CertificateTime;
+use runtime::lock::lock;
 use runtime::sys::clock::boot_ms;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use security::certificate::Certificate;
 
-/// The centre's clock minus the boot clock. Like the system's clock, it holds for the process.
-static CENTRE_ORIGIN_MS: AtomicI64 = AtomicI64::new(i64::MIN);
+/// How long a certificate is refused that its own server's clock has shown to be expired. That clock
+/// may be the wrong part, and only a new connection can show that it has been corrected.
+const DISPUTE_MS: i64 = 60_000;
 
-/// An authenticated centre's clock shows at most the boot clock plus this many milliseconds.
-pub fn set_centre_origin(origin_ms: i64) {
-    CENTRE_ORIGIN_MS.store(origin_ms, Ordering::Relaxed);
+/// Like the system's clock, it holds for the process.
+static TIME: Mutex<CertificateTime> = Mutex::new(CertificateTime::SYSTEM);
+
+/// The last such certificate, and the boot clock at the end of its refusal.
+static DISPUTED: Mutex<Option<(Expiry, i64)>> = Mutex::new(None);
+
+/// Takes what the node knows about the time.
+pub fn set_time(time: CertificateTime) {
+    *lock(&TIME) = time;
 }
 
-fn centre_time() -> Option<UnixTime> {
-    let time_ms = CENTRE_ORIGIN_MS
-        .load(Ordering::Relaxed)
-        .saturating_add(boot_ms());
-    Some(UnixTime::since_unix_epoch(Duration::from_millis(
-        time_ms.try_into().ok()?,
-    )))
-}
+/// The end of the validity of a server's certificate, in ms since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiry(i64);
 
-/// Verifies a chain at the system's time, and at the centre's if it is not valid yet.
-pub(super) fn verify<T>(
-    now: UnixTime,
-    at: impl Fn(UnixTime) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let result = at(now);
-    let is_early = matches!(
-        result,
-        Err(Error::InvalidCertificate(
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }
-        ))
-    );
-    match centre_time() {
-        Some(later) if is_early && later > now => at(later),
-        Some(_) | None => result,
+impl Expiry {
+    /// `None` if the certificate is unreadable.
+    #[must_use]
+    pub fn of(leaf: &[u8]) -> Option<Self> {
+        // The last second is still valid.
+        Some(Self(milliseconds(
+            Certificate::parse(leaf)?.expiry_seconds()? + 1,
+        )))
+    }
+
+    /// The server has shown this time. Returns whether the certificate authenticates it.
+    #[must_use]
+    pub fn handle_server_time(self, time_ms: i64) -> bool {
+        if time_ms >= self.0 {
+            *lock(&DISPUTED) = Some((self, boot_ms() + DISPUTE_MS));
+        }
+        time_ms < self.0
+    }
+
+    /// Whether a centre's clock shows that it has passed, which a handshake may not have known.
+    #[must_use]
+    pub fn has_passed(self) -> bool {
+        let time = *lock(&TIME);
+        let is_disputed = lock(&DISPUTED)
+            .is_some_and(|(expiry, until_ms)| expiry == self && boot_ms() < until_ms);
+        time != CertificateTime::SYSTEM
+            && (is_disputed || time.for_chain(0, boot_ms(), 0) >= self.0)
     }
 }
 
-/// The standard verification of a server, at the times of [`verify`].
+fn milliseconds(seconds: u64) -> i64 {
+    i64::try_from(seconds.saturating_mul(1000)).unwrap_or(i64::MAX)
+}
+
+/// The time at which a chain is verified.
+fn time_for(
+    now: UnixTime,
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+) -> UnixTime {
+    let starts = once(&**leaf)
+        .chain(intermediates.iter().map(|certificate| &**certificate))
+        .filter_map(|certificate| Certificate::parse(certificate)?.start_seconds());
+    let start_ms = milliseconds(starts.max().unwrap_or(0));
+    let mut time_ms = lock(&TIME).for_chain(milliseconds(now.as_secs()), boot_ms(), start_ms);
+    if let Some(expiry) = Expiry::of(leaf).filter(|expiry| expiry.has_passed()) {
+        time_ms = time_ms.max(expiry.0);
+    }
+    UnixTime::since_unix_epoch(Duration::from_millis(time_ms.unsigned_abs()))
+}
+
+/// Verifies a client's chain at the system's time, and at a later one only if it is not valid yet.
+/// So a centre whose clock is ahead locks no local device out.
+pub(super) fn verify_client<T>(
+    now: UnixTime,
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    verify_at: impl Fn(UnixTime) -> Result<T, Error>,
+) -> Result<T, Error> {
+    match verify_at(now) {
+        Err(Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+        )) if lock(&TIME).origin_ms.is_some() => verify_at(time_for(now, leaf, intermediates)),
+        result => result,
+    }
+}
+
+/// The standard verification of a server, at the time of [`time_for`].
 #[derive(Debug)]
 pub(crate) struct ServerVerifier(pub(crate) Arc<WebPkiServerVerifier>);
 
@@ -62,10 +112,9 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        verify(now, |time| {
-            self.0
-                .verify_server_cert(leaf, intermediates, name, ocsp_response, time)
-        })
+        let time = time_for(now, leaf, intermediates);
+        self.0
+            .verify_server_cert(leaf, intermediates, name, ocsp_response, time)
     }
 
     fn verify_tls12_signature(

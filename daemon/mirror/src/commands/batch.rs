@@ -12,7 +12,7 @@ use mqtt::record::TOPIC;
 /// A record that may become an MQTT message.
 pub(super) struct Command {
     /// Its offset in the batch.
-    offset: i64,
+    pub(super) offset: i64,
     pub(super) centre_offset: i64,
     pub(super) timestamp_ms: i64,
     pub(super) reading: Option<Reading>,

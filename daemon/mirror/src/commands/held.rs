@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
 use super::batch::{text, visit};
-use super::{name_of, start_of, update_entry};
+use super::{name_of, start_at, update_entry};
 use crate::limits::MIRROR_LEADER_TIMEOUT;
 use crate::{MirrorService, source_key};
 
@@ -147,7 +147,7 @@ async fn carry_out(
     }
     let decided = entry.clone();
     // Without a running downlink, the copies would count as part of a restored backup.
-    let start = start_of(shard, partition, true);
+    let start = start_at(shard, partition.high_watermark(), true);
     let change = move |entry: &mut Entry| {
         entry.lineage.handle_start(&start);
         entry.release(&decided);

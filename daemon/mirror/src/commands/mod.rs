@@ -5,6 +5,7 @@
 //! [`mqtt::commands`].
 
 mod batch;
+mod established;
 pub mod held;
 mod readings;
 
@@ -15,12 +16,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mirror::downlink::Downlink;
 use mirror::downlink::repeats::{Position, REPEAT_HEADER, Repeat, Repeats};
 use mirror::mirror::ReadId;
 use mirror::{Mirror, SourceKey};
 use mqtt::commands::restore::{Entry, Lineage, SPACE, Start, entry_key, partition_of};
+use mqtt::mapping::OutgoingRule;
 use mqtt::session::PartitionName;
-use node::partition::Partition;
 use node::shard::Shard;
 use node::site::routes;
 use runtime::task;
@@ -37,7 +39,7 @@ use crate::sources::Source;
 /// How long fetched commands wait for the position at the centre, before they do without it.
 const POSITION_WAIT: Duration = Duration::from_secs(30);
 
-/// How long the first commands with an expiry wait for a confirmation of the clock.
+/// How long fetched commands wait for a reading of the centre's clock, before they are stored.
 const CLOCK_WAIT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -58,8 +60,11 @@ struct Guard {
 pub(super) struct Commands {
     uplink: Rc<Runner>,
     guards: RefCell<BTreeMap<SourceKey, Rc<Guard>>>,
-    /// When the centre first responded to a fetch of commands.
-    reached_at: Cell<Option<Duration>>,
+    /// See [`established`].
+    is_established: bool,
+    has_noted_awaited: Cell<bool>,
+    /// The end of the wait for the reading of the centre's clock that is due.
+    clock_deadline: Cell<Option<Duration>>,
     /// The certain repeats since the start.
     repeat_count: Cell<u64>,
 }
@@ -96,13 +101,27 @@ fn lineage(shard: &Shard, key: SourceKey) -> Lineage {
     Lineage::decode(shard.catalog().entry(SPACE, &entry_key(name_of(key))))
 }
 
-fn start_of(shard: &Shard, partition: &Partition, has_cursor: bool) -> Start {
+/// Whether MQTT subscribers read a local topic.
+fn is_published(shard: &Shard, topic: &str) -> bool {
+    routes::current(shard).is_published(topic) || shard.settings().mqtt_rules.may_make(topic)
+}
+
+/// Any rule counts, because a transform may pass commands on to another topic.
+fn needs_time(shard: &Shard) -> bool {
+    shard
+        .settings()
+        .mqtt_publish_rules
+        .expiries()
+        .any(|expiry| expiry.is_some())
+}
+
+fn start_at(shard: &Shard, end_offset: i64, is_established: bool) -> Start {
     Start {
         node_id: shard.node_id(),
         directory: shard.process().directory_id,
         is_clustered: shard.is_clustered(),
-        has_cursor,
-        end_offset: partition.high_watermark(),
+        is_established,
+        end_offset,
     }
 }
 
@@ -131,11 +150,17 @@ pub(super) async fn remove_stale_entries(shard: Rc<Shard>) {
 }
 
 impl Commands {
-    pub(super) fn new(uplink: &Rc<Runner>) -> Self {
+    pub(super) fn new(uplink: &Rc<Runner>, downlink: &Downlink) -> Self {
         Self {
             uplink: Rc::clone(uplink),
             guards: RefCell::default(),
-            reached_at: Cell::new(None),
+            is_established: established::is_established(
+                uplink.shard(),
+                &uplink.config().name,
+                downlink,
+            ),
+            has_noted_awaited: Cell::new(false),
+            clock_deadline: Cell::new(None),
             repeat_count: Cell::new(0),
         }
     }
@@ -152,15 +177,16 @@ impl Commands {
         has_cursor: bool,
     ) -> Result<(), String> {
         let shard = self.shard();
-        let settings = shard.settings();
-        let local = source.partition.topic();
-        let rule = settings.mqtt_publish_rules.rule(local);
-        let is_published =
-            routes::current(shard).is_published(local) || settings.mqtt_rules.may_make(local);
-        if !is_published || self.guards.borrow().contains_key(&source.key) {
+        if !is_published(shard, source.partition.topic())
+            || self.guards.borrow().contains_key(&source.key)
+        {
             return Ok(());
         }
-        let start = start_of(shard, &source.partition, has_cursor);
+        let start = start_at(
+            shard,
+            source.partition.high_watermark(),
+            has_cursor || self.is_established,
+        );
         let mirror = self.uplink.config().name.clone();
         let change = move |entry: &mut Entry| {
             entry.lineage.handle_start(&start);
@@ -170,7 +196,7 @@ impl Commands {
         if source.is_deposed() {
             return Err("the leadership has ended".to_owned());
         }
-        if rule.is_some_and(|rule| rule.expiry_seconds().is_some()) {
+        if needs_time(shard) {
             self.uplink.request_centre_time();
         }
         let mut read = ReadId::default();
@@ -219,9 +245,6 @@ impl Commands {
             let Some(position) = position_of(key) else {
                 continue;
             };
-            if self.reached_at.get().is_none() {
-                self.reached_at.set(Some(self.shard().clock().now()));
-            }
             let had_caught_up = guard.repeats.borrow().has_caught_up();
             if !guard.repeats.borrow_mut().handle_position(position) {
                 continue;
@@ -255,14 +278,15 @@ impl Commands {
         let rule = settings.mqtt_publish_rules.rule(local);
         let has_rule = routes::current(self.shard()).is_published(local);
         let mut commands = batch::commands(&batch, has_rule)?;
-        if let Some(rule) = rule {
+        if let Some(rule) = rule.filter(|rule| rule.topic_source().is_none()) {
             let topics = (guard.centre.0.as_str(), &**local);
             readings::mark_inherited(&self.uplink, rule, topics, &mut commands).await;
-            if rule.expiry_seconds().is_some() {
-                self.wait_for_clock().await;
-            }
         }
-        self.mark_repeats(source, &guard, &mut commands).await?;
+        if needs_time(self.shard()) {
+            self.learn_time(&commands).await?;
+        }
+        self.mark_repeats(source, &guard, rule, &mut commands)
+            .await?;
         batch::with_headers(batch, &commands)
     }
 
@@ -320,13 +344,27 @@ impl Commands {
         Ok(())
     }
 
-    /// After a boot, the link often brings the commands just before it brings the time.
-    async fn wait_for_clock(&self) {
-        self.uplink.request_centre_time();
+    /// After a boot or an outage, the link often brings the commands just before it brings the time.
+    async fn learn_time(&self, commands: &[Command]) -> Result<(), String> {
         let shard = self.shard();
-        let deadline = self.reached_at.get().unwrap_or_default() + CLOCK_WAIT;
-        while shard.clock().now() < deadline && shard.expiry_clock().confirmed_now_ms().is_none() {
+        let uplink = &self.uplink;
+        uplink.request_centre_time();
+        if uplink.awaits_centre_time() && self.clock_deadline.get().is_none() {
+            self.clock_deadline
+                .set(Some(shard.clock().now() + CLOCK_WAIT));
+            uplink.hasten_centre_time();
+        }
+        while uplink.awaits_centre_time() && Some(shard.clock().now()) < self.clock_deadline.get() {
             task::sleep(POLL_INTERVAL).await;
+        }
+        if !uplink.awaits_centre_time() && self.clock_deadline.take().is_some() {
+            node::clock::share(shard).await;
+        }
+        match commands.iter().map(|command| command.timestamp_ms).max() {
+            Some(newest_ms) if shard.expiry_clock().remote_now_ms().is_none() => {
+                node::clock::plausible::handle_command(shard, newest_ms).await
+            }
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -334,17 +372,30 @@ impl Commands {
         &self,
         source: &Source,
         guard: &Guard,
+        rule: Option<&OutgoingRule>,
         commands: &mut [Command],
     ) -> Result<(), String> {
         if source.is_deposed() {
             return Err("the leadership has ended".to_owned());
         }
         let run_ms = self.run_ms();
+        let local_end = source.partition.high_watermark();
+        // An expired command needs no decision.
+        let expired_ms = rule
+            .and_then(OutgoingRule::expiry_seconds)
+            .and_then(|seconds| {
+                Some(self.shard().expiry_clock().confirmed_now_ms()? - i64::from(seconds) * 1000)
+            });
         let mut held = Vec::new();
+        let mut without_session = Vec::new();
         for command in commands {
             let repeats = guard.repeats.borrow();
+            let is_valid = Some(command.timestamp_ms) > expired_ms;
             let Some(repeat) = repeats.judge(command.centre_offset, command.timestamp_ms, &run_ms)
             else {
+                if is_valid && rule.is_some() && repeats.lacks_sessions() {
+                    without_session.push(local_end + command.offset);
+                }
                 continue;
             };
             command
@@ -352,8 +403,16 @@ impl Commands {
                 .push((REPEAT_HEADER, repeat.header_value()));
             match repeat {
                 Repeat::Certain => self.count_repeat(guard),
-                Repeat::Possible => held.push(command.centre_offset),
+                Repeat::Possible => held.extend(is_valid.then_some(command.centre_offset)),
             }
+        }
+        if !without_session.is_empty() {
+            let change = move |entry: &mut Entry| {
+                for offset in &without_session {
+                    entry.hold_waiting(*offset);
+                }
+            };
+            update_entry(self.shard(), source.key, change).await?;
         }
         if held.is_empty() {
             return Ok(());
@@ -365,7 +424,6 @@ impl Commands {
             self.uplink.config().name
         );
         self.uplink.input(|mirror, now| mirror.warn(now, &text));
-        let local_end = source.partition.high_watermark();
         let change = move |entry: &mut Entry| entry.hold_fetched(local_end, &held);
         update_entry(self.shard(), source.key, change).await
     }

@@ -354,3 +354,6 @@ pub(crate) const MQTT_OVERTAKING_SUBSCRIBE_BYTES_MAX: usize = 1024;
 /// Bytes of the topics that a connection remembers while their QoS 2 publishes wait for an intent.
 /// Beyond it, every SUBSCRIBE waits for these publishes.
 pub(crate) const MQTT_EXACT_TOPICS_BYTES_MAX: usize = 256;
+
+/// How often a command of unknown age is examined again.
+pub(crate) const MQTT_TIME_POLL_INTERVAL: Duration = Duration::from_millis(500);

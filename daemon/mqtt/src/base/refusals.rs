@@ -94,7 +94,7 @@ limits! {
     SEND_BACKLOG = "mqtt_send_backlog", "closing an MQTT connection: the client reads no responses",
         "fix the client; no key changes this limit";
     COMMAND_EXPIRED = "mqtt_command_expired", "not delivering a command that has expired",
-        "send it again if it is still wanted, and check the uplink, the device and the clock";
+        "check the uplink, the clock and the subscriber; another one may have had the command";
     COMMAND_RESTORED = "mqtt_command_restored", "holding a command that was waiting in a backup",
         "see `sluice status`";
     UNDELIVERABLE = "mqtt_undeliverable", "not delivering a message to an MQTT subscriber",

@@ -1,15 +1,16 @@
 //! Keeps messages from subscribers that have expired, or that were waiting in a restored backup.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mqtt::commands::restore::{Entry, Lineage, SPACE, WAITING_MAX, entry_key};
+use mqtt::commands::restore::{Entry, SPACE, WAITING_MAX, entry_key};
 use mqtt::record::{Expired, Provenance, StoredMessage};
 use mqtt::session::PartitionName;
 use node::shard::Shard;
 use runtime::task;
+use storage::LogKey;
 
 use crate::base::{BaseState, refusals};
 use crate::log::LogState;
@@ -17,11 +18,27 @@ use crate::log::LogState;
 /// The pause after the catalog has refused the list of held commands.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The withheld commands of one shard that the catalog does not list yet.
+/// The changes to the held commands that the catalog does not have yet, on one shard.
 #[derive(Default)]
 pub(crate) struct Withheld {
-    offsets: RefCell<BTreeMap<PartitionName, BTreeSet<i64>>>,
+    /// Whether each is held, or has reached a subscriber.
+    offsets: RefCell<BTreeMap<PartitionName, BTreeMap<i64, bool>>>,
     is_storing: Cell<bool>,
+}
+
+/// Whether a command has to wait because its age is unknown. Otherwise [`admit`] judges it.
+pub fn awaits_time(
+    shard: &Shard,
+    (name, offset): (PartitionName, i64),
+    stored: &StoredMessage,
+) -> bool {
+    let key = LogKey {
+        topic_id: name.topic_id,
+        partition: name.partition,
+    };
+    stored.awaits_time(shard.expiry_clock(), || {
+        node::clock::stored_for_ms(shard, key, offset)
+    })
 }
 
 /// The seconds of expiry that a message has left. One that must not be delivered is counted.
@@ -56,29 +73,35 @@ fn report_expired(shard: &Shard, stored: &StoredMessage) {
 }
 
 /// Holds a command for the owner's decision if it came from a backup, and returns whether it did.
+/// Otherwise the caller delivers it, so it needs no decision any more.
 pub fn withhold_restored(
     shard: &Rc<Shard>,
     (name, offset): (PartitionName, i64),
     stored: &StoredMessage,
 ) -> bool {
-    if stored.provenance == Provenance::Local || shard.is_clustered() {
+    if stored.provenance == Provenance::Local {
         return false;
     }
-    let lineage = Lineage::decode(shard.catalog().entry(SPACE, &entry_key(name)));
-    if !lineage.is_restored(shard.node_id(), shard.process().directory_id, offset) {
+    let entry = Entry::decode(shard.catalog().entry(SPACE, &entry_key(name)));
+    let is_restored = !shard.is_clustered()
+        && entry
+            .lineage
+            .is_restored(shard.node_id(), shard.process().directory_id, offset);
+    if is_restored {
+        refusals::COMMAND_RESTORED.reached(format_args!("{:?}", stored.message.topic));
+    } else if !entry.may_list(offset) {
         return false;
     }
-    refusals::COMMAND_RESTORED.reached(format_args!("{:?}", stored.message.topic));
     let withheld = &LogState::of(shard).withheld;
     let mut partitions = withheld.offsets.borrow_mut();
     let offsets = partitions.entry(name).or_default();
     if offsets.len() < WAITING_MAX {
-        offsets.insert(offset);
+        offsets.insert(offset, is_restored);
     }
     if !withheld.is_storing.replace(true) {
         task::spawn(store_withheld(Rc::clone(shard)));
     }
-    true
+    is_restored
 }
 
 async fn store_withheld(shard: Rc<Shard>) {
@@ -96,12 +119,16 @@ async fn store_withheld(shard: Rc<Shard>) {
 async fn store(
     shard: &Rc<Shard>,
     name: PartitionName,
-    offsets: BTreeSet<i64>,
+    offsets: BTreeMap<i64, bool>,
 ) -> Result<(), String> {
     let update = move |value: Option<&[u8]>| {
         Some(Entry::changed(value, |entry| {
-            for &offset in &offsets {
-                entry.hold_waiting(offset);
+            for (&offset, &is_held) in &offsets {
+                if is_held {
+                    entry.hold_waiting(offset);
+                } else {
+                    entry.handle_delivered(offset);
+                }
             }
         }))
     };

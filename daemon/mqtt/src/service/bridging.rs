@@ -7,7 +7,7 @@ pub use crate::client::sys::set_bridge_state;
 pub use crate::intake::direct::DirectBatch;
 pub use crate::intake::faults::is_rejected;
 pub use crate::intake::own_record::{OwnRecord, place_of, retaining};
-pub use crate::log::commands::withhold_restored;
+pub use crate::log::commands::{awaits_time, withhold_restored};
 pub use crate::log::messages::{Deliverable, Tail};
 pub use crate::state::owner::owner_of;
 

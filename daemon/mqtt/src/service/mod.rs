@@ -150,6 +150,7 @@ impl Service for MqttService {
             .borrow()
             .recent(shard.clock().now());
         facts.mqtt_intake.slow_subscribers = router::lagging::slow_subscribers(shard);
+        facts.mqtt_intake.untimed_command = router::untimed::example(shard);
         rules::report_health(shard, &mut facts.mqtt_intake);
     }
 

@@ -96,6 +96,18 @@ async fn keep_exchanging(shard: Rc<Shard>) {
     }
 }
 
+/// Gives the other nodes what this one knows about the time.
+#[inline(never)]
+pub fn share(shard: &Rc<Shard>) -> impl Future<Output = ()> {
+    task::boxed(shard.call_async(CONTROLLER_SHARD, |first| async move {
+        if first.is_clustered() {
+            for node in peers::nodes_up(&first) {
+                exchange(&first, node).await;
+            }
+        }
+    }))
+}
+
 pub(super) fn spawn_all(shard: &Rc<Shard>) {
     for node in peers::nodes_up(shard) {
         let shard = Rc::clone(shard);

@@ -85,6 +85,14 @@ impl Shard {
     }
 }
 
+/// See [`Timeline::true_time_ms`].
+pub(crate) fn true_time_ms(shard: &Shard) -> Option<i64> {
+    refresh(shard);
+    lock(&shard.process().clock.timeline)
+        .as_ref()?
+        .true_time_ms()
+}
+
 fn uptime_seconds(shard: &Shard) -> u64 {
     shard.local_time().monotonic.as_secs()
 }
@@ -208,9 +216,7 @@ fn publish(shard: &Shard, timeline: &mut Timeline) -> bool {
     if clock.was_agreed.load(SeqCst) {
         timeline.open_period();
     }
-    if let Some(origin_ms) = timeline.authenticated_origin_ms() {
-        config::tls::validity::set_centre_origin(origin_ms);
-    }
+    config::tls::validity::set_time(timeline.certificate_time());
     let new = timeline.status();
     let mut status = lock(&clock.status);
     let has_changed = new.corrections != status.corrections;

@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster::time::LocalTime;
-use kafka_lite::wall_clock::{CLOCK_SET_MS, ExpiryClock};
+use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, ExpiryClock};
 use storage::age::ClockHistory;
 use storage::disk::Clock;
 
@@ -123,14 +123,31 @@ impl ExpiryClock for Shard {
     }
 
     fn confirmed_now_ms(&self) -> Option<i64> {
-        let status = self.clock_status();
-        status
-            .is_confirmed
-            .then(|| self.wall_clock_ms().saturating_add(status.shift_ms))
+        clock::true_time_ms(self)
     }
 
-    fn precedes_boot(&self, timestamp_ms: i64) -> bool {
-        Some(timestamp_ms) < self.clock_status().running_since_ms
+    fn remote_now_ms(&self) -> Option<i64> {
+        self.confirmed_now_ms().or_else(|| {
+            // Only a downlink brings evidence.
+            let has_downlink = self
+                .settings()
+                .mirrors
+                .iter()
+                .any(|mirror| !mirror.downlink.topics.is_empty());
+            (!has_downlink || clock::plausible::is_noted(self)).then(|| {
+                self.wall_clock_ms()
+                    .saturating_add(self.clock_status().shift_ms)
+            })
+        })
+    }
+
+    fn before_boot_ms(&self, timestamp_ms: i64) -> Option<i64> {
+        let status = self.clock_status();
+        let correction = status
+            .corrections
+            .find(ClockTag::UNKNOWN_PERIOD, timestamp_ms);
+        (Some(timestamp_ms) < status.running_since_ms && !correction.is_marked())
+            .then(|| correction.apply(timestamp_ms))
     }
 
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
@@ -140,7 +157,10 @@ impl ExpiryClock for Shard {
     fn message_age_ms(&self, timestamp_ms: i64) -> Option<i64> {
         match self.is_clustered() {
             // The history would make a command young that arrived while this member was down.
-            true => self.now_ms().age_ms(timestamp_ms),
+            true if self.is_time_agreed() || self.confirmed_now_ms().is_some() => {
+                self.wall_clock_ms().age_ms(timestamp_ms)
+            }
+            true => None,
             false => self.age_by(timestamp_ms, ClockHistory::likely_age_ms),
         }
     }

@@ -55,6 +55,8 @@ pub enum Condition {
     HeldTopic,
     /// The applied site settings have `expiry=` in a publish rule, or `qos=0` in `forward`.
     CommandOptions,
+    /// The applied site settings have an option of release 0.6.0 in an MQTT rule.
+    RuleOptions,
     /// A renewal takes the place of installed files.
     Renewed,
 }
@@ -531,6 +533,25 @@ pub static FEATURES: &[Feature] = &[
         rollback: "0.5.0 ignores them. A session reads from its cursors, and can get a live \
             message again",
         fixtures: &["mqtt-gaps.tar.xz"],
+    },
+    Feature {
+        version: "1.53",
+        change: "Further [options of publish rules](mqtt-rules.md#rules) in their history; the \
+            [notes of a downlink](device-commands.md#notes)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.5.0 ignores both, and chooses the topic of a waiting command itself",
+        fixtures: &["rule-options.tar.xz"],
+    },
+    Feature {
+        version: "1.53",
+        change: "Applied site settings with `topic=` in a publish rule",
+        compatibility: Compatibility::Required(Requirement {
+            name: "rule-options",
+            release: [0, 6, 0],
+            condition: Condition::RuleOptions,
+        }),
+        rollback: "0.5.0 would run without mirrors, bridges and MQTT rules, so it exits with 2",
+        fixtures: &["rule-options.tar.xz"],
     },
     Feature {
         version: "2",

@@ -1,13 +1,11 @@
-//! The option `expiry=` of a publish rule, and the age of a command that another machine stamped.
+//! The option `expiry=` of a publish rule, and the age of a message.
 
 use kafka_lite::wall_clock::ExpiryClock;
 
-/// How far a timestamp may be ahead of an unconfirmed clock without proving that clock wrong.
-const AHEAD_MS_MAX: i64 = 60_000;
+use crate::record::{Provenance, StoredMessage};
 
-/// What a power cut of unknown length adds to the age of a command. One with a longer expiry may
-/// arrive late rather than be dropped at each boot.
-const POWER_CUT_MS: i64 = 86_400_000;
+/// How far a producer's timestamp may be ahead of the clock that it follows.
+const AHEAD_MS_MAX: i64 = 2000;
 
 /// The units of an expiry, in seconds.
 const UNITS: [(&str, u32); 5] = [("s", 1), ("m", 60), ("min", 60), ("h", 3600), ("d", 86_400)];
@@ -26,14 +24,46 @@ pub(crate) fn shorter(first: Option<u32>, second: Option<u32>) -> Option<u32> {
     first.into_iter().chain(second).min()
 }
 
-/// The age of a record from the centre; `None` if the local clock is too slow to tell it.
-pub(crate) fn remote_age_ms(clock: &dyn ExpiryClock, timestamp_ms: i64) -> Option<i64> {
-    if let Some(now_ms) = clock.confirmed_now_ms() {
-        return Some(now_ms.saturating_sub(timestamp_ms));
+/// `None` for a command from the centre while the time is unknown.
+pub(crate) fn age_ms(clock: &dyn ExpiryClock, stored: &StoredMessage) -> Option<i64> {
+    let timestamp_ms = stored.timestamp_ms;
+    let age_at = |now_ms: i64| now_ms.saturating_sub(timestamp_ms);
+    // What was stored before the clock was set has all its time.
+    let by_own_clock = || clock.message_age_ms(timestamp_ms).unwrap_or(0);
+    match stored.provenance {
+        Provenance::Remote {
+            has_rule_expiry: true,
+        } if timestamp_ms < 0 => Some(i64::MAX),
+        Provenance::Remote {
+            has_rule_expiry: true,
+        } => clock.remote_now_ms().map(age_at),
+        Provenance::Local if stored.client_id.is_some() => Some(by_own_clock()),
+        Provenance::Local => Some(local_age_ms(clock, timestamp_ms).unwrap_or_else(by_own_clock)),
+        Provenance::Remote { .. } | Provenance::Repeated => {
+            let true_age_ms = clock
+                .confirmed_now_ms()
+                .and_then(|now_ms| now_ms.age_ms(timestamp_ms));
+            Some(true_age_ms.unwrap_or_else(by_own_clock))
+        }
     }
-    let age_ms = clock.now_ms().saturating_sub(timestamp_ms);
-    if clock.precedes_boot(timestamp_ms) {
-        return Some(age_ms.saturating_add(POWER_CUT_MS));
-    }
-    (age_ms >= -AHEAD_MS_MAX).then_some(age_ms)
+}
+
+/// A producer at the site has either the true time or the gateway's. Its command gets the lower of
+/// the ages that are possible. `None` if the true time is unknown, or neither fits.
+fn local_age_ms(clock: &dyn ExpiryClock, timestamp_ms: i64) -> Option<i64> {
+    let now_ms = clock.confirmed_now_ms()?;
+    let by_own_clock = match clock.before_boot_ms(timestamp_ms) {
+        Some(true_ms) => now_ms.saturating_sub(true_ms),
+        None => clock.message_age_ms(timestamp_ms)?,
+    };
+    // An age is never negative, so the own clock gives 0 for a time that it has not reached.
+    let is_ahead = by_own_clock == 0 && timestamp_ms > clock.now_ms().saturating_add(AHEAD_MS_MAX);
+    let ages = [
+        now_ms.age_ms(timestamp_ms),
+        (!is_ahead).then_some(by_own_clock),
+    ];
+    ages.into_iter()
+        .flatten()
+        .filter(|age_ms| *age_ms >= -AHEAD_MS_MAX)
+        .min()
 }

@@ -19,6 +19,8 @@ pub const WAITING_MAX: usize = 4096;
 
 const VERSION: u8 = 1;
 
+const AWAITED_PREFIX: &str = "awaited:";
+
 /// Numbers that a copy of a data directory does not share with it; 0 where one is unknown.
 pub type DirectoryId = [u64; 2];
 
@@ -27,6 +29,18 @@ pub type DirectoryId = [u64; 2];
 pub fn entry_key(name: PartitionName) -> String {
     let topic_id = u128::from_be_bytes(name.topic_id);
     format!("{topic_id:032x}/{}", name.partition)
+}
+
+/// The key of the entry for a local topic whose source the downlink has found missing.
+#[must_use]
+pub fn awaited_key(topic: &str) -> String {
+    format!("{AWAITED_PREFIX}{topic}")
+}
+
+/// The reverse of [`awaited_key`].
+#[must_use]
+pub fn awaited_topic(key: &str) -> Option<&str> {
+    key.strip_prefix(AWAITED_PREFIX)
 }
 
 /// The partition that a key names.
@@ -39,7 +53,7 @@ pub fn partition_of(key: &str) -> Option<PartitionName> {
     })
 }
 
-/// Whether a partition has been restored. It begins the entry, so delivery decodes only this.
+/// Whether a partition has been restored. It begins the entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// The data directory in which each node has last filled the partition.
@@ -61,8 +75,8 @@ pub struct Start {
     pub directory: DirectoryId,
     /// Whether it is a member of a cluster.
     pub is_clustered: bool,
-    /// Whether the downlink has a stored position.
-    pub has_cursor: bool,
+    /// The downlink has a stored position, or has caught up with other topics in this directory.
+    pub is_established: bool,
     /// The partition's high watermark.
     pub end_offset: i64,
 }
@@ -80,6 +94,12 @@ impl Lineage {
         let stored = self.directories.get(&node_id).copied().unwrap_or_default();
         let mut pairs = stored.into_iter().zip(directory);
         pairs.any(|(stored, found)| stored != 0 && found != 0 && stored != found)
+    }
+
+    /// Whether the downlink has caught up, and this is still the directory in which it did.
+    #[must_use]
+    pub fn is_established(&self, node_id: i32, directory: DirectoryId) -> bool {
+        !self.may_have_predecessor && !self.is_copy(node_id, directory)
     }
 
     /// Whether a command of a single node came from a backup. Until the downlink has started on a
@@ -114,7 +134,7 @@ impl Lineage {
             self.handle_restored(start);
         }
         self.restored_end = self.restored_end.min(start.end_offset);
-        self.may_have_predecessor |= !start.has_cursor;
+        self.may_have_predecessor |= !start.is_established;
         self.directories.insert(start.node_id, start.directory);
     }
 }
@@ -137,7 +157,7 @@ pub struct Entry {
     /// The mirror that fills it.
     pub mirror: String,
     fetched: Option<Fetched>,
-    /// The offsets for which a subscriber waited in the backup, and whether each is still held.
+    /// The offsets of [`Entry::hold_waiting`], and whether each is still held.
     waiting: BTreeMap<i64, bool>,
 }
 
@@ -178,7 +198,8 @@ impl Entry {
         }
     }
 
-    /// A command from the backup was withheld from a subscriber.
+    /// A command from the backup was withheld from a subscriber. Or a new card, which has no
+    /// sessions, publishes one that was sent before its start.
     pub fn hold_waiting(&mut self, offset: i64) {
         if self.waiting.len() >= WAITING_MAX {
             self.waiting.retain(|_, is_held| *is_held);
@@ -186,6 +207,17 @@ impl Entry {
         if self.waiting.len() < WAITING_MAX {
             self.waiting.entry(offset).or_insert(true);
         }
+    }
+
+    /// Whether such a command may be held, also by a change that this node has not applied yet.
+    #[must_use]
+    pub fn may_list(&self, offset: i64) -> bool {
+        self.lineage.may_have_predecessor || self.is_held(offset, false)
+    }
+
+    /// A command that a new card has published has reached a subscriber.
+    pub fn handle_delivered(&mut self, offset: i64) {
+        self.waiting.remove(&offset);
     }
 
     fn held_waiting(&self) -> impl Iterator<Item = i64> {

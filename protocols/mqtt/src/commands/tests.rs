@@ -133,7 +133,7 @@ impl ExpiryClock for Corrected {
 }
 
 #[test]
-fn a_command_expires_by_the_true_time_and_when_its_age_is_unknown() {
+fn a_command_expires_by_the_true_time() {
     let history = History::unrecorded(rules("", "to -> cmd/{key} expiry=30s"));
     let command = |headers| decode(&history, "b", headers).unwrap();
     for headers in ["_o=1", "mqtt.expiry=99 _o=1", "mqtt.topic=x _o=1"] {
@@ -143,31 +143,81 @@ fn a_command_expires_by_the_true_time_and_when_its_age_is_unknown() {
             stored.expiry_left(Corrected(SENT_MS + 30_000)),
             Err(Expired)
         );
-        assert_eq!(stored.expiry_left(SENT_MS - 1000), Ok(Some(30)));
-        assert_eq!(stored.expiry_left(SENT_MS - 3_600_000), Err(Expired));
+        assert!(!stored.awaits_time(Corrected(SENT_MS), || 0));
     }
     assert_eq!(command("mqtt.expiry=5").expiry_left(SENT_MS), Ok(Some(5)));
 }
 
-/// An unconfirmed clock that has resumed just after the command was sent.
-struct Resumed;
+#[test]
+fn a_command_of_unknown_age_waits_until_it_has_been_stored_for_its_expiry() {
+    let history = History::unrecorded(rules("", "to -> cmd expiry=30s"));
+    let remote = decode(&history, "b", "_o=1").unwrap();
+    for unconfirmed_ms in [0, SENT_MS, SENT_MS + 50_000] {
+        assert!(remote.awaits_time(unconfirmed_ms, || 29_999));
+        assert!(!remote.awaits_time(unconfirmed_ms, || 30_000));
+        assert_eq!(remote.expiry_left(unconfirmed_ms), Err(Expired));
+    }
+    assert!(
+        !decode(&history, "b", "")
+            .unwrap()
+            .awaits_time(SENT_MS, || 0)
+    );
+}
 
-impl ExpiryClock for Resumed {
+/// The seconds since the command's timestamp: on the gateway's clock, and in truth.
+struct Drifted(i64, i64);
+
+impl ExpiryClock for Drifted {
     fn now_ms(&self) -> i64 {
-        SENT_MS + 1000
+        SENT_MS + 1000 * self.0
     }
 
-    fn precedes_boot(&self, timestamp_ms: i64) -> bool {
-        timestamp_ms < self.now_ms()
+    fn confirmed_now_ms(&self) -> Option<i64> {
+        Some(SENT_MS + 1000 * self.1)
     }
 }
 
 #[test]
-fn a_power_cut_of_unknown_length_counts_as_a_day() {
-    for (expiry, left) in [("1d", Err(Expired)), ("2d", Ok(Some(86_399)))] {
-        let history = History::unrecorded(rules("", &format!("to -> cmd expiry={expiry}")));
-        let stored = decode(&history, "b", "_o=1").unwrap();
-        assert_eq!(stored.expiry_left(Resumed), left);
+fn a_local_producer_may_have_the_true_time_or_that_of_the_gateway() {
+    let history = History::unrecorded(rules("", "to -> cmd expiry=30s"));
+    let local = decode(&history, "b", "").unwrap();
+    for (first, second, left) in [
+        (1, 51, Ok(Some(29))),
+        (1, -49, Ok(Some(29))),
+        (40, -600, Err(Expired)),
+    ] {
+        assert_eq!(local.expiry_left(Drifted(first, second)), left);
+        assert_eq!(local.expiry_left(Drifted(second, first)), left);
+    }
+}
+
+#[test]
+fn the_option_topic_decides_whatever_the_record_has_inherited() {
+    let reading = "mqtt.topic=p/t mqtt.client=boiler mqtt.qos=0";
+    for (before, after, headers, expected) in [
+        ("topic=rule", "topic=rule", "mqtt.topic=horn", "cmd/b"),
+        ("topic=header", "topic=header", reading, "p/t"),
+        ("topic=header", "topic=header", "", "cmd/b"),
+        ("topic=rule", "topic=header", "mqtt.topic=horn", "cmd/b"),
+        ("", "topic=rule", "mqtt.topic=horn", "cmd/b"),
+    ] {
+        let with_option = |option| rules("", &format!("to -> cmd/{{key}} {option}"));
+        let mut history = History::unrecorded(with_option(before));
+        let ends = TopicEnds {
+            topic_id: PARTITION.topic_id,
+            name: "to".to_owned(),
+            ends: vec![1],
+        };
+        history.change(with_option(after), 1, &[ends]);
+        let entries = history.encode();
+        let stored =
+            History::decode(1, entries.iter().map(|(key, value)| (&**key, &value[..]))).unwrap();
+        assert_eq!(stored, history);
+        assert_eq!(
+            &*decode(&stored, "b", headers).unwrap().message.topic,
+            expected,
+            "{before}; {after}"
+        );
     }
 }
 
@@ -200,7 +250,7 @@ fn a_copy_holds_the_commands_of_its_backup_until_one_decision() {
         node_id: 0,
         directory,
         is_clustered: false,
-        has_cursor: true,
+        is_established: true,
         end_offset: 5,
     };
     let value = Entry::changed(None, |entry| entry.lineage.handle_start(&start([7, 9])));

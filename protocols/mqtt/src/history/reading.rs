@@ -15,7 +15,7 @@ use crate::commands::expiry::shorter;
 use crate::commands::inherited::is_inherited;
 use crate::commands::published::PublishedTopics;
 use crate::filter::{is_topic_name, matches};
-use crate::mapping::{Mapping, OutgoingRule};
+use crate::mapping::{Mapping, OutgoingRule, TopicSource};
 use crate::record::{Provenance, StoredMessage, TOPIC};
 use crate::session::PartitionName;
 
@@ -171,10 +171,17 @@ impl Decoder<'_> {
         named: Option<StoredMessage>,
     ) -> Result<StoredMessage, UnnamedRecord> {
         let by_rule = || rule.message(self.topic, record).ok_or(UnnamedRecord);
-        let mut stored = match named {
-            Some(named) if !is_inherited(record, rule, self.topic, self.published) => named,
-            Some(_) => without_reading(by_rule()?, rule),
-            None => by_rule()?,
+        // An added option also applies to the commands that are waiting.
+        let source = rule
+            .topic_source()
+            .or_else(|| self.present_rule?.topic_source());
+        let mut stored = match (named, source) {
+            (Some(named), Some(TopicSource::Header)) => named,
+            (Some(named), None) if !is_inherited(record, rule, self.topic, self.published) => named,
+            (Some(named), _) if named.client_id.is_some() || source.is_none() => {
+                without_reading(by_rule()?, rule)
+            }
+            (Some(_) | None, _) => by_rule()?,
         };
         // A new or shorter expiry also applies to the commands that are waiting.
         let present_expiry = self.present_rule.and_then(OutgoingRule::expiry_seconds);

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Bypassed, History, Rules, Span};
-use crate::mapping::{Mapping, Outgoing};
+use crate::mapping::{Mapping, Outgoing, OutgoingRule};
 
 /// The space of the entries.
 pub const SPACE: &str = "mqtt.rules";
@@ -36,6 +36,20 @@ struct Expiries {
     spans: BTreeMap<(TopicId, u64), u32>,
 }
 
+/// The [later options](OutgoingRule::later_options) of publish rules, which follow the [`Expiries`].
+#[derive(Default, Serialize, Deserialize)]
+struct Options {
+    present: Vec<Vec<String>>,
+    spans: BTreeMap<(TopicId, u64), Vec<String>>,
+}
+
+fn read_options(rule: &mut OutgoingRule, words: Option<&Vec<String>>) -> Result<(), String> {
+    words
+        .into_iter()
+        .flatten()
+        .try_for_each(|word| rule.read_option(word))
+}
+
 impl History {
     /// Reads the entries, given in the order of their keys, which last changed at `version`.
     ///
@@ -55,13 +69,18 @@ impl History {
             decode_value(RULES, &rules).or_else(|_| {
                 decode_value(RULES, &rules).map(|rules| (rules, Expiries::default()))
             })?;
+        let options = decode_value::<(StoredRules, Expiries, Options)>(RULES, &rules)
+            .map_or_else(|_| Options::default(), |(.., options)| options);
         let mapping = |text: &str| Mapping::parse(text).map_err(|error| error.to_string());
         let mut history = Self::unrecorded(Rules {
             incoming: mapping(&incoming)?,
             outgoing: Outgoing::parse(&outgoing).map_err(|error| error.to_string())?,
         });
         history.version = version;
-        history.rules.outgoing.set_expiries(&expiries.present);
+        for (index, rule) in history.rules.outgoing.rules_mut().iter_mut().enumerate() {
+            rule.expiry_seconds = expiries.present.get(index).copied().flatten();
+            read_options(rule, options.present.get(index))?;
+        }
         for [transform, topic, rules] in bypassed {
             let rules = mapping(&rules)?;
             history.bypassed.push(Bypassed {
@@ -80,6 +99,7 @@ impl History {
             for (topic_id, mut span) in spans {
                 if let Some(rule) = &mut span.meaning.publish_rule {
                     rule.expiry_seconds = expiries.spans.get(&(topic_id, span.closed_at)).copied();
+                    read_options(rule, options.spans.get(&(topic_id, span.closed_at)))?;
                 }
                 history.topics.entry(topic_id).or_default().push(span);
             }
@@ -99,27 +119,40 @@ impl History {
             .map(|one| (&one.transform, &one.topic, one.rules.text()));
         let (incoming, outgoing) = (self.rules.incoming.text(), self.rules.outgoing.text());
         let value = (incoming, outgoing, Vec::from_iter(bypassed));
-        match self.expiries() {
-            Some(expiries) => encode_value(&mut entries, RULES, &(value, expiries)),
-            None => encode_value(&mut entries, RULES, &value),
+        let (expiries, options) = self.expiries_and_options();
+        if options.present.iter().any(|words| !words.is_empty()) || !options.spans.is_empty() {
+            encode_value(&mut entries, RULES, &(value, expiries, options));
+        } else if expiries.present.iter().any(Option::is_some) || !expiries.spans.is_empty() {
+            encode_value(&mut entries, RULES, &(value, expiries));
+        } else {
+            encode_value(&mut entries, RULES, &value);
         }
         entries
     }
 
-    /// `None` if no rule has an expiry.
-    fn expiries(&self) -> Option<Expiries> {
-        let present = Vec::from_iter(self.rules.outgoing.expiries());
-        let mut spans = BTreeMap::new();
+    fn expiries_and_options(&self) -> (Expiries, Options) {
+        let mut expiries = Expiries::default();
+        let mut options = Options::default();
+        for rule in self.rules.outgoing.rules() {
+            expiries.present.push(rule.expiry_seconds);
+            options.present.push(rule.later_options());
+        }
         for (topic_id, topic_spans) in &self.topics {
             for span in topic_spans {
-                let rule = span.meaning.publish_rule.as_ref();
-                if let Some(seconds) = rule.and_then(|rule| rule.expiry_seconds) {
-                    spans.insert((*topic_id, span.closed_at), seconds);
-                }
+                let Some(rule) = &span.meaning.publish_rule else {
+                    continue;
+                };
+                let key = (*topic_id, span.closed_at);
+                expiries
+                    .spans
+                    .extend(rule.expiry_seconds.map(|seconds| (key, seconds)));
+                let words = rule.later_options();
+                options
+                    .spans
+                    .extend((!words.is_empty()).then_some((key, words)));
             }
         }
-        let is_used = present.iter().any(Option::is_some) || !spans.is_empty();
-        is_used.then_some(Expiries { present, spans })
+        (expiries, options)
     }
 
     /// What the spans take of the catalog's limit.

@@ -20,7 +20,7 @@ use crate::message::Message;
 use crate::view::MessageView;
 
 pub use self::compare::{Diversion, matches_pattern};
-pub use self::outgoing::{Outgoing, OutgoingRule};
+pub use self::outgoing::{Outgoing, OutgoingRule, TopicSource};
 pub use self::rule::{Rule, RuleError};
 
 /// The topic of what no rule matches, and of what may not have a topic of its own.

@@ -1,6 +1,6 @@
 //! From a Kafka topic to MQTT subscribers.
 //!
-//! What it is        the way back: rules `KAFKA-TOPIC -> MQTT-TOPIC [qos=0|1] [expiry=TIME]`, the
+//! What it is        the way back: rules `KAFKA-TOPIC -> MQTT-TOPIC [OPTION=VALUE ...]`, the
 //!                   first one whose topic matches holds. The Kafka topic may end with `*`; the
 //!                   MQTT topic may hold `{topic}` (the Kafka topic) and `{key}` (the record's).
 //! What it is not    needed for what MQTT clients published: that carries its MQTT topic.
@@ -24,8 +24,8 @@ pub struct Outgoing {
     rules: Vec<OutgoingRule>,
 }
 
-/// Which Kafka topics, and what their records become. It is serialised without its expiry, which
-/// release 0.4.0 cannot read.
+/// Which Kafka topics, and what their records become. It is serialised without its expiry and its
+/// [later options](Self::later_options), which older releases cannot read.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct OutgoingRule {
@@ -34,6 +34,16 @@ pub struct OutgoingRule {
     parts: Vec<Part>,
     qos: Qos,
     pub(crate) expiry_seconds: Option<u32>,
+    topic_source: Option<TopicSource>,
+}
+
+/// The option `topic=`: what names the message of a record that has the header `mqtt.topic`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TopicSource {
+    /// The rule.
+    Rule,
+    /// That header.
+    Header,
 }
 
 /// The nodes of a cluster compare this form, so without an expiry it is that of release 0.4.0.
@@ -47,6 +57,9 @@ impl std::fmt::Debug for OutgoingRule {
             .field("qos", &self.qos);
         if let Some(seconds) = &self.expiry_seconds {
             fields.field("expiry_seconds", seconds);
+        }
+        if !self.later_options().is_empty() {
+            fields.field("options", &self.later_options());
         }
         fields.finish()
     }
@@ -98,10 +111,8 @@ impl Outgoing {
         self.rules.is_empty()
     }
 
-    pub(crate) fn set_expiries(&mut self, expiries: &[Option<u32>]) {
-        for (rule, seconds) in self.rules.iter_mut().zip(expiries) {
-            rule.expiry_seconds = *seconds;
-        }
+    pub(crate) fn rules_mut(&mut self) -> &mut [OutgoingRule] {
+        &mut self.rules
     }
 
     /// The rules in their order.
@@ -157,6 +168,22 @@ impl OutgoingRule {
         self.expiry_seconds
     }
 
+    /// `None` leaves the choice to [`crate::commands::inherited`].
+    #[must_use]
+    pub fn topic_source(&self) -> Option<TopicSource> {
+        self.topic_source
+    }
+
+    /// Those of its options that release 0.5.0 does not know.
+    #[must_use]
+    pub fn later_options(&self) -> Vec<String> {
+        let topic = self.topic_source.map(|source| match source {
+            TopicSource::Rule => "topic=rule",
+            TopicSource::Header => "topic=header",
+        });
+        topic.into_iter().map(str::to_owned).collect()
+    }
+
     /// Whether some key would give a record of this Kafka topic this MQTT topic.
     pub(crate) fn may_name(&self, kafka_topic: &str, mqtt_topic: &str) -> bool {
         matches_pattern(&self.fill(kafka_topic, "*"), mqtt_topic)
@@ -179,34 +206,43 @@ impl OutgoingRule {
         }
         let mut words = rest.split_whitespace();
         let template = words.next().ok_or("an MQTT topic is expected after ->")?;
-        let mut qos = Qos::AtLeastOnce;
-        let mut expiry_seconds = None;
-        for word in words {
-            match word.split_once('=') {
-                Some(("qos", "0")) => qos = Qos::AtMostOnce,
-                Some(("qos", "1")) => qos = Qos::AtLeastOnce,
-                Some(("expiry", _)) if expiry_seconds.is_some() => {
-                    return Err("a second expiry".to_owned());
-                }
-                Some(("expiry", time)) => {
-                    let expected =
-                        || format!("`{word}`: a time such as 30s, 5m, 2h or 7d is expected");
-                    expiry_seconds = Some(parse_seconds(time).ok_or_else(expected)?);
-                }
-                _ => return Err(format!("`{word}`: qos=0, qos=1 or expiry=TIME is expected")),
-            }
-        }
-        let rule = Self {
+        let mut rule = Self {
             kafka_topic: name.to_owned(),
             is_prefix,
             parts: read_parts(template)?,
-            qos,
-            expiry_seconds,
+            qos: Qos::AtLeastOnce,
+            expiry_seconds: None,
+            topic_source: None,
         };
+        words.try_for_each(|word| rule.read_option(word))?;
         if !is_topic_name(&rule.fill("t", "k")) {
             return Err(format!("`{template}` is not a valid MQTT topic"));
         }
         Ok(rule)
+    }
+
+    pub(crate) fn read_option(&mut self, word: &str) -> Result<(), String> {
+        match word.split_once('=') {
+            Some(("qos", "0")) => self.qos = Qos::AtMostOnce,
+            Some(("qos", "1")) => self.qos = Qos::AtLeastOnce,
+            Some(("expiry", _)) if self.expiry_seconds.is_some() => {
+                return Err("a second expiry".to_owned());
+            }
+            Some(("expiry", time)) => {
+                let expected = || format!("`{word}`: a time such as 30s, 5m, 2h or 7d is expected");
+                self.expiry_seconds = Some(parse_seconds(time).ok_or_else(expected)?);
+            }
+            Some(("topic", _)) if self.topic_source.is_some() => {
+                return Err("a second topic=".to_owned());
+            }
+            Some(("topic", "rule")) => self.topic_source = Some(TopicSource::Rule),
+            Some(("topic", "header")) => self.topic_source = Some(TopicSource::Header),
+            _ => {
+                let options = "topic=rule, topic=header, qos=0, qos=1 or expiry=TIME";
+                return Err(format!("`{word}`: {options} is expected"));
+            }
+        }
+        Ok(())
     }
 
     fn takes(&self, kafka_topic: &str) -> bool {

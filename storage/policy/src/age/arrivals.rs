@@ -51,6 +51,12 @@ impl Arrivals {
         Some(history.elapsed_since(mark.at_ms))
     }
 
+    /// The least running time since a record arrived. No wall clock enters it.
+    pub fn running_age_ms(&self, history: &ClockHistory, offset: i64) -> Option<i64> {
+        let mark = self.0.iter().find(|mark| mark.end_offset > offset)?;
+        Some(history.running_ms() - mark.at_ms)
+    }
+
     /// The offset below which all records have been stored for more than `age_ms`.
     pub fn older_than(&self, history: &ClockHistory, age_ms: i64) -> i64 {
         let is_older = |mark: &&Mark| history.elapsed_since(mark.at_ms) > age_ms;

@@ -93,6 +93,8 @@ pub(crate) struct Deliveries {
     ended: Cell<bool>,
     end: Notify,
     is_unsaved: Cell<bool>,
+    /// The stored session does not show yet that the client has had a command with an expiry.
+    has_unsaved_command: Cell<bool>,
     is_throttled: Cell<bool>,
 }
 
@@ -146,6 +148,7 @@ impl Deliveries {
             ended: Cell::new(false),
             end: Notify::default(),
             is_unsaved: Cell::new(false),
+            has_unsaved_command: Cell::new(false),
             is_throttled: Cell::new(false),
         })
     }
@@ -369,10 +372,14 @@ impl Deliveries {
         ends
     }
 
-    /// How many records below these ends are neither sent nor skipped yet.
+    /// How many records below these ends are neither sent nor skipped yet, and can be.
     pub(crate) fn unread_count(&self, ends: &Offsets) -> i64 {
         let of_partition = |(name, end): (&PartitionName, &i64)| {
-            let next = self.registration.get()?.cursor(*name)?;
+            let registration = self
+                .registration
+                .get()
+                .filter(|it| !it.awaits_time(*name))?;
+            let next = registration.cursor(*name)?;
             Some((end - next).max(0))
         };
         ends.iter().filter_map(of_partition).sum()

@@ -23,6 +23,7 @@ use runtime::task;
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
 use crate::base::partitions::name_of;
 use crate::client::connection::MqttConnection;
+use crate::log::commands;
 use crate::log::fetch::{Unreadable, wait_until_retry};
 use crate::log::messages::{Deliverable, Messages, Read};
 use crate::routing::router::membership::Found;
@@ -35,6 +36,8 @@ pub(super) enum Blocked {
     InLiveQueue,
     /// Retained messages go first.
     ByRetained,
+    /// See [`commands::awaits_time`].
+    ByClock,
     ByClient {
         needs_window: bool,
     },
@@ -46,6 +49,7 @@ enum TurnEnd {
     Downloading,
     /// This record may wait for other partitions, which need the turn.
     WaitsForLiveQueue(Read),
+    WaitsForTime(Read),
 }
 
 /// One partition of one subscriber.
@@ -235,6 +239,13 @@ impl Context<'_> {
                     let waits = || self.pending().is_some() && self.verdict(read) == Verdict::Wait;
                     Box::pin(self.deliveries.live.wait_while(self.shard, waits)).await;
                 }
+                Ok(TurnEnd::WaitsForTime((offset, message))) => {
+                    if let Some(registration) = self.deliveries.registration.get() {
+                        let position = (self.name(), *offset);
+                        Box::pin(registration.wait_for_time(self.shard, position, &message.stored))
+                            .await;
+                    }
+                }
                 Ok(TurnEnd::Done) | Err(Unreadable) => pause = DownloadPause::default(),
             }
             let goes_on = served.is_ok()
@@ -273,14 +284,14 @@ impl Context<'_> {
             };
             turn_end = turn_end.min(read.decoded_end);
             if let Some(waiting) = self.send_all(&read.messages, read.end).await {
-                return Ok(TurnEnd::WaitsForLiveQueue(waiting));
+                return Ok(waiting);
             }
         }
         Ok(TurnEnd::Done)
     }
 
-    /// Returns the message that waits for the live queue, if it has stopped at one.
-    async fn send_all(self, mut messages: &[Read], end: i64) -> Option<Read> {
+    /// Returns the end of the turn if it has stopped at a message that waits without it.
+    async fn send_all(self, mut messages: &[Read], end: i64) -> Option<TurnEnd> {
         let deliveries = self.deliveries;
         while let Some((rest, blocked)) = self.send_run(messages, end)
             && !deliveries.has_ended()
@@ -298,7 +309,10 @@ impl Context<'_> {
                     self.connection.unless_closed(has_room).await;
                 }
                 Blocked::ByRetained => break,
-                Blocked::InLiveQueue => return rest.first().cloned(),
+                Blocked::InLiveQueue => {
+                    return rest.first().cloned().map(TurnEnd::WaitsForLiveQueue);
+                }
+                Blocked::ByClock => return rest.first().cloned().map(TurnEnd::WaitsForTime),
             }
         }
         None
@@ -369,7 +383,13 @@ impl Context<'_> {
         {
             return Ok(());
         }
-        let Ok(expiry_seconds) = crate::log::commands::admit(shard, (name, offset), stored) else {
+        if commands::awaits_time(shard, (name, offset), stored) {
+            return Err(Blocked::ByClock);
+        }
+        if stored.client_id.is_none() && stored.expiry_seconds().is_some() {
+            deliveries.has_unsaved_command.set(true);
+        }
+        let Ok(expiry_seconds) = commands::admit(shard, (name, offset), stored) else {
             schedule_save(shard, deliveries);
             return Ok(());
         };

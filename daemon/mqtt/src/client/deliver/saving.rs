@@ -64,7 +64,16 @@ async fn save_later(shard: Rc<Shard>) {
         task::spawn(async move {
             let deliveries = connection.deliveries(&shard);
             deliveries.is_unsaved.set(false);
-            if !open::save_with(&shard, &connection, Urgency::POSITION).await {
+            // After a power cut, that command would be repeated, or be reported as missed.
+            let urgency = if deliveries.has_unsaved_command.get() {
+                Urgency::Steady
+            } else {
+                Urgency::POSITION
+            };
+            if deliveries.outbound.borrow().unacknowledged_count() == 0 {
+                deliveries.has_unsaved_command.set(false);
+            }
+            if !open::save_with(&shard, &connection, urgency).await {
                 schedule_save(&shard, &deliveries);
             }
         });

@@ -109,7 +109,10 @@ async fn pass_earlier_messages(
             Err(Unreadable) => continue,
         };
         let mut pause = DownloadPause::default();
-        while is_catching_up() && registration.cursor(name).is_some_and(|next| next < end) {
+        while is_catching_up()
+            && !registration.awaits_time(name)
+            && registration.cursor(name).is_some_and(|next| next < end)
+        {
             pause.wait().await;
         }
     }

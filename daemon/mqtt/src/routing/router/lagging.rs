@@ -37,10 +37,12 @@ async fn sample(shard: Rc<Shard>) {
         task::sleep(MQTT_LAG_SAMPLE_INTERVAL).await;
         let now_ms = now_ms(&shard);
         subscribers.borrow_mut().retain(|id, lag| {
-            let backlog = router.core.borrow().backlog(*id);
+            let mut backlog = router.core.borrow().backlog(*id);
+            let has_pending = !backlog.is_empty();
+            backlog.retain(|(name, _)| !router.untimed.borrow().contains_key(&(*id, *name)));
             let name = router.subscriber(*id).and_then(|it| it.connected_name());
             lag.handle_sample(now_ms, if name.is_some() { &backlog } else { &[] });
-            !backlog.is_empty()
+            has_pending
         });
     }
     router.lagging.is_sampling.set(false);

@@ -18,6 +18,7 @@ pub(crate) mod offline;
 pub(crate) mod remote;
 pub(crate) mod scanner;
 pub(crate) mod spread;
+pub(crate) mod untimed;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -98,6 +99,7 @@ pub(crate) struct Router {
     scan_status: ScanStatus,
     checkpoints: checkpoint::CheckpointState,
     lagging: Lagging,
+    untimed: untimed::Untimed,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
     dispatchers: Dispatchers,
     spread: CachedSpread,

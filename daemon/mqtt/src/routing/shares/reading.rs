@@ -26,6 +26,7 @@ use runtime::task;
 use super::{Group, kept};
 use crate::base::limits::MQTT_UNREADABLE_PAUSE;
 use crate::base::partitions::name_of;
+use crate::log::commands;
 use crate::log::fetch::{high_watermark, wait_until_retry};
 use crate::log::messages::{self, Deliverable, Messages};
 use crate::log::rules::order::{self, Opening};
@@ -315,8 +316,11 @@ fn give_record(
 ) -> bool {
     let stored = &message.stored;
     let was_missed = stored.message.qos == Qos::AtMostOnce && offset < source.live_from.get();
+    if !was_missed && commands::awaits_time(shard, (name_of(source.place), offset), stored) {
+        return false;
+    }
     was_missed
-        || crate::log::commands::admit(shard, (name_of(source.place), offset), stored).is_err()
+        || commands::admit(shard, (name_of(source.place), offset), stored).is_err()
         || group.give(shard, name_of(source.place), (offset, message))
 }
 
@@ -374,6 +378,9 @@ async fn give_one(
         if offer(shard, group, source, message) {
             return true;
         }
+        if has_waited_for_time(shard, group, (name, message.0), &message.1.stored).await {
+            continue;
+        }
         match verdict() {
             Verdict::Wait => Box::pin(group.live.wait_while(shard, waits)).await,
             Verdict::Skip(_) => return true,
@@ -387,6 +394,20 @@ async fn give_one(
         }
     }
     false
+}
+
+/// Returns false at once unless this is a command of unknown age.
+async fn has_waited_for_time(
+    shard: &Shard,
+    group: &Group,
+    position: (PartitionName, i64),
+    stored: &StoredMessage,
+) -> bool {
+    let must_wait = commands::awaits_time(shard, position, stored);
+    if must_wait && let Some(registration) = group.registration.get() {
+        Box::pin(registration.wait_for_time(shard, position, stored)).await;
+    }
+    must_wait
 }
 
 /// Waits until a read is of use; false when the group has ended.
@@ -442,6 +463,11 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
             give_returned_later(shard, group, place, offset);
             continue;
         };
+        if let Some(message) = &found
+            && has_waited_for_time(shard, group, (name, offset), &message.stored).await
+        {
+            continue;
+        }
         if found.is_none() && group.is_kept.get() {
             misses::record_message(
                 shard,
@@ -451,8 +477,7 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
                 Cause::Unknown,
             );
         }
-        let found = found
-            .filter(|one| crate::log::commands::admit(shard, (name, offset), &one.stored).is_ok());
+        let found = found.filter(|one| commands::admit(shard, (name, offset), &one.stored).is_ok());
         match found {
             // It stays the next one when nobody asks any more.
             Some(message) => {

@@ -1,0 +1,58 @@
+//! The subscribers whose next command in a partition waits until the time is known.
+//!
+//! Invariant: their other partitions, live messages and retained messages do not wait for it.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mqtt::record::StoredMessage;
+use mqtt::routing::SubscriberId;
+use mqtt::session::PartitionName;
+use node::shard::Shard;
+use runtime::task;
+
+use super::{Registration, router};
+use crate::base::limits::MQTT_TIME_POLL_INTERVAL;
+use crate::log::commands;
+
+/// The MQTT topic of each such command.
+pub(super) type Untimed = RefCell<BTreeMap<(SubscriberId, PartitionName), Arc<str>>>;
+
+impl Registration {
+    /// Waits until a command can be judged, or the subscriber has ended.
+    pub(crate) async fn wait_for_time(
+        &self,
+        shard: &Shard,
+        position: (PartitionName, i64),
+        stored: &StoredMessage,
+    ) {
+        let (name, _) = position;
+        let untimed = &self.router.untimed;
+        untimed
+            .borrow_mut()
+            .insert((self.id, name), Arc::clone(&stored.message.topic));
+        loop {
+            task::sleep(MQTT_TIME_POLL_INTERVAL).await;
+            if self.cursor(name).is_none() || !commands::awaits_time(shard, position, stored) {
+                break;
+            }
+        }
+        untimed.borrow_mut().remove(&(self.id, name));
+    }
+
+    /// Whether it is in [`Self::wait_for_time`] for this partition.
+    pub(crate) fn awaits_time(&self, name: PartitionName) -> bool {
+        self.router.untimed.borrow().contains_key(&(self.id, name))
+    }
+}
+
+/// The MQTT topic of one waiting command, for the verdict.
+pub(crate) fn example(shard: &Shard) -> Option<String> {
+    router(shard)
+        .untimed
+        .borrow()
+        .values()
+        .next()
+        .map(Arc::to_string)
+}
