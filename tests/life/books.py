@@ -7,6 +7,9 @@ from typing import NamedTuple
 ALL = "all"
 # A write is retried for minutes at most, and every wrong clock is wrong by an hour or more.
 TIME_TOLERANCE_SECONDS = 900
+EXPIRY_TOLERANCE_SECONDS = 2
+# What a command may take once its way is open.
+DELIVERY_SECONDS = 40
 
 
 class Violation(Exception):
@@ -21,6 +24,46 @@ class Reading(NamedTuple):
     partition: int
     offset: int
     written_at: float
+
+
+class Command(NamedTuple):
+    """A record that the centre has acknowledged. It shares its numbers with the readings."""
+
+    number: int
+    topic: str
+    device: str
+    expires_at: float
+
+
+class Commands:
+    """Each command arrives before its expiry, unless its device could not have had it in time."""
+
+    def __init__(self):
+        self.sent = {}
+        self.delivered = set()
+        self.expired = set()
+
+    def acknowledge(self, command):
+        self.sent[command.number] = command
+
+    def receive(self, device, number, not_before):
+        """QoS 1 may repeat a command, but not after its expiry."""
+        command = self.sent.get(number)
+        if not command or command.device != device:
+            raise Violation(f"falsified: nobody sent number {number} to {device}")
+        if not_before > command.expires_at + EXPIRY_TOLERANCE_SECONDS:
+            raise Violation(f"late: {command} came {not_before - command.expires_at:.0f} s late")
+        self.delivered.add(number)
+
+    def missing(self, device):
+        numbers = sorted(self.sent.keys() - self.delivered - self.expired)
+        return [self.sent[number] for number in numbers if self.sent[number].device == device]
+
+    def handle_reachable(self, device, now):
+        """Writes off the commands that have too little time left, and returns them."""
+        late = [it for it in self.missing(device) if it.expires_at < now + DELIVERY_SECONDS]
+        self.expired |= {command.number for command in late}
+        return late
 
 
 class Account:
@@ -69,6 +112,7 @@ class Account:
 class Books:
     def __init__(self):
         self.readings = {}
+        self.commands = Commands()
         self.next_number = 0
         self._by_topic = collections.defaultdict(set)
         # By cause, reader kind, topic and partition: offsets, each with `next_number` of that

@@ -48,31 +48,13 @@ class Obstacle(NamedTuple):
     since: float | None
 
 
-class Life:
-    def __init__(self, plant, patience_seconds=PATIENCE_SECONDS):
-        self.plant, self.books, self.now = plant, Books(), plant.timeline.now
-        self.consumer = destinations.Consumer(plant, self.books)
-        self.centre = destinations.Centre(plant, self.books)
-        self.cloud = destinations.Cloud(plant, self.books)
-        self.session = destinations.Session(plant, self.books)
-        self.objects = destinations.Objects(plant, self.books)
-        self.outputs = [destinations.TransformOutput(plant, self.books, one) for one in COPIES]
-        self.readers = [self.centre, self.cloud, self.session, self.objects, *self.outputs]
-        self.destinations = [*self.readers, self.consumer]
-        self.counts = collections.Counter()
-        self.losses = []
-        # The values that events have given the mirror's `target`.
-        self.earlier_targets = set()
-        # `tier restore` lists what the old disk may have had, in rows that cover no offsets.
-        self.is_restored = False
-        self._patience_seconds, self._obstacles = patience_seconds, []
-        self._sensors = Sensors(plant, self.books, self.retry)
-        self._checked_at, self._lost = self.now(), set()
-        # By partition: the offset below which every reader had everything an hour before.
-        self.settled = dict.fromkeys(places(), 0)
-        plant.stack.callback(self.session.disconnect)
-        self.retry(self.session.subscribe, "the subscription")
-        self.step()
+class Story:
+    """What all kinds of life share: a log, and patience."""
+
+    def __init__(self, plant, patience_seconds):
+        self.plant = plant
+        self.now = plant.timeline.now
+        self._patience_seconds = patience_seconds
 
     def log(self, text):
         day = self.plant.timeline.skipped_seconds / DAY
@@ -91,6 +73,34 @@ class Life:
                     raise Violation(f"{promise}: {what}: {error}\nverdict: {verdict}") from error
             time.sleep(pause)
             pause = min(1.5 * pause, 1)
+
+
+class Life(Story):
+    def __init__(self, plant, patience_seconds=PATIENCE_SECONDS):
+        super().__init__(plant, patience_seconds)
+        self.books = Books()
+        self.consumer = destinations.Consumer(plant, self.books)
+        self.centre = destinations.Centre(plant, self.books)
+        self.cloud = destinations.Cloud(plant, self.books)
+        self.session = destinations.Session(plant, self.books)
+        self.objects = destinations.Objects(plant, self.books)
+        self.outputs = [destinations.TransformOutput(plant, self.books, one) for one in COPIES]
+        self.readers = [self.centre, self.cloud, self.session, self.objects, *self.outputs]
+        self.destinations = [*self.readers, self.consumer]
+        self.counts = collections.Counter()
+        self.losses = []
+        # The values that events have given the mirror's `target`.
+        self.earlier_targets = set()
+        # `tier restore` lists what the old disk may have had, in rows that cover no offsets.
+        self.is_restored = False
+        self._obstacles = []
+        self._sensors = Sensors(plant, self.books, self.retry)
+        self._checked_at, self._lost = self.now(), set()
+        # By partition: the offset below which every reader had everything an hour before.
+        self.settled = dict.fromkeys(places(), 0)
+        plant.stack.callback(self.session.disconnect)
+        self.retry(self.session.subscribe, "the subscription")
+        self.step()
 
     def run_episode(self, events, chance):
         """Begins the events in order, and ends them in reverse order."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from life.books import ALL, Account, Books, Reading, Violation, check_time, describe
+from life.books import ALL, Account, Books, Command, Reading, Violation, check_time, describe
 
 pytestmark = pytest.mark.default
 
@@ -80,3 +80,19 @@ def test_a_reading_that_is_an_hour_early_is_falsified():
     check_time(reading, 7_201_000)
     with pytest.raises(Violation, match=r"wrong by -1\.0 hours"):
         check_time(reading, 3_600_000)
+
+
+def test_a_command_is_owed_until_it_expires_and_must_not_arrive_afterwards():
+    commands = Books().commands
+    stale = Command(0, "to.valves", "valve", expires_at=100)
+    fresh = Command(1, "to.valves", "valve", expires_at=900)
+    commands.acknowledge(stale)
+    commands.acknowledge(fresh)
+    assert commands.handle_reachable("valve", now=200) == [stale]
+    assert commands.missing("valve") == [fresh]
+    with pytest.raises(Violation, match="late"):
+        commands.receive("valve", stale.number, not_before=200)
+    with pytest.raises(Violation, match="falsified"):
+        commands.receive("pump", fresh.number, not_before=200)
+    commands.receive("valve", fresh.number, not_before=200)
+    assert commands.missing("valve") == []

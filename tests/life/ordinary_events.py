@@ -1,0 +1,140 @@
+"""What every site meets. Each event is a function of an `OrdinaryLife` and a `Random`."""
+
+import contextlib
+
+from life.ordinary import EXPIRY_SECONDS, SCHEDULED, URGENT
+from life.plant import ONE
+from support import binary
+from support.timeline import HOUR, MINUTE
+
+
+def commissioning(life, _chance):
+    """The owner creates the first topics of commands, and restarts the gateways."""
+    life.plant.add_partition(URGENT)
+    life.plant.add_partition(SCHEDULED)
+    restart_in_turn(life)
+
+
+def restart_in_turn(life, while_stopped=lambda _node: None):
+    for node in life.plant.nodes:
+        node.stop()
+        while_stopped(node)
+        life.plant.start(node)
+        if life.plant.layout != ONE:
+            life.retry(lambda: check_in_sync(life.plant), "the cluster after a restart")
+
+
+def check_in_sync(plant):
+    for node in plant.gateways:
+        assert not node.admin_json("/cluster")["health"]["restart_blockers"]
+
+
+def leave_commands_waiting(life):
+    """They reach the site, where those of the sleeper wait."""
+    life.send_commands()
+    life.deliver(life.valve)
+
+
+@contextlib.contextmanager
+def without_power(life, seconds, *, is_planned):
+    """The gateways resume at their saved time. The devices are back before the uplink."""
+    plant = life.plant
+    leave_commands_waiting(life)
+    for node in plant.nodes:
+        (node.stop if is_planned else node.kill)()
+    plant.uplink.cut()
+    life.send_commands()
+    plant.skip(seconds)
+    yield
+    life.send_commands()
+    for node in plant.nodes:
+        node.clock.boot(node.clock.shift - seconds)
+    plant.start()
+    life.wake_devices()
+    life.write()
+    plant.uplink.mend()
+    life.deliver(life.valve)
+    plant.synchronize()
+
+
+def power_cut(life, chance):
+    with without_power(life, chance.choice([2 * MINUTE, 30 * MINUTE, 3 * HOUR]), is_planned=False):
+        pass
+
+
+def weekend(life, _chance):
+    with without_power(life, 60 * HOUR, is_planned=True):
+        pass
+
+
+def reboot(life, _chance):
+    leave_commands_waiting(life)
+    restart_in_turn(life, lambda node: node.clock.boot(node.clock.shift - 20))
+    life.wake_devices()
+    life.plant.synchronize()
+
+
+def planned_stop(life, _chance):
+    leave_commands_waiting(life)
+    restart_in_turn(life, lambda _node: life.send_commands())
+
+
+def drift(life, chance):
+    """Clocks without a time service are off by more than an urgent command lasts."""
+    seconds = chance.choice([55, -55])
+    if not life.plant.has_ntp:
+        for node in life.plant.nodes:
+            node.clock.set(seconds)
+
+
+def outage(life, chance):
+    life.plant.uplink.cut()
+    life.send_commands()
+    life.write()
+    life.plant.skip(chance.choice([2 * MINUTE, 20 * MINUTE]))
+    life.wake_devices()
+    life.send_commands()
+    life.plant.uplink.mend()
+
+
+def long_sleep(life, _chance):
+    leave_commands_waiting(life)
+    life.plant.skip(2 * HOUR)
+
+
+def add_topic_and_partition(plant):
+    plant.add_partition(SCHEDULED)
+    for topic in sorted(EXPIRY_SECONDS.keys() - plant.partition_counts)[:1]:
+        plant.add_partition(topic)
+
+
+def new_topic(life, _chance):
+    add_topic_and_partition(life.plant)
+    life.send_commands()
+    life.plant.skip(5 * MINUTE)
+
+
+def new_topic_while_off(life, _chance):
+    with without_power(life, 10 * MINUTE, is_planned=True):
+        add_topic_and_partition(life.plant)
+
+
+def upgrade(life, _chance):
+    def install(node):
+        node.program = binary()
+
+    leave_commands_waiting(life)
+    restart_in_turn(life, install)
+
+
+EVENTS = [
+    drift,
+    long_sleep,
+    new_topic,
+    new_topic_while_off,
+    outage,
+    planned_stop,
+    power_cut,
+    reboot,
+    weekend,
+]

@@ -1,0 +1,58 @@
+"""No guard harms an ordinary day (docs/internals/testing.md#an-ordinary-life)."""
+
+import os
+import random
+
+import pytest
+
+from life import ordinary_events as events
+from life.books import Violation
+from life.ordinary import OrdinaryLife, OrdinaryPlant
+from life.plant import LAYOUTS, ONE, THREE
+from support.old_releases import old_binary
+
+SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
+RELEASE_0_5_0 = "beb1c876"
+
+
+@pytest.mark.default
+def test_a_short_ordinary_life(tmp_path):
+    with OrdinaryPlant(tmp_path, ONE, has_ntp=False, sends_status=True) as plant:
+        life = OrdinaryLife(plant)
+        for event in (events.commissioning, events.drift, events.new_topic_while_off):
+            life.run(event, random.Random(1))
+        assert life.books.commands.delivered and life.books.commands.expired
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("has_ntp", [False, True], ids=["no NTP", "NTP"])
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_an_ordinary_life_after_an_upgrade(tmp_path, layout, has_ntp):
+    print(f"TEST_SEED={SEED}")
+    chance = random.Random(f"{SEED} {layout} {has_ntp}")
+    plant = OrdinaryPlant(tmp_path, layout, has_ntp=has_ntp, sends_status=chance.random() < 0.5)
+    for node in plant.nodes:
+        node.program = old_binary()
+    drawn = events.EVENTS + chance.choices(events.EVENTS, k=3)
+    chance.shuffle(drawn)
+    with plant:
+        life = OrdinaryLife(plant)
+        events.commissioning(life, chance)
+        for event in [events.upgrade, *drawn]:
+            life.run(event, chance)
+        commands = life.books.commands
+        life.log(f"{len(commands.delivered)} of {len(commands.sent)} commands were in time")
+        assert commands.delivered and commands.expired
+
+
+@pytest.mark.parametrize("event", [events.drift, events.power_cut])
+@pytest.mark.parametrize("layout", [ONE, THREE])
+def test_release_0_5_0_drops_commands(tmp_path, monkeypatch, layout, event):
+    monkeypatch.setenv("SLUICE", str(old_binary(RELEASE_0_5_0)))
+    with OrdinaryPlant(tmp_path, layout, has_ntp=False, sends_status=True) as plant:
+        life = OrdinaryLife(plant, patience_seconds=30)
+        events.commissioning(life, None)
+        life.send_commands()
+        life.check()
+        with pytest.raises(Violation, match="lacks commands"):
+            life.run(event, random.Random(1))
