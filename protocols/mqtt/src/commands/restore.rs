@@ -82,10 +82,19 @@ pub struct Start {
 }
 
 impl Lineage {
-    /// Reads the beginning of an entry. A missing or unreadable one is the default.
+    /// Reads the beginning of an entry. A missing one is the default.
     #[must_use]
     pub fn decode(value: Option<&[u8]>) -> Self {
-        decode(value)
+        decode(value).unwrap_or_else(Self::unreadable)
+    }
+
+    /// An entry that cannot be read may have recorded a restore.
+    fn unreadable() -> Self {
+        Self {
+            restored_end: i64::MAX,
+            may_have_predecessor: true,
+            ..Self::default()
+        }
     }
 
     /// Whether the node runs on a copy of the directory in which it has filled the partition.
@@ -162,10 +171,13 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// A missing or unreadable entry is the default.
+    /// A missing entry is the default.
     #[must_use]
     pub fn decode(value: Option<&[u8]>) -> Self {
-        decode(value)
+        decode(value).unwrap_or_else(|| Self {
+            lineage: Lineage::unreadable(),
+            ..Self::default()
+        })
     }
 
     /// The stored value after a change.
@@ -262,8 +274,10 @@ impl Entry {
     }
 }
 
-fn decode<T: DeserializeOwned + Default>(value: Option<&[u8]>) -> T {
-    let content = value.and_then(|value| value.strip_prefix(&[VERSION]));
-    let decoded = content.and_then(|content| postcard::from_bytes(content).ok());
-    decoded.unwrap_or_default()
+/// `None` if the value is unreadable.
+fn decode<T: DeserializeOwned + Default>(value: Option<&[u8]>) -> Option<T> {
+    let Some(value) = value else {
+        return Some(T::default());
+    };
+    postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }
