@@ -37,6 +37,7 @@ class Device:
     def _connect(self):
         self._read_until = self._plant.timeline.now()
         client = Client(self._plant.live()[0].mqtt_port, self.name, clean=False, keep_alive=0)
+        assert client.code == 0, f"the connection was refused with code {client.code}"
         if self._has_session and not client.session_present:
             raise Violation(f"unaccounted: {self.name} has lost its session")
         client.send(packet(0x82, b"\0\1" + string(f"cmd/{self.name}") + b"\1"))

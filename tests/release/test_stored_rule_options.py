@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from support import Broker, stored
-from support.device_commands import RULE, TOPIC, commands_until, mirror_table, send
+from support import Broker, stored, wait_until
+from support.device_commands import RULE, TOPIC, commands_until, held_count, mirror_table, send
 from support.producers import deliver
 from support.rules import session
 
@@ -49,7 +49,7 @@ def gateway(tmp_path):
 
 
 @pytest.mark.default
-def test_the_option_and_the_note_hold(tmp_path, gateway):
+def test_the_option_holds_and_the_note_knows_its_directory(tmp_path, gateway):
     with Broker(tmp_path / "centre") as centre:
         centre.cli("topic", "create", TOPIC)
         send(centre, "first")
@@ -57,7 +57,7 @@ def test_the_option_and_the_note_hold(tmp_path, gateway):
             valve = session(gateway, "valve")
             assert commands_until(valve, "waiting") == ["waiting"]
             apply(gateway, mirror_table(centre.bootstrap, topics=[]))
-            assert commands_until(valve, "first") == ["first"]
+            wait_until(lambda: held_count(gateway) == 1, "a copy to hold the first command")
 
 
 def test_the_marker_stops_a_release_without_the_option(gateway):

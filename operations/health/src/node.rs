@@ -196,6 +196,9 @@ pub(crate) fn timestamps(facts: &Facts) -> Option<Finding> {
     Some(Finding::warning("timestamps", detail).advise(advice))
 }
 
+/// Local consumers get uncorrected times. An error of a week is more than a weekend without power.
+const CLOCK_ERROR_WARNING_MS: u64 = 7 * 24 * 3_600_000;
+
 fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
     let ahead_ms = shard.ahead_of_centre_ms?;
     // A margin keeps the delay of a response from turning 3 h into 2 h.
@@ -215,7 +218,7 @@ fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
         ),
     };
     let detail = format!("the clock is {span} {direction} the centre's; {effect}");
-    if shard.is_time_confirmed {
+    if shard.is_time_confirmed && span_ms < CLOCK_ERROR_WARNING_MS {
         return Some(Finding::ok("clock", detail).advise(advice));
     }
     Some(Finding::warning("clock", detail).advise(advice))
