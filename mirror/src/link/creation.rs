@@ -91,7 +91,8 @@ impl Creation {
     fn wanted(&self, target: &str) -> Vec<(&'static str, String)> {
         let mut settings = self.settings.get(target).copied().unwrap_or_default();
         let mut all = Vec::new();
-        if self.status_topic.as_deref() == Some(target) {
+        let is_status_topic = self.status_topic.as_deref() == Some(target);
+        if is_status_topic {
             all.extend(STATUS_CONFIGS.map(|(name, value)| (name, value.to_owned())));
             settings = TopicSettings::default();
         }
@@ -106,6 +107,10 @@ impl Creation {
         if let Some(bytes) = settings.message_bytes_max {
             let bytes = i32::try_from(bytes.saturating_add(MESSAGE_BYTES_MARGIN));
             all.push(("max.message.bytes", bytes.unwrap_or(i32::MAX).to_string()));
+        }
+        // It comes last, so that it is the first to go after a refusal that names no setting.
+        if !is_status_topic {
+            all.push(("message.timestamp.type", "CreateTime".to_owned()));
         }
         let refused = self.refused.get(target);
         all.retain(|(name, _)| refused.is_none_or(|refused| !refused.contains(name)));

@@ -161,6 +161,7 @@ fn a_created_target_gets_the_settings_that_the_centre_accepts() {
         "cleanup.policy=compact",
         "retention.ms=-1",
         "max.message.bytes=2016384",
+        "message.timestamp.type=CreateTime",
     ];
     assert_eq!(world.centre.created_configs, expected);
     assert!(world.has_warned("created without them: retention.bytes"));
