@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 use kafka_lite::error_code::ErrorCode;
 
 use crate::indexed::{ByLeader, Indexed, Queues};
@@ -36,6 +37,7 @@ mod fetching;
 mod inlet;
 mod invariants;
 mod options;
+mod policies;
 mod records;
 pub mod repeats;
 mod returned;
@@ -45,6 +47,7 @@ mod waking;
 
 use inlet::Inlet;
 pub use options::{DownlinkOptions, DownlinkTopics, ORDER_TOPIC, Start, TopicPatterns, matches};
+pub use policies::CleanupPolicy;
 pub use returned::{Returned, fingerprints};
 pub use status::{DownlinkCounters, DownlinkStatus, InletStatus};
 
@@ -85,6 +88,8 @@ pub enum DownlinkOutput {
         topic: String,
         /// Partitions of the topic at the centre.
         partitions: i32,
+        /// Its policy at the centre.
+        policy: CleanupPolicy,
     },
     /// Read committed batches of a local partition, as far as there are any; then `handle_read`.
     Read {
@@ -181,6 +186,7 @@ pub struct Downlink {
     creating: BTreeMap<String, Option<Duration>>,
     /// How topics of the centre were found, as far as it matters; `None` while that is looked up.
     found: BTreeMap<String, Option<Found>>,
+    policies: policies::Policies,
     appends: usize,
     /// Partitions that wait for their turn to append.
     crowded: BTreeSet<SourceKey>,
@@ -226,6 +232,7 @@ impl Downlink {
             created: BTreeMap::new(),
             creating: BTreeMap::new(),
             found: BTreeMap::new(),
+            policies: policies::Policies::default(),
             appends: 0,
             crowded: BTreeSet::new(),
             outputs: VecDeque::new(),
@@ -290,6 +297,7 @@ impl Downlink {
         self.must_create |= self.created.remove(&inlet.local).is_some();
         if self.inlets.values().all(|other| other.topic != inlet.topic) {
             self.link.metadata.unwant(&inlet.topic);
+            self.policies.forget(&inlet.topic);
         }
         self.drive(now);
     }
@@ -334,7 +342,7 @@ impl Downlink {
         let lost = self
             .link
             .handle_closed(now, &mut self.random, connection, cause, reason);
-        self.handle_lost(connection, lost);
+        self.handle_lost(now, connection, lost);
         self.drive(now);
     }
 
@@ -463,6 +471,7 @@ impl Downlink {
             .values()
             .flatten()
             .any(|at| *at <= now.monotonic);
+        self.must_create |= self.policies.timers().any(|at| at <= now.monotonic);
         for id in self.link.overdue(now) {
             self.close(now, id, "request timeout");
         }
@@ -490,7 +499,9 @@ impl Downlink {
         let link = self.link.poll_timeout(self.gate.is_none(), after);
         let creating = self.creating.values().flatten().copied().min();
         let all = [inlets, link, self.gate, creating].into_iter().flatten();
-        all.filter(|at| *at > after).min()
+        all.chain(self.policies.timers())
+            .filter(|at| *at > after)
+            .min()
     }
 
     /// First offset of a local partition that may not be removed; `None` if nothing is brought into
@@ -522,11 +533,11 @@ impl Downlink {
 
     fn close(&mut self, now: &Now, id: ConnectionId, reason: &str) {
         let lost = self.link.close(now, &mut self.random, id, reason);
-        self.handle_lost(id, lost);
+        self.handle_lost(now, id, lost);
     }
 
     /// Requests that will not be answered.
-    fn handle_lost(&mut self, connection: ConnectionId, lost: Vec<Purpose>) {
+    fn handle_lost(&mut self, now: &Now, connection: ConnectionId, lost: Vec<Purpose>) {
         self.fetching.remove(&connection);
         self.sessions.remove(&connection);
         // The broker may come back with another log.
@@ -538,6 +549,11 @@ impl Downlink {
             let keys = match question {
                 Question::Offset(key) => vec![key],
                 Question::Records(keys) | Question::Check(keys) => keys,
+                Question::Policies => {
+                    self.policies
+                        .handle_response(now, &DescribeConfigsResponse::default());
+                    continue;
+                }
             };
             for key in keys {
                 if let Some(inlet) = self.inlets.get_mut(&key) {

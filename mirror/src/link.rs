@@ -96,6 +96,8 @@ pub(crate) enum Question {
     Records(Vec<SourceKey>),
     /// The same, where some are read again. That asks for few bytes, and says nothing of the link.
     Check(Vec<SourceKey>),
+    /// The `cleanup.policy` of topics.
+    Policies,
 }
 
 /// A request that is not answered.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::indexed::{ByLeader, Indexed, Queues};
 use crate::lane::Lane;
-use crate::limits::{KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WRITE_PAUSE};
+use crate::limits::{KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WIDE_KEY_LANES_MAX, WRITE_PAUSE};
 use crate::link::creation::TopicSettings;
 use crate::link::{Link, Purpose};
 use crate::options::{Options, PartitionMapping};
@@ -41,6 +41,7 @@ mod heartbeat;
 mod idle_checks;
 mod invariants;
 mod inventory;
+mod keys;
 mod place;
 mod range;
 mod reach;
@@ -62,8 +63,10 @@ pub use expiry_checks::Expired;
 pub use group::{ReadId, StoredPosition};
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
+pub use keys::Misplaced;
 pub use start::SourceStart;
 use unplaced::Unplaced;
+pub(crate) use verification::configs_request;
 use waking::Fact;
 
 /// The state machine; see the module.
@@ -126,6 +129,8 @@ pub struct Mirror {
     futile_resets: u32,
     /// A source partition goes on as an earlier setting said.
     keeps_mappings: bool,
+    /// See [`Mirror::poll_wide_topic`].
+    wide_topics: BTreeSet<String>,
     /// Counts sends, for the turn of the lowest priority.
     turns: u32,
     /// The lane that sent last, for fairness between equals.
@@ -190,6 +195,7 @@ impl Mirror {
             was_shut: false,
             futile_resets: 0,
             keeps_mappings: false,
+            wide_topics: BTreeSet::new(),
             turns: 0,
             last_sent: None,
             clocks: centre_clock::Clocks::default(),
@@ -268,7 +274,8 @@ impl Mirror {
         };
         match (known, mapping) {
             (Some(lanes), mapping) => {
-                self.keeps_mappings |= !key.is_retry() && start.keeps_mapping(mapping, &key);
+                self.keeps_mappings |=
+                    !key.is_retry() && !self.options.rekeys && start.keeps_mapping(mapping, &key);
                 self.add_lanes(now, key, &start, lanes);
             }
             (None, PartitionMapping::Sticky | PartitionMapping::Preserve) => {
@@ -294,7 +301,10 @@ impl Mirror {
 
     fn add_lanes(&mut self, now: &Now, source: SourceKey, start: &SourceStart, lanes: i32) {
         let target = self.options.target_of(&start.topic);
-        for number in 0..lanes.clamp(1, KEY_LANES_MAX) {
+        if lanes > KEY_LANES_MAX {
+            self.wide_topics.insert(start.topic.clone());
+        }
+        for number in 0..lanes.clamp(1, WIDE_KEY_LANES_MAX) {
             let key = LaneKey {
                 source,
                 lane: number,
@@ -506,7 +516,8 @@ impl Mirror {
         {
             lane.handle_written(now, is_durable);
             if !planted!(ForgetsWrittenLane) {
-                self.due.insert(key);
+                // Lane 0 may wait for the start of this one.
+                self.due.extend([key, LaneKey { lane: 0, ..key }]);
             }
         }
         self.drive(now);

@@ -33,6 +33,8 @@ pub struct Options {
     pub mapping: PartitionMapping,
     /// Whether a target topic that is missing is created.
     pub create_topics: bool,
+    /// A source with one lane changes to the `key` mapping, if that is configured.
+    pub rekeys: bool,
     /// `None` forwards schema ids unchanged.
     pub schemas: Option<crate::schemas::SchemaOptions>,
     /// Codec on the link.
@@ -78,6 +80,7 @@ impl Options {
             spelling: SiteSpelling::default(),
             mapping: PartitionMapping::Sticky,
             create_topics: true,
+            rekeys: false,
             schemas: None,
             compression: Compression::Gzip,
             batch_bytes: limits::BATCH_BYTES_DEFAULT,

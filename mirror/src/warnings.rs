@@ -63,8 +63,8 @@ impl Limit {
                  raise memory or narrow mirror.topics and mirror.downlink.topics"
             }
             Self::TargetPartitions => {
-                "a target topic has more than 64 partitions and only the first 64 are used; set \
-                 mirror.partitions to sticky or preserve"
+                "memory does not suffice for all partitions of a target topic, so only the first \
+                 64 are used; see `sluice status`"
             }
             Self::CentreQuota => {
                 "the centre throttles this gateway and records are delayed; raise the centre's \

@@ -19,11 +19,12 @@ mod arrows;
 use arrows::ARROWS;
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 24] = [
+const CORES: [&str; 25] = [
     "operations/fleet",
     "operations/admin-api",
     "processing/routes",
     "operations/health",
+    "protocols/json",
     "protocols/sparkplug",
     "protocols/http-api",
     "processing/schema",

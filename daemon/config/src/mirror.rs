@@ -53,7 +53,7 @@ const KEYS: &[Key] = &[
         }),
     Key::new("partitions", "sticky", "sticky|preserve|key",
         "Target partition: the same number if the counts are equal, always the same number, or by \
-         key over at most the first 64",
+         key as Kafka's Java producer chooses it",
         |mirror, text| {
             let mappings = [
                 ("sticky", PartitionMapping::Sticky),
@@ -62,6 +62,10 @@ const KEYS: &[Key] = &[
             ];
             set(&mut mirror.mapping, one_of(text, &mappings))
         }),
+    Key::new("rekey", "false", "true|false",
+        "With partitions = \"key\", topics that were forwarded in another way continue by key; \
+         nothing is sent again",
+        |mirror, text| set(&mut mirror.rekeys, boolean(text))),
     Key::array("unredacted", UNSET, "PATTERNS",
         "Topics that it may forward with fields that a transform redacts, or has redacted",
         |mirror, values| set(&mut mirror.unredacted, each(values, pattern))),
@@ -229,6 +233,8 @@ pub struct MirrorConfig {
     pub unredacted: Vec<String>,
     /// `create.topics`
     pub create_topics: bool,
+    /// `rekey`
+    pub rekeys: bool,
     /// `headers`
     pub headers: HeaderFormat,
     /// `compression`
@@ -328,6 +334,7 @@ impl Default for MirrorConfig {
             mapping: PartitionMapping::Sticky,
             unredacted: Vec::new(),
             create_topics: true,
+            rekeys: false,
             headers: HeaderFormat::Binary,
             compression: Compression::Gzip,
             batch_bytes: mirror::limits::BATCH_BYTES_DEFAULT,

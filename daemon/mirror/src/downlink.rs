@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::mirror::MirrorConfig;
 use kafka_lite::error_code::ErrorCode;
-use mirror::downlink::{DownlinkStatus, InletStart, LocalRead};
+use mirror::downlink::{CleanupPolicy, DownlinkStatus, InletStart, LocalRead};
 use mirror::{
     CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now,
     Output, SourceKey, StateRequest, StateResponse,
@@ -101,6 +101,12 @@ impl DownlinkRunner {
         downlink.centre_of(local).map(str::to_owned)
     }
 
+    /// The centre's policy for a local topic that it fills, once that has been requested.
+    pub(super) fn cleanup_policy(&self, local: &str) -> Option<CleanupPolicy> {
+        let downlink = self.downlink.borrow();
+        downlink.cleanup_policy(downlink.centre_of(local)?)
+    }
+
     /// First local offset that must stay; `None` if nothing is brought into the partition.
     pub(super) fn hold_from(&self, key: SourceKey) -> Option<i64> {
         self.downlink.borrow().hold_from(key)
@@ -149,8 +155,12 @@ impl DownlinkRunner {
     fn carry_out(self: &Rc<Self>, output: DownlinkOutput) {
         match output {
             DownlinkOutput::Link(output) => self.carry_out_link(output),
-            DownlinkOutput::CreateTopic { topic, partitions } => {
-                task::spawn(Rc::clone(self).create(topic, partitions));
+            DownlinkOutput::CreateTopic {
+                topic,
+                partitions,
+                policy,
+            } => {
+                task::spawn(Rc::clone(self).create(topic, partitions, policy));
             }
             DownlinkOutput::Read { lane, first_offset } => {
                 self.spawn_for(lane, Rc::clone(self).read(lane, first_offset));
@@ -224,10 +234,20 @@ impl DownlinkRunner {
         });
     }
 
-    async fn create(self: Rc<Self>, topic: String, partitions: i32) {
+    async fn create(self: Rc<Self>, topic: String, partitions: i32, mut policy: CleanupPolicy) {
+        if policy == CleanupPolicy::Unknown
+            && self.shard().settings().mqtt_publish_rules.retains(&topic)
+        {
+            policy = CleanupPolicy::Compact;
+        }
         let message_bytes = mirror::limits::RESPONSE_BYTES_MAX;
-        let made =
-            controller::ensure_partitions(self.shard(), topic.clone(), partitions, message_bytes);
+        let made = controller::ensure_partitions(
+            self.shard(),
+            topic.clone(),
+            partitions,
+            message_bytes,
+            policy.local_configs(),
+        );
         let made = made.await;
         if let Err(code) = &made {
             let error = code.name();
@@ -336,7 +356,11 @@ impl DownlinkRunner {
     async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {
         let (key, partition, name) = (source.key, &source.partition, &self.config().name);
         Box::pin(self.uplink.resume_fetches(source)).await;
-        let claimed = Box::pin(self.uplink.claim_filled(source, topic.clone())).await;
+        let claimed = Box::pin(
+            self.uplink
+                .claim_filled(source, topic.clone(), &self.commands),
+        )
+        .await;
         let Some(claimed) = claimed else { return };
         let cursor = claimed.cursor.as_ref();
         let has_cursor = cursor.is_some_and(|cursor| cursor.next_offset >= 0);

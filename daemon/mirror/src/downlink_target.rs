@@ -9,6 +9,7 @@ use mirror::downlink::Start;
 use mirror::{Claimed, Cursor, SourceKey, StateKey, StateRequest, StateResponse};
 use runtime::task;
 
+use super::commands::Commands;
 use super::connection::Host;
 use super::limits::MIRROR_CLAIM_RETRY;
 use super::runner::Runner;
@@ -21,6 +22,7 @@ impl Runner {
         self: &Rc<Self>,
         source: &Source,
         topic: String,
+        commands: &Commands,
     ) -> Option<Claimed> {
         let (shard, config) = (self.shard(), self.config());
         let mut claimed = source
@@ -53,12 +55,15 @@ impl Runner {
         let stored = self
             .insist(source, StateRequest::Get(key(source.key.topic_id)))
             .await?;
+        // A table is of no use without its older entries.
+        let is_table = source.partition.config().cleanup_policy.is_compact;
         let effect = if let StateResponse::Found(value) = stored
             && let Ok(earlier) = Cursor::decode(&value)
         {
             claimed.cursor = Some(earlier);
             "it continues where it stopped, so the records since then are copied again"
-        } else if exists && config.downlink.start == Start::Earliest {
+        } else if (exists || is_table) && config.downlink.start == Start::Earliest {
+            commands.expect_repeats(source.key);
             "all records that the centre has are copied again"
         } else {
             claimed.cursor = Some(left);

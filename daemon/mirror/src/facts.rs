@@ -3,6 +3,7 @@
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, Selection};
+use health::keys::MisplacedKeys;
 use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
 use mirror::downlink::matches;
 use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
@@ -21,6 +22,18 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
             facts.not_started.push(config.name.clone());
         }
         let runner = service.runner(&config.name);
+        let misplaced = runner
+            .as_ref()
+            .map(|runner| runner.inspect(|mirror, _| mirror.misplaced_keys()));
+        for (target, counts) in misplaced.into_iter().flatten() {
+            facts.misplaced_keys.push(MisplacedKeys {
+                mirror: config.name.clone(),
+                target,
+                used_count: counts.used_count,
+                partition_count: counts.partition_count,
+                is_rekey_off: !config.rekeys,
+            });
+        }
         if let Some(topic) = runner.and_then(|runner| runner.untimed_topic()) {
             facts.untimed.push((config.name.clone(), topic));
         }

@@ -19,6 +19,7 @@ mod fleet;
 mod forward;
 mod handover;
 mod held_back;
+pub mod key_mapping;
 mod letter_writers;
 mod lifecycle;
 pub(crate) mod limits;
@@ -41,6 +42,7 @@ mod schemas;
 pub mod selection;
 mod sources;
 mod state;
+mod tables;
 mod token;
 mod transport;
 pub mod verify;
@@ -161,6 +163,7 @@ impl Service for MirrorService {
 
     fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
         facts::report(self, shard, &mut facts.forwarding);
+        tables::report(self, shard, &mut facts.tables);
         commands::report(self, shard, &mut facts.forwarding.commands);
     }
 

@@ -291,6 +291,7 @@ impl MirrorService {
             spelling,
             mapping: config.mapping,
             create_topics: config.create_topics,
+            rekeys: config.rekeys,
             schemas: config.schemas.options(),
             compression: config.compression,
             batch_bytes: config.batch_bytes,

@@ -275,6 +275,12 @@ impl Runner {
         while let Some(warning) = self.mirror.borrow_mut().poll_warning() {
             warn!(mirror = %self.config.name, "{warning}");
         }
+        while let Some(topic) = self.mirror.borrow_mut().poll_wide_topic() {
+            task::spawn(crate::key_mapping::note_wide_topic(
+                Rc::clone(&self.shard),
+                topic,
+            ));
+        }
         self.list_unrecoverable();
         self.is_draining.set(false);
         self.timer_changed.notify();

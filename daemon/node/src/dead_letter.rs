@@ -18,7 +18,7 @@ pub const TOPIC_SUFFIX: &str = ".dead-letter";
 pub fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> impl Future<Output = bool> {
     task::boxed(async move {
         let message_bytes = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
-        let made = controller::ensure_partitions(shard, name.clone(), 1, message_bytes);
+        let made = controller::ensure_partitions(shard, name.clone(), 1, message_bytes, Vec::new());
         if made.await.is_err() {
             return false;
         }

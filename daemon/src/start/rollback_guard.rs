@@ -131,6 +131,14 @@ fn harm_of_ignoring(condition: Condition, routes: &Routes) -> Option<String> {
              have {} in a rule",
             applied_rule_option(routes.catalog())?
         )),
+        Condition::PayloadFields => routes.has_payload_fields().then(|| {
+            "could not read the stored MQTT rules and redactions, which have {json:…}".to_owned()
+        }),
+        Condition::WideMapping => Some(format!(
+            "would not forward the keys of topic {} that belong beyond the target's first 64 \
+             partitions",
+            mirror_service::key_mapping::wide_topic(routes.catalog())?
+        )),
         Condition::SiteKeys(keys) => Some(format!(
             "would run without mirrors, bridges and MQTT rules, because the applied site settings \
              have keys that it does not know ({})",

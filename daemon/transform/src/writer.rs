@@ -104,7 +104,8 @@ pub(super) async fn send_letters(
     if shard.catalog().topic(&name).is_none() {
         // It takes what other topics refuse for its size.
         let message_bytes = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
-        let created = controller::ensure_partitions(shard, name.clone(), 1, message_bytes).await;
+        let created =
+            controller::ensure_partitions(shard, name.clone(), 1, message_bytes, Vec::new()).await;
         created.map_err(|code| format!("failed to create topic {name}: {}", code.name()))?;
     }
     let (topic, mut delivery) = (find(shard, &name)?, Delivery::new(letters, 0, producer_id));

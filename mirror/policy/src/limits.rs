@@ -330,8 +330,11 @@ pub const SITE_BYTES_MAX: usize = 100;
 /// Bytes of a topic name; Kafka's own bound.
 pub const TOPIC_BYTES_MAX: usize = 249;
 
-/// Target partitions of one topic with the `key` mapping; more lanes cost more reads.
+/// Target partitions of one topic with the `key` mapping, if memory does not allow all of them.
 pub const KEY_LANES_MAX: i32 = 64;
+
+/// The same with enough memory. Each lane reads the whole source partition.
+pub const WIDE_KEY_LANES_MAX: i32 = 4096;
 
 /// Every so many sends the lowest waiting priority has its turn, so that it does not starve.
 pub const LOWEST_PRIORITY_TURN: u32 = 8;

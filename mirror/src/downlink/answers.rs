@@ -33,6 +33,10 @@ impl Downlink {
             return Ok(());
         };
         match question {
+            Question::Policies => {
+                let response = answer.read().unwrap_or_default();
+                self.policies.handle_response(now, &response);
+            }
             Question::Offset(key) => {
                 let response: ListOffsetsResponse<'_> = answer.read()?;
                 self.with_inlet(*key, |downlink, inlet| {

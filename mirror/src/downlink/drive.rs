@@ -52,7 +52,7 @@ impl Downlink {
         }
         if is_open && let Some(id) = self.blocking_fetch(now) {
             let lost = self.link.abandon(now, &mut self.random, id);
-            self.handle_lost(id, lost);
+            self.handle_lost(now, id, lost);
             return self.drive(now);
         }
         self.refresh();
@@ -63,6 +63,7 @@ impl Downlink {
         if !self.link.metadata.is_current() || !std::mem::take(&mut self.must_create) {
             return;
         }
+        self.request_policies(now);
         let mut wanted = Vec::new();
         for (topic, info) in self.link.metadata.topics() {
             let local = self.options.topics.local_of(topic);
@@ -73,14 +74,20 @@ impl Downlink {
                 Some(None) => true,
                 None => false,
             };
-            if partitions > has && !is_waiting {
-                wanted.push((local, partitions));
+            if partitions > has
+                && !is_waiting
+                && let Some(policy) = self.policies.get(topic)
+            {
+                wanted.push((local, partitions, policy));
             }
         }
-        for (topic, partitions) in wanted {
+        for (topic, partitions, policy) in wanted {
             self.creating.insert(topic.clone(), None);
-            self.outputs
-                .push_back(DownlinkOutput::CreateTopic { topic, partitions });
+            self.outputs.push_back(DownlinkOutput::CreateTopic {
+                topic,
+                partitions,
+                policy,
+            });
         }
     }
 

@@ -29,7 +29,7 @@ impl Downlink {
     /// Sends the fetches that may leave.
     pub(super) fn fetch(&mut self, now: &Now) {
         // A topic that is being made will have partitions in a moment.
-        if self.creating.values().any(Option::is_none) {
+        if self.creating.values().any(Option::is_none) || self.policies.is_requesting() {
             return;
         }
         // A leader with a partition that will be ready in a moment is left out.
@@ -66,6 +66,7 @@ impl Downlink {
             let mut leaders = self.ready.0.keys().chain(self.busy.0.keys());
             leaders.any(|address| self.link.ready_connection(address) == Some(id))
                 || needs_leaders && self.link.is_metadata_queued(id)
+                || self.policies.blocked_by == Some(id)
         };
         let long_fetches = self.fetching.iter();
         long_fetches

@@ -166,6 +166,34 @@ impl Lane {
         Switch { is_return, resent }
     }
 
+    /// Whether the centre is known to have exactly the records below the cursor.
+    pub(crate) fn is_drained(&self) -> bool {
+        matches!(self.phase, super::Phase::Flowing)
+            && self.batches.is_empty()
+            && !self.awaits_result()
+    }
+
+    /// Keeps only the cursor and the counters, for the lanes that take this one's place.
+    pub(crate) fn leave_target(&mut self, now: &Now) {
+        assert!(self.is_drained(), "a batch would be sent twice");
+        self.progress = Progress {
+            lanes: 0,
+            target: None,
+            producer: None,
+            shared_epoch: None,
+            next_sequence: 0,
+            acknowledged_offset: None,
+            ..std::mem::take(&mut self.progress)
+        };
+        self.receipts = Receipts {
+            leader_epoch: self.progress.leader_epoch,
+            first_offset: self.receipts.first_offset,
+            covered_offset: -1,
+            ..Receipts::default()
+        };
+        self.restart(now);
+    }
+
     /// Derives the state in memory from the progress again.
     fn restart(&mut self, now: &Now) {
         let version = self.touch();

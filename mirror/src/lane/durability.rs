@@ -30,6 +30,8 @@ pub(crate) struct Durability {
     sparse_delay: Duration,
     /// The offset at which the lane begins is stored, or is about to be.
     has_start: bool,
+    /// It was found in the store.
+    had_start: bool,
 }
 
 impl Durability {
@@ -43,12 +45,18 @@ impl Durability {
             write_at: None,
             sparse_delay: CURSOR_DELAY,
             has_start: true,
+            had_start: true,
         }
     }
 
     /// Sets the configured delay, and whether the lane was found in the store.
     pub(crate) fn configure(&mut self, sparse_delay: Duration, has_start: bool) {
         (self.sparse_delay, self.has_start) = (sparse_delay, has_start);
+        self.had_start = has_start;
+    }
+
+    pub(crate) fn has_durable_start(&self) -> bool {
+        self.had_start || self.durable.version > 0
     }
 
     /// Notes that the lane's start will be stored. Returns whether that is new.

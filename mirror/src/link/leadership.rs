@@ -51,6 +51,7 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
         | Purpose::LogStart(_)
         | Purpose::Verify(_)
         | Purpose::Group
+        | Purpose::Downlink(Question::Policies)
         | Purpose::CopySearch
         | Purpose::CreateTopics => false,
     }

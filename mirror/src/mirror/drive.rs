@@ -10,7 +10,7 @@ use crate::batching::{self, BuildFault, Built};
 use crate::dead_letter::dead_letter;
 use crate::fault::{Fault, Right};
 use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
-use crate::limits::{KEY_LANES_MAX, READ_BYTES_MAX, READS_MAX};
+use crate::limits::{READ_BYTES_MAX, READS_MAX};
 use crate::output::{Output, SourceKey};
 use crate::progress::{Intent, LaneKey, StateKey};
 use crate::time::Now;
@@ -56,6 +56,7 @@ impl Mirror {
             let leader = lane.next_to_send(now).and_then(|_| self.leader_of(&lane));
             self.ready.set((lane.priority, key), leader);
             self.lanes.insert(key, lane);
+            self.finish_rekey(now, key);
             self.refresh();
         }
         self.pump_group(now);
@@ -150,8 +151,9 @@ impl Mirror {
         for target in needed {
             self.need(now, &target);
         }
-        for (key, lanes) in placed {
-            let wanted = usize::try_from(lanes.min(KEY_LANES_MAX)).unwrap_or(1);
+        for (key, partition_count) in placed {
+            let lanes = self.lanes_for(partition_count);
+            let wanted = usize::try_from(lanes).unwrap_or(1);
             if self.lanes.len().saturating_add(wanted) > self.options.lanes_max {
                 // It stays, and is held, until lanes have gone.
                 let unplaced = self.unplaced.get_mut(&key);
@@ -160,12 +162,12 @@ impl Mirror {
                 }
                 continue;
             }
-            if lanes > KEY_LANES_MAX && !key.is_retry() {
+            if lanes < partition_count && !key.is_retry() {
                 self.link.warnings.reach(now, Limit::TargetPartitions);
             }
             self.unplaced_filled.remove(&key);
             if let Some(unplaced) = self.unplaced.remove(&key) {
-                self.add_lanes(now, key, &unplaced.start, lanes.min(KEY_LANES_MAX));
+                self.add_lanes(now, key, &unplaced.start, lanes);
             }
         }
     }
@@ -187,6 +189,9 @@ impl Mirror {
     }
 
     fn advance_phase(&mut self, now: &Now, lane: &mut Lane) {
+        if self.awaits_starts(lane) {
+            return;
+        }
         self.leave_missing_partition(now, lane);
         let metadata = &self.link.metadata;
         let has_shrunk = !matches!(lane.phase, Phase::Placing)
@@ -203,6 +208,9 @@ impl Mirror {
             Phase::Placing => self.place(now, lane),
             Phase::Checking(_) => self.ask_tail(now, lane),
             Phase::Flowing => self.handle_verdict(now, lane),
+        }
+        if self.must_rekey(lane) && lane.is_drained() {
+            return lane.leave_target(now);
         }
         if lane.settle_producer() {
             self.place(now, lane);
@@ -337,7 +345,7 @@ impl Mirror {
         }
         lane.adaptations.refused_times.expire(now);
         let rebuild = lane.next_rebuild();
-        if rebuild.is_none() && !lane.may_read_new(now) {
+        if rebuild.is_none() && (!lane.may_read_new(now) || self.must_rekey(lane)) {
             return;
         }
         let leader = self.leader(now, lane);

@@ -50,6 +50,9 @@ impl SourceStart {
 
     /// First offset of a lane of which nothing is written down.
     pub(super) fn begin(&self) -> i64 {
+        if let Some(first) = self.progress.get(&0).filter(|first| first.target.is_none()) {
+            return first.cursor;
+        }
         let begins = self.progress.values().map(|progress| progress.cursor);
         let first = begins.min().filter(|_| self.lanes().is_none());
         first.unwrap_or(self.log_start_offset)

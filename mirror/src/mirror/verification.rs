@@ -269,7 +269,7 @@ impl Mirror {
     }
 }
 
-pub(super) fn configs_request<'a>(topic: &'a str, keys: &[&'a str]) -> DescribeConfigsRequest<'a> {
+pub(crate) fn configs_request<'a>(topic: &'a str, keys: &[&'a str]) -> DescribeConfigsRequest<'a> {
     DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: TOPIC_RESOURCE,

@@ -4,6 +4,9 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsResponse};
+use kafka_lite::api::describe_configs::{
+    DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
+};
 use kafka_lite::api::fetch::{
     AbortedTransaction, FetchPartition, FetchResponse, FetchableTopicResponse, PartitionData,
 };
@@ -179,6 +182,7 @@ impl Centre {
                 }
                 encode_response(id, version, &response)
             }
+            Request::DescribeConfigs(_) => encode_response(id, version, &configs()),
             Request::ListOffsets(request) => {
                 let wanted = &request.topics[0].partitions[0];
                 let partition = &self.partitions[index(wanted.partition_index)];
@@ -396,6 +400,22 @@ fn offsets(partition_index: i32, offset: i64) -> ListOffsetsResponse<'static> {
 
 fn index(partition: i32) -> usize {
     usize::try_from(partition).expect("a partition")
+}
+
+fn configs() -> DescribeConfigsResponse<'static> {
+    let policy = DescribeConfigsResourceResult {
+        name: "cleanup.policy".into(),
+        value: Some("compact".into()),
+        ..DescribeConfigsResourceResult::default()
+    };
+    DescribeConfigsResponse {
+        results: vec![DescribeConfigsResult {
+            resource_name: TOPIC.into(),
+            configs: vec![policy],
+            ..DescribeConfigsResult::default()
+        }],
+        ..DescribeConfigsResponse::default()
+    }
 }
 
 fn versions() -> ApiVersionsResponse<'static> {

@@ -26,7 +26,7 @@ use centre::Centre;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, patch_base_offset_and_leader_epoch};
-use mirror::downlink::{InletStart, LocalRead, Start};
+use mirror::downlink::{CleanupPolicy, InletStart, LocalRead, Start};
 use mirror::{
     Address, ConnectionId, Cursor, Downlink, DownlinkOptions, DownlinkOutput, DownlinkTopics,
     Found, Now, Output, ProgressTable, Site, SourceKey, StateKey, TargetName,
@@ -140,7 +140,16 @@ impl World {
                     continue;
                 }
                 DownlinkOutput::Link(_) => continue,
-                DownlinkOutput::CreateTopic { topic, partitions } => {
+                DownlinkOutput::CreateTopic {
+                    topic,
+                    partitions,
+                    policy,
+                } => {
+                    // It is unknown after several lost requests.
+                    assert!(matches!(
+                        policy,
+                        CleanupPolicy::Compact | CleanupPolicy::Unknown
+                    ));
                     Task::Created(topic, partitions)
                 }
                 DownlinkOutput::Read { lane, first_offset } => Task::Read(lane, first_offset),

@@ -108,6 +108,8 @@ pub struct ShardFacts {
     pub contested_ids: Vec<(String, Contest)>,
     /// Dropped MQTT messages, and problems of the rules.
     pub mqtt_intake: crate::mqtt::Intake,
+    /// Compacted topics from the centre, and desired state.
+    pub tables: crate::tables::Tables,
     /// Redacted fields that leave or are held back, and readings left behind; only on shard 0.
     pub routes: Vec<crate::Finding>,
     /// The readers of the partitions that it leads.

@@ -15,6 +15,8 @@ use crate::{Facts, Finding};
 pub struct Forwarding {
     /// The commands of the downlinks.
     pub commands: crate::commands::Commands,
+    /// See [`crate::keys`].
+    pub misplaced_keys: Vec<crate::keys::MisplacedKeys>,
     /// Mirrors that are configured and have not loaded their state.
     pub not_started: Vec<String>,
     /// One for each mirror; only on shard 0.
@@ -145,6 +147,8 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
         findings.push(Finding::warning("clock", detail).advise(advice));
     }
     findings.extend(crate::commands::examine(facts));
+    findings.extend(crate::tables::examine(facts));
+    findings.extend(crate::keys::examine(facts));
     findings.extend(dead_letters(facts));
     findings.extend(
         shards(facts)

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::early::{self, EarlyRecords};
 use crate::gap::{self, Delivery, Gap};
+use crate::keys::{self, CopiedField};
 use crate::limits::PART_BYTES;
 use crate::protection::{self, Origin, Protection, Redacted};
 use crate::site::{Destination, Site, Subscription, Uplink, is_within};
@@ -54,6 +55,8 @@ pub struct Baseline {
     /// See [`early::ingest_modules`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ingest_modules: Option<Vec<(String, String)>>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) copied_fields: BTreeSet<CopiedField>,
     /// It stands for a run of an older release with destinations, which had the same transforms.
     #[serde(skip)]
     pub(crate) is_assumed: bool,
@@ -106,6 +109,7 @@ impl Baseline {
         let mut next = Self::outline(site, &site.settings.rules, is_stream);
         (next.protections, next.gaps) = (protection::after(self, site), gap::after(self, site));
         next.early_records = early::after(self, site);
+        next.copied_fields = keys::after(self, site);
         next.ingest_modules = early::ingest_modules(site);
         for uplink in &site.settings.uplinks {
             (next.addresses).push((uplink.destination.clone(), uplink.addresses.clone()));
@@ -117,7 +121,7 @@ impl Baseline {
                     protection.is_about_earlier_records(&uplink.destination);
                 let is_new = match is_for_earlier_records {
                     true => protection::of_input(&self.protections, source, redacted).is_none(),
-                    false => self.is_new(site, protection),
+                    false => !redacted.is_in_key() && self.is_new(site, protection),
                 };
                 let is_older = self.tolerates(&uplink.destination, &topic, protection)
                     || is_new && self.had_selected(uplink, &topic);
@@ -296,6 +300,7 @@ impl Baseline {
         let mut destinations = self.selections.iter().map(|(destination, _)| destination);
         !self.protections.is_empty()
             || !self.gaps.is_empty()
+            || !self.copied_fields.is_empty()
             || !self.early_records.is_empty()
             // The next start may add a redaction and a destination together.
             || !self.selections.is_empty() && catalog.user_topics_count() > 0

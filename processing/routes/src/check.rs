@@ -90,12 +90,19 @@ impl Exposure<'_> {
         };
         let redacts = match redacted {
             Redacted::Unknown => "may redact",
+            Redacted::InKey(_) => "redacts only in values",
             Redacted::Field(_) | Redacted::AllExcept(_) if self.protection.is_in_force(site) => {
                 "redacts"
             }
             Redacted::Field(_) | Redacted::AllExcept(_) => "has redacted so far",
         };
         let cause = match &self.protection.origin {
+            _ if redacted.is_in_key() && self.protection.has_originals => {
+                "mqtt.rules takes a key or a header from the payload, so ".to_owned()
+            }
+            _ if redacted.is_in_key() => {
+                "stored records have a key or a header from their payload, so ".to_owned()
+            }
             _ if self.protection.is_about_earlier_records(destination) => {
                 format!("topic {source} had records before its redaction on ingest began, so ")
             }
@@ -142,6 +149,9 @@ impl Exposure<'_> {
 
     fn advice(&self) -> String {
         let remedy = match self.destination {
+            _ if self.protection.redacted.is_in_key() => {
+                "use another field in the rule, and a new topic if records already have this one; "
+            }
             Destination::Mirror(_) => {
                 "declare the same redaction for that topic and mirror, or leave the topic out of \
                  the mirror's topics; "
@@ -181,6 +191,15 @@ impl Routes {
         let rules = &self.site.settings.publish_rules;
         let topics = self.site.with_derived(topic);
         topics.iter().any(|topic| rules.rule(topic).is_some())
+    }
+
+    /// Whether the stored rules or routes have `{json:…}`, which release 0.5.0 cannot read.
+    #[must_use]
+    pub fn has_payload_fields(&self) -> bool {
+        let mut protections = self.baseline.protections.iter();
+        self.site.settings.rules.reads_payloads()
+            || self.site.history.reads_payloads()
+            || protections.any(|protection| protection.redacted.is_in_key())
     }
 
     /// The catalog that these routes are based on.
@@ -351,7 +370,7 @@ impl Routes {
 
     fn refusal(&self, exposure: &Exposure<'_>) -> String {
         let (way, protection) = (exposure.way(&self.site), exposure.protection);
-        let advice = match protection.is_in_force(&self.site) {
+        let advice = match protection.redacted.is_in_key() || protection.is_in_force(&self.site) {
             true => exposure.advice(),
             false => format!(
                 "keep the redaction on topic {}; {}",

@@ -33,6 +33,7 @@ mod describe;
 mod early;
 mod early_redaction;
 mod gap;
+mod keys;
 mod limits;
 mod protection;
 mod site;

@@ -25,6 +25,8 @@ pub(crate) enum Redacted {
     AllExcept(BTreeSet<String>),
     /// Whatever a module on a mirror removes. That may be nothing, so it only causes warnings.
     Unknown,
+    /// A redacted field that an MQTT rule has copied into keys or headers, where it stays.
+    InKey(String),
 }
 
 impl Redacted {
@@ -45,6 +47,25 @@ impl Redacted {
         }
     }
 
+    pub(crate) const fn is_in_key(&self) -> bool {
+        matches!(self, Self::InKey(_))
+    }
+
+    /// Whether the field at a path from the top is redacted, alone or with an object around it.
+    pub(crate) fn includes(&self, path: &str) -> bool {
+        let names = format!(".{path}.");
+        match self {
+            Self::Field(field) => match field.strip_prefix("$.") {
+                Some(from_top) => names.starts_with(&format!(".{from_top}.")),
+                None => names.contains(&format!(".{field}.")),
+            },
+            Self::AllExcept(kept) => !kept
+                .iter()
+                .any(|kept| names.starts_with(&format!(".{kept}."))),
+            Self::Unknown | Self::InKey(_) => false,
+        }
+    }
+
     fn is_removed_by(&self, transforms: &[&Definition]) -> bool {
         let mut removed = transforms.iter().flat_map(|transform| Self::by(transform));
         removed.any(|removed| match (self, &removed) {
@@ -53,7 +74,7 @@ impl Redacted {
             }
             (Self::AllExcept(kept), Self::AllExcept(other)) => other.is_subset(kept),
             (Self::Unknown, _) => true,
-            (Self::Field(_) | Self::AllExcept(_), _) => false,
+            (Self::Field(_) | Self::AllExcept(_) | Self::InKey(_), _) => false,
         })
     }
 }
@@ -61,7 +82,7 @@ impl Redacted {
 impl fmt::Display for Redacted {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Field(field) => write!(formatter, "the field {field}"),
+            Self::Field(field) | Self::InKey(field) => write!(formatter, "the field {field}"),
             Self::AllExcept(kept) => {
                 let kept = Vec::from_iter(kept.iter().map(String::as_str));
                 write!(formatter, "the fields other than {}", kept.join(", "))
@@ -116,6 +137,21 @@ type Key = (String, Redacted, String);
 type Protections = BTreeMap<Key, Protection>;
 
 impl Protection {
+    /// For a field in keys or headers. Unless a rule still copies it, only stored records have it.
+    pub(crate) fn of_key(topic: &str, path: &str, transform: &str, is_copied: bool) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            redacted: Redacted::InKey(path.to_owned()),
+            origin: Origin::Input,
+            transform: transform.to_owned(),
+            source: topic.to_owned(),
+            mirror: None,
+            has_originals: is_copied,
+            has_earlier_records: !is_copied,
+            has_retained_originals: false,
+        }
+    }
+
     fn key(&self) -> Key {
         (
             self.topic.clone(),
@@ -144,6 +180,7 @@ impl Protection {
     pub(crate) fn is_exposed(&self, site: &Site, destination: &Destination, topic: &str) -> bool {
         let is_stored = match (destination, &self.origin) {
             (Destination::Mirror(_) | Destination::Bridge(_), Origin::DeadLetters(_)) => false,
+            (Destination::RetainedBackup, _) if self.redacted.is_in_key() => false,
             (Destination::RetainedBackup, _) => self.has_originals || self.has_retained_originals,
             _ => self.has_stored_originals(),
         };
@@ -294,6 +331,8 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> Vec<Protection> {
     // Nothing is remembered of a module, since it may never have removed anything.
     let mut remembered = Vec::from_iter(&previous.protections);
     remembered.retain(|earlier| earlier.redacted != Redacted::Unknown || earlier.is_in_force(site));
+    // These are derived anew from the others.
+    remembered.retain(|earlier| !earlier.redacted.is_in_key());
     for earlier in &remembered {
         if !all.contains_key(&earlier.key()) && !planted!(ForgetsRemovedRedactions) {
             all.extend(
@@ -311,6 +350,9 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> Vec<Protection> {
                 }
             }
         }
+    }
+    for protection in crate::keys::protections(previous, site, &Vec::from_iter(all.values())) {
+        merge(&mut all, protection);
     }
     add_derived(&mut all, site);
     all.into_values().collect()

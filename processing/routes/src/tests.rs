@@ -1,6 +1,7 @@
 //! A site for tests, and examples of single changes. `tests/changes.rs` draws sequences of them.
 
 mod changes;
+mod keys;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -120,16 +120,6 @@ pub const BUILTIN_SLICE_BYTES: usize = 16 << 10;
 /// What each record adds to those bytes, so that empty records end a slice too.
 pub const BUILTIN_RECORD_COST_BYTES: usize = 64;
 
-/// Nesting of JSON that a built-in reads, as in `serde_json`. A deeper value counts as malformed.
-pub const JSON_DEPTH_MAX: usize = 128;
-
-/// Start of a value that is not JSON in which `redact` and `keep` look for an object before they
-/// pass it. Searching all of it would find one by chance in large binary values.
-pub const JSON_SEARCH_BYTES: usize = 1 << 10;
-
-/// Members that a built-in can be given: the bits of a mask. More are refused.
-pub const MEMBERS_MAX: usize = 64;
-
 /// Memory charged for a key that a built-in remembers: 56 bytes in a B-tree node that is half full.
 pub const KEY_ENTRY_BYTES: usize = 128;
 

@@ -158,6 +158,8 @@ pub enum Provenance {
     },
     /// In another cluster, and the site may have had it before. It is not delivered.
     Repeated,
+    /// It does not matter: the record is a desired value, which neither expires nor is held.
+    Desired,
 }
 
 /// A message read from a record.
@@ -294,6 +296,12 @@ impl StoredMessage {
         if let Provenance::Remote { has_rule_expiry } = &mut self.provenance {
             *has_rule_expiry = true;
         }
+    }
+
+    /// Whether its publish rule has `retain=true`.
+    #[must_use]
+    pub fn is_desired(&self) -> bool {
+        self.provenance == Provenance::Desired
     }
 
     /// Its whole expiry.

@@ -27,6 +27,12 @@ fn of_incoming(rules: &[Rule]) -> Vec<String> {
     let mut lines = Vec::new();
     for (index, rule) in rules.iter().enumerate() {
         lines.extend(false_wildcard("mqtt.rules", rule.filter()));
+        if let Some(advice) = rule.advice() {
+            lines.push(format!(
+                "mqtt.rules: `$` in `{}` is plain text; {advice}",
+                rule.text()
+            ));
+        }
         if let Some(earlier) = shadowing_rule(rules.split_at(index).0, rule.filter()) {
             lines.push(unreachable("mqtt.rules", rule.text(), earlier.text()));
         }

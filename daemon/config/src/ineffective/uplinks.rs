@@ -61,6 +61,9 @@ fn of_mirror(config: &Config, mirror: &MirrorConfig) -> Vec<String> {
     if mirror.status_topic != default.status_topic && mirror.status_interval.is_none() {
         add("status.topic", "status records; set status.interval");
     }
+    if mirror.rekeys && mirror.mapping != mirror::PartitionMapping::Key {
+        add("rekey", "partitions = \"key\"; set that too");
+    }
     for (key, is_changed) in [
         ("partitions", mirror.mapping != default.mapping),
         ("linger.ms", mirror.linger != default.linger),

@@ -12,7 +12,7 @@ use crate::transform::TransformConfig;
 use crate::uplink::Uplink;
 
 /// Beginnings of the keys of a mirror or bridge that have no part in connecting and logging in.
-const OFFLINE_KEYS: [&str; 21] = [
+const OFFLINE_KEYS: [&str; 22] = [
     "batch.",
     "compression",
     "create.",
@@ -25,6 +25,7 @@ const OFFLINE_KEYS: [&str; 21] = [
     "name",
     "partitions",
     "rate.",
+    "rekey",
     "schemas.topics",
     "site",
     "status.",

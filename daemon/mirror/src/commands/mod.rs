@@ -10,7 +10,7 @@ pub mod held;
 mod readings;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -62,6 +62,8 @@ pub(super) struct Commands {
     guards: RefCell<BTreeMap<SourceKey, Rc<Guard>>>,
     /// See [`established`].
     is_established: bool,
+    /// The partitions that get records which another local topic has had.
+    copied_again: RefCell<BTreeSet<SourceKey>>,
     has_noted_awaited: Cell<bool>,
     /// The end of the wait for the reading of the centre's clock that is due.
     clock_deadline: Cell<Option<Duration>>,
@@ -159,6 +161,7 @@ impl Commands {
                 &uplink.config().name,
                 downlink,
             ),
+            copied_again: RefCell::default(),
             has_noted_awaited: Cell::new(false),
             clock_deadline: Cell::new(None),
             repeat_count: Cell::new(0),
@@ -167,6 +170,11 @@ impl Commands {
 
     fn shard(&self) -> &Rc<Shard> {
         self.uplink.shard()
+    }
+
+    /// To be called before [`Commands::start`] for a partition that is copied once more.
+    pub(super) fn expect_repeats(&self, key: SourceKey) {
+        self.copied_again.borrow_mut().insert(key);
     }
 
     /// Guards a partition from now on, if subscribers read its topic. `topic` is the centre's.
@@ -182,10 +190,15 @@ impl Commands {
         {
             return Ok(());
         }
+        let begins_with_history = self.copied_again.borrow().contains(&source.key)
+            || shard
+                .settings()
+                .mqtt_publish_rules
+                .retains(source.partition.topic());
         let start = start_at(
             shard,
             source.partition.high_watermark(),
-            has_cursor || self.is_established,
+            has_cursor || (self.is_established && !begins_with_history),
         );
         let mirror = self.uplink.config().name.clone();
         let change = move |entry: &mut Entry| {
@@ -232,6 +245,7 @@ impl Commands {
     }
 
     pub(super) fn stop(&self, key: SourceKey) {
+        self.copied_again.borrow_mut().remove(&key);
         let removed = self.guards.borrow_mut().remove(&key);
         if let Some(guard) = removed {
             self.uplink
@@ -278,6 +292,10 @@ impl Commands {
         let rule = settings.mqtt_publish_rules.rule(local);
         let has_rule = routes::current(self.shard()).is_published(local);
         let mut commands = batch::commands(&batch, has_rule)?;
+        if rule.is_some_and(OutgoingRule::retains) {
+            self.mark_desired(&guard, &mut commands);
+            return batch::with_headers(batch, &commands);
+        }
         if let Some(rule) = rule.filter(|rule| rule.topic_source().is_none()) {
             let topics = (guard.centre.0.as_str(), &**local);
             readings::mark_inherited(&self.uplink, rule, topics, &mut commands).await;
@@ -288,6 +306,21 @@ impl Commands {
         self.mark_repeats(source, &guard, rule, &mut commands)
             .await?;
         batch::with_headers(batch, &commands)
+    }
+
+    /// Desired values are never held. Only bridges skip the marked ones.
+    fn mark_desired(&self, guard: &Guard, values: &mut [Command]) {
+        let run_ms = self.run_ms();
+        let repeats = guard.repeats.borrow();
+        for value in values {
+            if repeats.judge(value.centre_offset, value.timestamp_ms, &run_ms)
+                == Some(Repeat::Certain)
+            {
+                value
+                    .added_headers
+                    .push((REPEAT_HEADER, Repeat::Certain.header_value()));
+            }
+        }
     }
 
     async fn wait_for_position(&self, source: &Source, guard: &Guard, position: Position) {

@@ -357,3 +357,6 @@ pub(crate) const MQTT_EXACT_TOPICS_BYTES_MAX: usize = 256;
 
 /// How often a command of unknown age is examined again.
 pub(crate) const MQTT_TIME_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a subscriber checks whether its withheld desired values are available.
+pub(crate) const MQTT_DESIRED_POLL_INTERVAL: Duration = Duration::from_secs(1);

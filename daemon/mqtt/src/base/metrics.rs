@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use mqtt::framing::{FrameStatus, poll_frame};
-use mqtt::mapping::{Mapping, Rule};
+use mqtt::mapping::{Mapping, Rule, Target};
 use mqtt::message::Qos;
 use mqtt::sys::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
@@ -29,6 +29,7 @@ pub(crate) struct MqttMetrics {
     dropped: Cell<u64>,
     not_stored: Cell<u64>,
     expired: Cell<u64>,
+    missing_fields: Cell<u64>,
     refused: Cell<u64>,
     logins_refused: Cell<u64>,
     /// Messages per rule; the last one is the catch-all.
@@ -95,13 +96,16 @@ impl MqttMetrics {
     }
 
     /// A message of this quality goes where this rule says.
-    pub(crate) fn count_publish(&self, qos: Qos, rule: Option<usize>) {
+    pub(crate) fn count_publish(&self, qos: Qos, target: &Target) {
+        if target.lacks_field {
+            add(&self.missing_fields);
+        }
         if let Some(counter) = self.publishes.get(usize::from(qos.level())) {
             add(counter);
         }
         let mut rules = self.rules.borrow_mut();
         let catch_all = rules.len().saturating_sub(1);
-        if let Some((_, count)) = rules.get_mut(rule.unwrap_or(catch_all)) {
+        if let Some((_, count)) = rules.get_mut(target.rule.unwrap_or(catch_all)) {
             *count += 1;
         }
     }
@@ -194,6 +198,7 @@ impl MqttMetrics {
         collector.number(&READS, &[], gauges.subscriber_reads);
         collector.number(&DROPPED, &[], self.dropped.get());
         collector.number(&EXPIRED, &[], self.expired.get());
+        collector.number(&MISSING_FIELDS, &[], self.missing_fields.get());
         collector.number(&NOT_STORED, &[], self.not_stored.get());
         collector.number(&REFUSED, &[], self.refused.get());
         collector.number(&LOGINS_REFUSED, &[], self.logins_refused.get());
@@ -226,6 +231,11 @@ static DELIVERED: Family = Family {
 static EXPIRED: Family = Family {
     name: "sluice_mqtt_deliveries_expired_total",
     help: "Messages that were not sent to an MQTT subscriber because they had expired.",
+    kind: Kind::Counter,
+};
+static MISSING_FIELDS: Family = Family {
+    name: "sluice_mqtt_payload_field_missing_total",
+    help: "MQTT messages whose payload lacks a field that their rule takes for the key or a header.",
     kind: Kind::Counter,
 };
 static SESSIONS: Family = Family {

@@ -97,6 +97,14 @@ limits! {
         "check the uplink, the clock and the subscriber; another one may have had the command";
     COMMAND_RESTORED = "mqtt_command_restored", "holding a command that was waiting in a backup",
         "see `sluice status`";
+    DESIRED = "mqtt_desired", "not retaining a desired value: the index is full",
+        "raise `memory`, or give each site a topic with only its own keys";
+    RETAIN_HEADER = "mqtt_retain_header",
+        "the header mqtt.retain of a Kafka record retains nothing",
+        "write it to a compacted topic whose publish rule has retain=true, or remove the header";
+    RETAINED_OWNED = "mqtt_retained_owned",
+        "ignoring a client's retained message on the topic of a publish rule with retain=true",
+        "clear it with an empty retained message, and write the value to the rule's Kafka topic";
     UNDELIVERABLE = "mqtt_undeliverable", "not delivering a message to an MQTT subscriber",
         "raise the client's Maximum Packet Size, or fix the message";
 }

@@ -23,8 +23,8 @@ use runtime::task;
 use storage::disk::Clock as _;
 
 use crate::base::limits::{
-    MQTT_EARLIER_POLL_INTERVAL, MQTT_EARLIER_STALL_MAX, MQTT_FILTERS_PER_TURN,
-    MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_REMOTE_PAGES,
+    MQTT_DESIRED_POLL_INTERVAL, MQTT_EARLIER_POLL_INTERVAL, MQTT_EARLIER_STALL_MAX,
+    MQTT_FILTERS_PER_TURN, MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_REMOTE_PAGES,
 };
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, coalesce, schedule_save, send, wait_for_room};
@@ -32,6 +32,7 @@ use crate::client::subscribe;
 use crate::log::messages::Deliverable;
 use crate::routing::live::Receiver as _;
 use crate::routing::live::cut::Offsets;
+use crate::state::desired;
 use crate::state::retained::{self, LoadedPage, StateAtCut};
 
 /// The retained messages that a connection still has to send.
@@ -41,6 +42,9 @@ pub(crate) struct Owed {
     /// The oldest first. Messages from after its cut wait.
     stages: RefCell<VecDeque<Stage>>,
     is_sending: Cell<bool>,
+    /// A task waits for withheld desired values.
+    awaits_desired: Cell<bool>,
+    withheld: RefCell<Option<Rc<desired::Withheld>>>,
     /// The retained messages of `$SYS` are due, which [`crate::client::sys`] sends.
     pub(crate) has_statistics: Cell<bool>,
     has_ended: Cell<bool>,
@@ -70,6 +74,8 @@ pub(crate) enum Values {
     Before(i64),
     /// These follow them, since the waiting messages may include their earlier values.
     Since(i64),
+    /// Only the desired values that an earlier stage had to leave out.
+    Withheld,
 }
 
 impl Owed {
@@ -98,7 +104,9 @@ impl Owed {
                 shard.yield_if_due().await;
             }
             for (filter, from) in chunk {
-                let missing = (candidates.next() == Some(true)).then(|| Missing {
+                let may_match =
+                    candidates.next() == Some(true) || !desired::sources(shard, filter).is_empty();
+                let missing = may_match.then(|| Missing {
                     from: (*from).into(),
                     cut,
                 });
@@ -222,7 +230,7 @@ pub(crate) fn start(
             };
             if let Some(Values::Before(time_ms)) = transfer.values() {
                 transfer.send_all().await;
-                subscribe::send_deferred(&shard, &connection, time_ms);
+                subscribe::send_deferred(&shard, &connection, Values::Since(time_ms));
             } else {
                 transfer.wait_for_earlier_messages().await;
                 transfer.send_all().await;
@@ -306,18 +314,54 @@ impl Transfer<'_> {
             .update(self.cut, |stage| stage.snapshot.clone())
             .flatten();
         let from = Arc::clone(&missing.from);
-        let page = retained::load_page(shard, Arc::clone(&filter), from, snapshot, count).await;
+        let mut page = retained::load_page(shard, Arc::clone(&filter), from, snapshot, count).await;
+        let is_late = matches!(self.values(), Some(Values::Withheld));
+        let earlier = owed.withheld.borrow().clone().filter(|_| is_late);
+        let withheld = desired::complete_page(
+            shard,
+            &filter,
+            &missing.from,
+            count,
+            earlier.as_deref(),
+            &mut page,
+        )
+        .await;
         shard.yield_if_due().await;
-        if owed.first(self.cut) != Some((Arc::clone(&filter), missing)) {
+        if owed.first(self.cut) != Some((Arc::clone(&filter), missing.clone())) {
             return;
         }
         let Some(subscription) = deliveries.subscription(&filter) else {
             return owed.backlog.borrow_mut().handle_unsubscribed(&filter);
         };
+        if let Some(withheld) = withheld {
+            owed.backlog.borrow_mut().defer(&filter, &missing.from);
+            self.send_desired_later(withheld.generation);
+            owed.withheld.replace(Some(Rc::new(withheld)));
+        }
         let next = coalesce(shard, self.connection, deliveries, || {
             self.send_page((&filter, &subscription), page)
         });
         owed.backlog.borrow_mut().advance(next);
+    }
+
+    /// Other messages do not wait for the desired values that are withheld in this generation.
+    fn send_desired_later(&self, generation: u64) {
+        if self.deliveries.owed.awaits_desired.replace(true) {
+            return;
+        }
+        let shard = Rc::clone(self.shard);
+        let connection = Rc::clone(self.connection);
+        let deliveries = Rc::clone(self.deliveries);
+        task::spawn(async move {
+            let owed = &deliveries.owed;
+            while !deliveries.has_ended() {
+                task::sleep(MQTT_DESIRED_POLL_INTERVAL).await;
+                if desired::generation(&shard).await != generation && !owed.is_pending() {
+                    owed.awaits_desired.set(false);
+                    return subscribe::send_deferred(&shard, &connection, Values::Withheld);
+                }
+            }
+        });
     }
 
     /// Sends as many messages as the client takes. Returns the topic from which to continue.
@@ -330,7 +374,8 @@ impl Transfer<'_> {
         let deliveries = self.deliveries;
         for (sent_count, message) in page.messages.into_iter().enumerate() {
             let content = &message.stored.message;
-            match self.values() {
+            // The waiting messages include no earlier desired value.
+            match self.values().filter(|_| !message.stored.is_desired()) {
                 Some(Values::Before(time_ms)) if message.stored.timestamp_ms >= time_ms => {
                     deliveries
                         .owed
@@ -340,6 +385,7 @@ impl Transfer<'_> {
                     continue;
                 }
                 Some(Values::Since(time_ms)) if message.stored.timestamp_ms < time_ms => continue,
+                Some(Values::Withheld) => continue,
                 Some(_) | None => {}
             }
             self.needs_window = subscription.quality().min(content.qos) != Qos::AtMostOnce;

@@ -161,8 +161,8 @@ impl<'a> Intake<'a> {
         message: &MessageView<'_>,
     ) -> Result<Location, Obstacle> {
         let (shard, connection) = (self.shard, self.connection);
-        let place = if let Some(place) = cache.place.take().filter(|_| cache.topic == message.topic)
-        {
+        let is_same = cache.topic == message.topic && !cache.target.reads_payload;
+        let place = if let Some(place) = cache.place.take().filter(|_| is_same) {
             place
         } else {
             message.topic.clone_into(&mut cache.topic);
@@ -219,7 +219,7 @@ impl<'a> Intake<'a> {
             }
             admitted = admission.into_admitted();
         }
-        self.base.metrics.count_publish(message.qos, target.rule);
+        self.base.metrics.count_publish(message.qos, target);
         // Only what outlives its batch, or waits for its intent, is copied.
         let packer = &StoredState::of(shard).packer;
         let copy = || packer.borrow_mut().pack(&message, Some(client_id), now_ms);
@@ -425,7 +425,13 @@ fn route(
     }
     let user = connection.proven_user(shard);
     let user = user.as_deref();
-    if !rules::fill_target(shard, target, topic, Publisher { client_id, user }) {
+    if !rules::fill_target(
+        shard,
+        target,
+        topic,
+        Publisher { client_id, user },
+        message.payload,
+    ) {
         refusals::APPEND.reached(format_args!("{topic:?}: its new rule is not in force yet"));
         return Err(Obstacle::Refused(ReasonCode::ServerUnavailable));
     }

@@ -485,8 +485,8 @@ fn resume_retained(
     state
 }
 
-/// Sends a resumed session the retained values from this time on, as if it had subscribed again.
-pub(crate) fn send_deferred(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, since_ms: i64) {
+/// Sends the retained values that an earlier stage has left out, as after another SUBSCRIBE.
+pub(crate) fn send_deferred(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, values: Values) {
     let deliveries = connection.deliveries(shard);
     let filters = Vec::from_iter(deliveries.owed.backlog.borrow().deferred().into_keys());
     if filters.is_empty() || deliveries.has_ended() {
@@ -494,7 +494,7 @@ pub(crate) fn send_deferred(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, 
     }
     let (cut, state) = make_cut(shard, &deliveries, Vec::new(), &filters);
     let cut_id = cut.id;
-    deliveries.owed.select(cut_id, Values::Since(since_ms));
+    deliveries.owed.select(cut_id, values);
     let opening_turn = deliveries.opening_turns.take();
     let response_turn = deliveries.response_turns.take();
     let shard = Rc::clone(shard);

@@ -30,7 +30,7 @@ pub async fn place_of(
     publisher: Publisher<'_>,
     message: &Message,
 ) -> Result<(Location, Target), ErrorCode> {
-    let mut target = rules::target(shard, &message.topic, publisher).ok_or(RULES_POSTPONED)?;
+    let mut target = rules::target(shard, message, publisher).ok_or(RULES_POSTPONED)?;
     let mut refused = ErrorCode::InvalidTopicException;
     for is_last in [false, false, true] {
         match topics::find(shard, &target) {

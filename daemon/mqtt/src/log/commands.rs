@@ -79,7 +79,7 @@ pub fn withhold_restored(
     (name, offset): (PartitionName, i64),
     stored: &StoredMessage,
 ) -> bool {
-    if stored.provenance == Provenance::Local {
+    if stored.provenance == Provenance::Local || stored.is_desired() {
         return false;
     }
     let entry = Entry::decode(shard.catalog().entry(SPACE, &entry_key(name)));

@@ -109,6 +109,8 @@ pub(crate) struct Messages {
     /// The size of the batches that were read.
     pub(crate) log_bytes: usize,
     pub(crate) gone: Gone,
+    /// Its topic holds desired state, so a later record may have replaced a message.
+    pub(crate) is_desired: bool,
 }
 
 /// A read with the memory that this shard has reserved for it.
@@ -427,6 +429,7 @@ async fn fetch_all(
         end: rest.unwrap_or(behind).max(fetched.log_start_offset),
         high_watermark: fetched.high_watermark,
         gone,
+        is_desired: history.rules().outgoing.retains(name),
     };
     Ok(Rc::new(Reserved {
         read,

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use config::Config;
 use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic};
+use mqtt::mapping::Target;
 use mqtt::message::Qos;
 use mqtt::ordering::Turns;
 use mqtt::reason::ReasonCode;
@@ -107,8 +108,8 @@ impl MqttService {
     }
 
     /// Counts a message that a bridge has stored by this rule.
-    pub fn count_bridged(&self, qos: Qos, rule: Option<usize>) {
-        self.base.metrics.count_publish(qos, rule);
+    pub fn count_bridged(&self, qos: Qos, target: &Target) {
+        self.base.metrics.count_publish(qos, target);
     }
 
     /// Ends all connections.
@@ -151,6 +152,7 @@ impl Service for MqttService {
             .recent(shard.clock().now());
         facts.mqtt_intake.slow_subscribers = router::lagging::slow_subscribers(shard);
         facts.mqtt_intake.untimed_command = router::untimed::example(shard);
+        crate::state::desired::report_health(shard, &mut facts.tables);
         rules::report_health(shard, &mut facts.mqtt_intake);
     }
 

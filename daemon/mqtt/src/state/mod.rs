@@ -1,5 +1,6 @@
-//! The stored state of the broker: sessions and retained messages.
+//! The stored state of the broker: sessions, retained messages and desired state.
 
+pub(crate) mod desired;
 pub(crate) mod host;
 pub(crate) mod owner;
 pub(crate) mod retained;
@@ -11,6 +12,7 @@ use std::rc::Rc;
 use mqtt::packed::Packer;
 use node::shard::Shard;
 
+use self::desired::DesiredIndex;
 use self::retained::RetainedIndex;
 use self::sessions::{SessionEvents, Sessions};
 
@@ -18,6 +20,7 @@ use self::sessions::{SessionEvents, Sessions};
 pub(crate) struct StoredState {
     pub(crate) sessions: Sessions,
     pub(crate) retained: RetainedIndex,
+    desired: DesiredIndex,
     /// Copies the messages that are retained or wait for their intent.
     pub(crate) packer: RefCell<Packer>,
     session_events: &'static dyn SessionEvents,
@@ -28,6 +31,7 @@ impl StoredState {
         Self {
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
+            desired: DesiredIndex::new(),
             packer: RefCell::default(),
             session_events,
         }

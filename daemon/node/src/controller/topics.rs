@@ -29,7 +29,7 @@ pub fn ensure_internal_topic(
 }
 
 /// Makes sure that a topic exists and has at least so many partitions; returns how many it has. A
-/// new one takes batches of up to `message_bytes`.
+/// new one takes batches of up to `message_bytes`, and has `configs`.
 ///
 /// # Errors
 /// Why the controller refused or failed to store the change.
@@ -39,6 +39,7 @@ pub fn ensure_partitions(
     name: String,
     partitions: i32,
     message_bytes: usize,
+    configs: Vec<(&'static str, String)>,
 ) -> impl Future<Output = Result<i32, ErrorCode>> {
     task::boxed(async move {
         let topic_id = *uuid::Uuid::new_v4().as_bytes();
@@ -64,12 +65,18 @@ pub fn ensure_partitions(
                 }
                 None => {
                     let bytes = message_bytes.to_string();
+                    let mut all_configs = vec![("max.message.bytes", Some(bytes.as_str()))];
+                    all_configs.extend(
+                        configs
+                            .iter()
+                            .map(|(name, value)| (*name, Some(value.as_str()))),
+                    );
                     let topic = NewTopic {
                         name: &wanted,
                         partitions_count: partitions,
                         replication_factor: -1,
                         assignments: &[],
-                        configs: &[("max.message.bytes", Some(&bytes))],
+                        configs: &all_configs,
                     };
                     Some(planner.create_topic(&topic, topic_id))
                 }

@@ -57,6 +57,10 @@ pub enum Condition {
     CommandOptions,
     /// The applied site settings have an option of release 0.6.0 in an MQTT rule.
     RuleOptions,
+    /// The stored rules or routes have `{json:…}`.
+    PayloadFields,
+    /// A mirror spreads the keys of a topic over more than 64 partitions.
+    WideMapping,
     /// A renewal takes the place of installed files.
     Renewed,
 }
@@ -544,7 +548,7 @@ pub static FEATURES: &[Feature] = &[
     },
     Feature {
         version: "1.53",
-        change: "Applied site settings with `topic=` in a publish rule",
+        change: "Applied site settings with `topic=` or `retain=` in a publish rule",
         compatibility: Compatibility::Required(Requirement {
             name: "rule-options",
             release: [0, 6, 0],
@@ -552,6 +556,39 @@ pub static FEATURES: &[Feature] = &[
         }),
         rollback: "0.5.0 would run without mirrors, bridges and MQTT rules, so it exits with 2",
         fixtures: &["rule-options.tar.xz"],
+    },
+    Feature {
+        version: "1.54",
+        change: "`{json:…}` in the stored MQTT rules, and [copied fields](routes.md) in the routes",
+        compatibility: Compatibility::Required(Requirement {
+            name: "payload-fields",
+            release: [0, 6, 0],
+            condition: Condition::PayloadFields,
+        }),
+        rollback: "0.5.0 could read neither the rules nor the redactions, so it exits with 2",
+        fixtures: &["connector.tar.xz"],
+    },
+    Feature {
+        version: "1.54",
+        change: "[More than 64 lanes](mirror-state.md#wide-mappings) for a source partition of a mirror",
+        compatibility: Compatibility::Required(Requirement {
+            name: "wide-mapping",
+            release: [0, 6, 0],
+            condition: Condition::WideMapping,
+        }),
+        rollback: "0.5.0 would never forward the keys of the further lanes, so it exits with 2",
+        fixtures: &["connector.tar.xz"],
+    },
+    Feature {
+        version: "1.54",
+        change: "Applied site settings with `rekey`",
+        compatibility: Compatibility::Required(Requirement {
+            name: "rekey",
+            release: [0, 6, 0],
+            condition: Condition::SiteKeys(&["rekey"]),
+        }),
+        rollback: "0.5.0 would run without mirrors, bridges and MQTT rules, so it exits with 2",
+        fixtures: &["connector.tar.xz"],
     },
     Feature {
         version: "2",

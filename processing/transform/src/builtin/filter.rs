@@ -2,8 +2,9 @@
 
 use std::cmp::Ordering;
 
-use super::json::{Parsed, Reader, number_of, text_of, trimmed};
-use super::members::Members;
+use json_fields::members::Members;
+use json_fields::reader::{Parsed, Reader, number_of, text_of, trimmed};
+
 use super::variables::{Policy, Variables};
 use super::{Decision, Refusal};
 

@@ -5,9 +5,7 @@
 //! Reading order     [`Builtin`], [`Native`]; `json` and `members`; `redact`, `filter` and `thin`.
 
 mod filter;
-mod json;
 mod key_table;
-mod members;
 mod occurrences;
 mod redact;
 mod redactor;
@@ -18,13 +16,14 @@ mod variables;
 use std::fmt;
 use std::sync::Arc;
 
+use json_fields::limits::JSON_DEPTH_MAX;
+use json_fields::members::Members;
+use json_fields::reader::JsonError;
 use kafka_lite::record_batch::Record;
 use serde::{Deserialize, Serialize};
 
 use self::filter::Filter;
-use self::json::JsonError;
 use self::key_table::KeyTable;
-use self::members::Members;
 pub use self::occurrences::Occurrences;
 use self::redact::Rewrite;
 pub use self::redactor::{Redaction, Redactor};
@@ -35,9 +34,7 @@ use self::variables::Variables;
 use crate::definition::Definition;
 use crate::failure::{Failure, FailureKind};
 use crate::guest::{Slice, Work};
-use crate::limits::{
-    BUILTIN_RECORD_COST_BYTES, BUILTIN_SLICE_BYTES, JSON_DEPTH_MAX, UNSEEN_MEMBER_RECORDS,
-};
+use crate::limits::{BUILTIN_RECORD_COST_BYTES, BUILTIN_SLICE_BYTES, UNSEEN_MEMBER_RECORDS};
 use crate::log::one_line;
 use crate::memory::MemoryPool;
 

@@ -5,8 +5,9 @@
 
 use std::ops::Range;
 
-use super::json::{JsonError, Parsed, Reader, may_hold_object};
-use super::members::{Members, Position};
+use json_fields::members::{Members, Position};
+use json_fields::reader::{JsonError, Parsed, Reader, may_hold_object};
+
 use super::variables::{Policy, Variables};
 use super::{Decision, Refusal};
 

@@ -3,12 +3,12 @@
 //! Invariants        1. a record whose key is not remembered passes, so losing state never drops
 //!                   a record. 2. decisions depend on records alone, never on the broker's clock.
 
+use json_fields::members::Members;
+use json_fields::reader::{number_of, text_of, trimmed};
 use kafka_lite::record_batch::Record;
 
 use super::Decision;
-use super::json::{number_of, text_of, trimmed};
 use super::key_table::KeyTable;
-use super::members::Members;
 use super::variables::{Variables, duration_ms};
 
 /// 2^53: from here on different integers, such as 64-bit status words, parse to the same `f64`.

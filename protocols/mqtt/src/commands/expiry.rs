@@ -39,7 +39,7 @@ pub(crate) fn age_ms(clock: &dyn ExpiryClock, stored: &StoredMessage) -> Option<
         } => clock.remote_now_ms().map(age_at),
         Provenance::Local if stored.client_id.is_some() => Some(by_own_clock()),
         Provenance::Local => Some(local_age_ms(clock, timestamp_ms).unwrap_or_else(by_own_clock)),
-        Provenance::Remote { .. } | Provenance::Repeated => {
+        Provenance::Remote { .. } | Provenance::Repeated | Provenance::Desired => {
             let true_age_ms = clock
                 .confirmed_now_ms()
                 .and_then(|now_ms| now_ms.age_ms(timestamp_ms));

@@ -151,6 +151,12 @@ pub struct History {
 }
 
 impl History {
+    /// Whether it holds a rule with `{json:…}`, which release 0.5.0 cannot read.
+    #[must_use]
+    pub fn reads_payloads(&self) -> bool {
+        self.rules.incoming.reads_payloads() || self.replaced.values().any(Mapping::reads_payloads)
+    }
+
     /// Rules that are not stored, and whose predecessors are unknown.
     #[must_use]
     pub fn unrecorded(rules: Rules) -> Self {

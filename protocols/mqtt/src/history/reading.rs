@@ -16,7 +16,7 @@ use crate::commands::inherited::is_inherited;
 use crate::commands::published::PublishedTopics;
 use crate::filter::{is_topic_name, matches};
 use crate::mapping::{Mapping, OutgoingRule, TopicSource};
-use crate::record::{Provenance, StoredMessage, TOPIC};
+use crate::record::{CLIENT, Provenance, RETAIN, StoredMessage, TOPIC};
 use crate::session::PartitionName;
 
 /// Reads the records of one partition.
@@ -130,6 +130,9 @@ impl Decoder<'_> {
         let rule = span.map_or(self.present_rule, |one| one.meaning.publish_rule.as_ref());
         let is_unnamed = span.is_some_and(|one| one.basis == Basis::Unnamed);
         let rule = rule.filter(|_| self.is_for_bridge || !is_unnamed);
+        // A desired value may be older than its rule.
+        let retaining_rule = self.present_rule.filter(|rule| rule.retains());
+        let rule = retaining_rule.or(rule);
         let is_derived = self.is_derived(batch, record);
         let may_name_itself = !is_derived && (self.has_publishers || rule.is_some());
         let named = may_name_itself
@@ -138,6 +141,7 @@ impl Decoder<'_> {
         let stored = match (named, rule) {
             (named, None) => named,
             (Some(named), Some(_)) if self.is_of_local_client(&named) => Some(named),
+            (_, Some(rule)) if retaining_rule.is_some() => Some(self.desired_value(rule, record)?),
             (named, Some(rule)) => {
                 let mut stored = self.apply_rule(rule, record, named)?;
                 if is_derived {
@@ -147,6 +151,33 @@ impl Decoder<'_> {
             }
         };
         Ok(stored.filter(|stored| stored.provenance != Provenance::Repeated))
+    }
+
+    fn desired_value(
+        &self,
+        rule: &OutgoingRule,
+        record: &Record<'_>,
+    ) -> Result<StoredMessage, UnnamedRecord> {
+        let mut stored = rule.message(self.topic, record).ok_or(UnnamedRecord)?;
+        stored.message.qos = rule.qos();
+        stored.message.retain = true;
+        if let Some(properties) = &mut stored.message.properties {
+            properties.expiry_seconds = None;
+        }
+        // A bridge forwards every record, so it would replay the values that the site has had.
+        if !(self.is_for_bridge && stored.provenance == Provenance::Repeated) {
+            stored.provenance = Provenance::Desired;
+        }
+        Ok(stored)
+    }
+
+    /// Whether a Kafka producer has set the header `mqtt.retain`, which retains nothing.
+    #[must_use]
+    pub fn ignores_retain(&self, record: &Record<'_>) -> bool {
+        let header = |key: &[u8]| { record.headers }.find(|header| header.key == key);
+        header(CLIENT).is_none()
+            && header(RETAIN).is_some_and(|header| header.value != Some(b"false"))
+            && !self.present_rule.is_some_and(OutgoingRule::retains)
     }
 
     /// Whether the present or earlier MQTT rules store such a message in this topic.

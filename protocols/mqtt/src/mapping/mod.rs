@@ -4,7 +4,8 @@
 //!                   catch-all to the topic `mqtt`, so that nothing needs to be configured. A rule
 //!                   is a line: `FILTER -> TOPIC [key=TEMPLATE] [header.NAME=TEMPLATE ...]`. A
 //!                   template may hold `{topic}`, `{client}`, `{user}` and `{1}`, `{2}` ...: what
-//!                   the first, second ... wildcard of the filter stands for.
+//!                   the first, second ... wildcard of the filter stands for. A key or a header
+//!                   may also hold `{json:PATH}`.
 //! What it is not    the creation of topics, and the cap on it: those need the catalog.
 //! Invariants        1. what comes out is a valid Kafka topic name.
 //! Source            docs/reference/mqtt.md#rules.
@@ -51,6 +52,10 @@ pub struct Target {
     partition_key: String,
     /// Headers that the rule adds.
     pub headers: RuleHeaders,
+    /// The next message of the same topic may get another key or other headers.
+    pub reads_payload: bool,
+    /// The payload lacks a field, so the key is the default one or a header is left out.
+    pub lacks_field: bool,
 }
 
 /// Names and values, in one buffer that the next message can reuse.
@@ -62,12 +67,17 @@ pub struct RuleHeaders {
 }
 
 impl RuleHeaders {
-    fn push<'a>(&mut self, name: &str, value: impl Iterator<Item = &'a str>) {
+    /// Adds a header unless `write_value` returns false, and returns whether it did.
+    fn push(&mut self, name: &str, write_value: impl FnOnce(&mut String) -> bool) -> bool {
         let start = self.text.len();
         self.text.push_str(name);
-        self.text.extend(value);
+        if !write_value(&mut self.text) {
+            self.text.truncate(start);
+            return false;
+        }
         self.bounds
             .push([start, start + name.len(), self.text.len()]);
+        true
     }
 
     /// The names and values, in order.
@@ -88,7 +98,11 @@ impl Target {
             key,
             partition_key,
             headers,
+            reads_payload,
+            lacks_field,
         } = other;
+        self.reads_payload = *reads_payload;
+        self.lacks_field = *lacks_field;
         self.rule = *rule;
         self.topic.clone_from(topic);
         self.key.clone_from(key);
@@ -153,16 +167,18 @@ impl Mapping {
         Ok(Self { rules })
     }
 
-    /// Where a message of this topic and client goes.
+    /// Where an empty message of this topic and client goes.
     #[must_use]
     pub fn target(&self, topic: &str, publisher: Publisher<'_>) -> Target {
         let mut target = Target::default();
-        self.fill(&mut target, topic, publisher);
+        self.fill(&mut target, topic, publisher, &[]);
         target
     }
 
-    /// As [`Mapping::target`], in the memory of an earlier target.
-    pub fn fill(&self, target: &mut Target, topic: &str, publisher: Publisher<'_>) {
+    /// Where a message goes, in the memory of an earlier target.
+    pub fn fill(&self, target: &mut Target, topic: &str, publisher: Publisher<'_>, payload: &[u8]) {
+        target.reads_payload = false;
+        target.lacks_field = false;
         target.topic.clear();
         target.key.clear();
         target.partition_key.clear();
@@ -171,7 +187,7 @@ impl Mapping {
         target.rule = self
             .rules
             .iter()
-            .position(|rule| rule.fill(target, topic, publisher));
+            .position(|rule| rule.fill(target, topic, publisher, payload));
         if target.rule.is_none() {
             target.topic.push_str(CATCH_ALL_TOPIC);
             target.key.push_str(topic);
@@ -220,6 +236,12 @@ impl Mapping {
             false => covers(rule.filter(), filter).then_some(false),
         };
         kafka_topic == CATCH_ALL_TOPIC || self.rules.iter().find_map(decides) == Some(true)
+    }
+
+    /// Whether a rule has `{json:…}`.
+    #[must_use]
+    pub fn reads_payloads(&self) -> bool {
+        self.rules.iter().any(Rule::reads_payload)
     }
 
     /// Whether a rule derives the name of its Kafka topic from the message.

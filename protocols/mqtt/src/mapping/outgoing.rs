@@ -35,6 +35,7 @@ pub struct OutgoingRule {
     qos: Qos,
     pub(crate) expiry_seconds: Option<u32>,
     topic_source: Option<TopicSource>,
+    retains: bool,
 }
 
 /// The option `topic=`: what names the message of a record that has the header `mqtt.topic`.
@@ -127,6 +128,24 @@ impl Outgoing {
         self.rules.iter().find(|rule| rule.takes(kafka_topic))
     }
 
+    /// Whether a Kafka topic holds desired state.
+    #[must_use]
+    pub fn retains(&self, kafka_topic: &str) -> bool {
+        self.rule(kafka_topic).is_some_and(OutgoingRule::retains)
+    }
+
+    /// Whether an MQTT topic belongs to the rule of a Kafka topic even while it has no record. That
+    /// holds for keys of one level, so that `plant/{key}` does not take all topics of the plant.
+    #[must_use]
+    pub fn owns(&self, kafka_topic: &str, mqtt_topic: &str) -> bool {
+        let depth = |topic: &str| topic.matches('/').count();
+        self.rule(kafka_topic).is_some_and(|rule| {
+            rule.parts != [Part::Key]
+                && rule.may_name(kafka_topic, mqtt_topic)
+                && depth(&rule.fill(kafka_topic, "")) == depth(mqtt_topic)
+        })
+    }
+
     /// Returns whether records of this Kafka topic may become messages that `filter` matches.
     #[must_use]
     pub fn may_feed(&self, kafka_topic: &str, filter: &str) -> bool {
@@ -174,6 +193,12 @@ impl OutgoingRule {
         self.topic_source
     }
 
+    /// The option `retain=true`: the last record of each key is a retained message.
+    #[must_use]
+    pub fn retains(&self) -> bool {
+        self.retains
+    }
+
     /// Those of its options that release 0.5.0 does not know.
     #[must_use]
     pub fn later_options(&self) -> Vec<String> {
@@ -181,7 +206,8 @@ impl OutgoingRule {
             TopicSource::Rule => "topic=rule",
             TopicSource::Header => "topic=header",
         });
-        topic.into_iter().map(str::to_owned).collect()
+        let retain = self.retains.then_some("retain=true");
+        topic.into_iter().chain(retain).map(str::to_owned).collect()
     }
 
     /// Whether some key would give a record of this Kafka topic this MQTT topic.
@@ -213,8 +239,17 @@ impl OutgoingRule {
             qos: Qos::AtLeastOnce,
             expiry_seconds: None,
             topic_source: None,
+            retains: false,
         };
         words.try_for_each(|word| rule.read_option(word))?;
+        if rule.retains && rule.expiry_seconds.is_some() {
+            return Err(
+                "retain=true takes no expiry: a value holds until it is replaced".to_owned(),
+            );
+        }
+        if rule.retains && rule.topic_source == Some(TopicSource::Header) {
+            return Err("retain=true takes no topic=header: the key names the topic".to_owned());
+        }
         if !is_topic_name(&rule.fill("t", "k")) {
             return Err(format!("`{template}` is not a valid MQTT topic"));
         }
@@ -237,8 +272,9 @@ impl OutgoingRule {
             }
             Some(("topic", "rule")) => self.topic_source = Some(TopicSource::Rule),
             Some(("topic", "header")) => self.topic_source = Some(TopicSource::Header),
+            Some(("retain", "true")) => self.retains = true,
             _ => {
-                let options = "topic=rule, topic=header, qos=0, qos=1 or expiry=TIME";
+                let options = "retain=true, topic=rule, topic=header, qos=0, qos=1 or expiry=TIME";
                 return Err(format!("`{word}`: {options} is expected"));
             }
         }
@@ -389,6 +425,8 @@ mod tests {
             ("a -> b expiry=0s", "such as 30s"),
             ("a -> b expiry=99999d", "such as 30s"),
             ("a -> b expiry=1s expiry=2s", "second expiry"),
+            ("a -> b retain=true expiry=2s", "no expiry"),
+            ("a -> b topic=header retain=true", "no topic=header"),
         ] {
             let error = Outgoing::parse(text).unwrap_err().to_string();
             assert!(error.contains(word), "{text}: {error}");

@@ -4,7 +4,7 @@ use kafka_lite::catalog::{check_topic_name, is_internal};
 use thiserror::Error;
 
 use super::compare::{intersection, matches_pattern};
-use super::template::{Filling, Template};
+use super::template::{Filling, Template, foreign_placeholder};
 use super::{CATCH_ALL_TOPIC, Publisher, Target};
 use crate::filter::{captures, diverge, is_topic_filter, overlap};
 use crate::limits::{RULE_HEADERS_MAX, RULES_MAX};
@@ -47,7 +47,10 @@ impl Rule {
     pub(super) fn parse(line: &str) -> Result<Self, RuleError> {
         Self::read(line).map_err(|reason| RuleError::Line {
             line: line.to_owned(),
-            reason,
+            reason: match advice(line) {
+                Some(advice) => format!("{reason}; {advice}"),
+                None => reason,
+            },
         })
     }
 
@@ -99,7 +102,13 @@ impl Rule {
     }
 
     /// Fills an empty target if the rule matches the message, and returns whether it does.
-    pub(super) fn fill(&self, target: &mut Target, topic: &str, publisher: Publisher<'_>) -> bool {
+    pub(super) fn fill(
+        &self,
+        target: &mut Target,
+        topic: &str,
+        publisher: Publisher<'_>,
+        payload: &[u8],
+    ) -> bool {
         if diverge(&self.filter, topic) {
             return false;
         }
@@ -112,11 +121,34 @@ impl Rule {
             wildcards,
         };
         put_valid_name(&mut target.topic, self.topic.fill(&filling));
-        target.key.extend(self.key.fill(&filling));
+        target.reads_payload = self.reads_payload();
+        if !self.key.write(&filling, payload, &mut target.key) {
+            topic.clone_into(&mut target.key);
+            target.lacks_field = true;
+        }
         for (name, template) in &self.headers {
-            target.headers.push(name, template.fill(&filling));
+            let write_value = |text: &mut String| template.write(&filling, payload, text);
+            target.lacks_field |= !target.headers.push(name, write_value);
         }
         true
+    }
+
+    /// The paths of the payload's fields that it copies into the key or into headers.
+    pub fn payload_paths(&self) -> impl Iterator<Item = &str> {
+        let headers = self.headers.iter().map(|(_, template)| template);
+        headers.chain([&self.key]).flat_map(Template::payload_paths)
+    }
+
+    /// Whether it has such a path.
+    #[must_use]
+    pub fn reads_payload(&self) -> bool {
+        self.payload_paths().next().is_some()
+    }
+
+    /// What to write instead of another product's placeholder, which counts as plain text here.
+    #[must_use]
+    pub fn advice(&self) -> Option<String> {
+        advice(&self.text)
     }
 
     /// The names of its headers that contain `{user}`.
@@ -185,8 +217,18 @@ impl Rule {
     }
 }
 
+fn advice(line: &str) -> Option<String> {
+    let (_filter, target) = line.split_once("->")?;
+    foreign_placeholder(target)
+}
+
 fn read_topic(text: &str, wildcards: usize) -> Result<Template, String> {
     let template = Template::parse(text, wildcards)?;
+    if template.payload_paths().next().is_some() {
+        return Err(format!(
+            "topic `{text}`: only a key or a header can come from the payload"
+        ));
+    }
     let fixed = template.fixed_text();
     let is_legal = |sign: char| sign.is_ascii_alphanumeric() || matches!(sign, '.' | '_' | '-');
     if !fixed.chars().all(is_legal) {

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use json_fields::Path;
+
 use super::Publisher;
 
 /// Text and places, in their order.
@@ -18,6 +20,7 @@ enum Part {
     User,
     /// Number of a wildcard, from 0.
     Wildcard(usize),
+    Json(Path),
 }
 
 /// What fills the places.
@@ -48,14 +51,31 @@ impl Template {
         Ok(Self { parts })
     }
 
-    /// The text of one message, in pieces.
+    /// The text of one message, in pieces, without the fields of its payload.
     pub(super) fn fill<'a>(&'a self, filling: &'a Filling<'a>) -> impl Iterator<Item = &'a str> {
-        self.parts.iter().map(|part| match part {
-            Part::Text(text) => text,
-            Part::Topic => filling.topic,
-            Part::Client => filling.publisher.client_id,
-            Part::User => filling.publisher.user.unwrap_or_default(),
-            Part::Wildcard(number) => filling.wildcards.get(*number).copied().unwrap_or(""),
+        self.parts.iter().map(|part| part.text(filling))
+    }
+
+    /// Appends the text of one message. False if it stops at a field that the payload lacks.
+    pub(super) fn write(&self, filling: &Filling<'_>, payload: &[u8], output: &mut String) -> bool {
+        for part in &self.parts {
+            if let Part::Json(path) = part {
+                match path.text(payload, &mut Vec::new()) {
+                    Some(text) => output.push_str(text),
+                    None => return false,
+                }
+            } else {
+                output.push_str(part.text(filling));
+            }
+        }
+        true
+    }
+
+    /// The paths of its `{json:…}`.
+    pub(super) fn payload_paths(&self) -> impl Iterator<Item = &str> {
+        self.parts.iter().filter_map(|part| {
+            let Part::Json(path) = part else { return None };
+            Some(path.as_str())
         })
     }
 
@@ -115,8 +135,47 @@ impl Template {
     }
 }
 
+/// Advice about the first placeholder of another product, such as `$1` or `$.id`.
+pub(super) fn foreign_placeholder(text: &str) -> Option<String> {
+    let is_of_path = |sign: &char| sign.is_alphanumeric() || matches!(sign, '.' | '_' | '-');
+    let advice = |rest: &str| match rest.as_bytes() {
+        [b'1'..=b'9', ..] => {
+            let number = String::from_iter(rest.chars().take_while(char::is_ascii_digit));
+            Some(format!(
+                "for a wildcard of the filter, write {{{number}}} instead of ${number}"
+            ))
+        }
+        [b'.', ..] => {
+            let path = String::from_iter(rest.chars().skip(1).take_while(is_of_path));
+            Some(format!(
+                "for a field of the payload, write {{json:{path}}} instead of $.{path}"
+            ))
+        }
+        [b'{', ..] => Some("write a placeholder without `$`, as in {1} or {json:id}".to_owned()),
+        _ => None,
+    };
+    text.replace("{json:$", "")
+        .split('$')
+        .skip(1)
+        .find_map(advice)
+}
+
 impl Part {
+    fn text<'a>(&'a self, filling: &Filling<'a>) -> &'a str {
+        match self {
+            Self::Text(text) => text,
+            Self::Topic => filling.topic,
+            Self::Client => filling.publisher.client_id,
+            Self::User => filling.publisher.user.unwrap_or_default(),
+            Self::Wildcard(number) => filling.wildcards.get(*number).copied().unwrap_or(""),
+            Self::Json(_) => "",
+        }
+    }
+
     fn parse(name: &str, wildcards: usize) -> Result<Self, String> {
+        if let Some(path) = name.strip_prefix("json:") {
+            return Path::parse(path).map(Self::Json);
+        }
         match name {
             "topic" => return Ok(Self::Topic),
             "client" => return Ok(Self::Client),
@@ -131,7 +190,7 @@ impl Part {
             Some(number) if number < wildcards => Ok(Self::Wildcard(number)),
             Some(_) => Err(format!("{{{name}}}: the filter has {wildcards} wildcards")),
             None => Err(format!(
-                "{{{name}}}: {{topic}}, {{client}}, {{user}} or a number is expected"
+                "{{{name}}}: {{json:PATH}}, {{topic}}, {{client}}, {{user}} or a number is expected"
             )),
         }
     }

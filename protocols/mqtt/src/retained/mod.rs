@@ -25,6 +25,7 @@
 mod ahead;
 mod backlog;
 mod cuts;
+mod desired;
 mod entry;
 mod search;
 mod snapshot;
@@ -46,6 +47,7 @@ use smallvec::SmallVec;
 
 pub use self::cuts::AcceptedValue;
 use self::cuts::{Effect, OpenCuts};
+pub use self::desired::{Desired, DesiredPage, DesiredValue};
 use self::entry::{Entry, EntryPool, NO_OFFSET};
 use self::snapshot::Replaced;
 pub use self::snapshot::Snapshot;

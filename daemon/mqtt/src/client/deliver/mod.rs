@@ -378,7 +378,7 @@ impl Deliveries {
             let registration = self
                 .registration
                 .get()
-                .filter(|it| !it.awaits_time(*name))?;
+                .filter(|it| !it.awaits_centre(*name))?;
             let next = registration.cursor(*name)?;
             Some((end - next).max(0))
         };

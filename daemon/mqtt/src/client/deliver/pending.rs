@@ -119,7 +119,7 @@ pub(super) fn serve(
     };
     let mut handled = 0;
     // A partition that waits for the window is not overtaken by the others.
-    let read = read.filter(|_| deliveries.turn.used_bytes() == 0);
+    let read = read.filter(|read| deliveries.turn.used_bytes() == 0 && !read.is_desired);
     match (context.sendable(), read) {
         (Some(Ok(Pending { offsets, .. })), Some(read))
             if read.holds(offsets.start) && !context.follows_retained(offsets.start) =>

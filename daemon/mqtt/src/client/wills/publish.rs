@@ -161,14 +161,14 @@ impl Publication for RoutedWill<'_> {
         let client_id = Arc::clone(self.client_id);
         let place = self.place;
         let qos = self.will.message.qos;
-        let rule = self.target.rule;
+        let target = self.target.clone();
         let retained = self.retained.take();
         let completed = async move {
             let offset = match result.await {
                 Ok(appended) => appended.base_offset,
                 Err(fault) => return failed(&shard, &client_id, place, &fault),
             };
-            BaseState::of(&shard).metrics.count_publish(qos, rule);
+            BaseState::of(&shard).metrics.count_publish(qos, &target);
             let messages = Vec::from_iter(retained.map(|message| (offset, message)));
             match retained::retain(&shard, place, messages).await {
                 Ok(()) => Appended::At(offset),

@@ -51,7 +51,7 @@ async fn prepare(
     sessions::wait_until_loaded(shard).await;
     let (message, user) = (&will.message, will.user_name());
     rules::settled(shard).await;
-    let target = rules::target(shard, &message.topic, Publisher { client_id, user });
+    let target = rules::target(shard, message, Publisher { client_id, user });
     let mut target = target.ok_or("the rule for its transform is not in force yet")?;
     let is_refused = topics::find(shard, &target) == topics::Found::Refused;
     if is_refused && rules::may_fall_back(shard, &target.topic) {

@@ -20,6 +20,7 @@ use config::Config;
 use mqtt::commands::published::PublishedTopics;
 use mqtt::history::{Bypassed, Decoder, History, Rules, SPACE};
 use mqtt::mapping::{Publisher, Target};
+use mqtt::message::Message;
 use mqtt::session::PartitionName;
 use node::ingest::{deployment, topic_transforms};
 use node::shard::Shard;
@@ -170,9 +171,20 @@ pub async fn enter(shard: &Rc<Shard>) -> Appending {
 
 /// Where a message goes. `None` if a postponed change would give it to a transform on ingest, which
 /// may already have left its old topic.
-pub(crate) fn target(shard: &Rc<Shard>, topic: &str, publisher: Publisher<'_>) -> Option<Target> {
+pub(crate) fn target(
+    shard: &Rc<Shard>,
+    message: &Message,
+    publisher: Publisher<'_>,
+) -> Option<Target> {
     let mut target = Target::default();
-    fill_target(shard, &mut target, topic, publisher).then_some(target)
+    fill_target(
+        shard,
+        &mut target,
+        &message.topic,
+        publisher,
+        &message.payload,
+    )
+    .then_some(target)
 }
 
 /// As [`target`], in the memory of an earlier one.
@@ -181,6 +193,7 @@ pub(crate) fn fill_target(
     target: &mut Target,
     topic: &str,
     publisher: Publisher<'_>,
+    payload: &[u8],
 ) -> bool {
     let state = refreshed(shard);
     state
@@ -188,7 +201,7 @@ pub(crate) fn fill_target(
         .borrow()
         .rules()
         .incoming
-        .fill(target, topic, publisher);
+        .fill(target, topic, publisher, payload);
     if !state.history.borrow().rules().outgoing.is_empty() {
         let published = PUBLISHED.get_or_init(PublishedTopics::default);
         published.insert(publisher.client_id.as_bytes(), topic);

@@ -110,7 +110,7 @@ async fn pass_earlier_messages(
         };
         let mut pause = DownloadPause::default();
         while is_catching_up()
-            && !registration.awaits_time(name)
+            && !registration.awaits_centre(name)
             && registration.cursor(name).is_some_and(|next| next < end)
         {
             pause.wait().await;

@@ -21,7 +21,7 @@ pub(crate) mod spread;
 pub(crate) mod untimed;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -47,6 +47,7 @@ use crate::base::partitions::name_of;
 use crate::log::fetch::Unreadable;
 use crate::log::messages::{Messages, Wanted, read_wanted};
 use crate::routing::RoutingState;
+use crate::state::desired;
 
 /// The records that wait in the log for a subscriber, apart from shared subscriptions.
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,6 +101,8 @@ pub(crate) struct Router {
     checkpoints: checkpoint::CheckpointState,
     lagging: Lagging,
     untimed: untimed::Untimed,
+    /// The partitions whose desired values were withheld at the last read.
+    withheld: RefCell<BTreeSet<PartitionName>>,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
     dispatchers: Dispatchers,
     spread: CachedSpread,
@@ -358,5 +361,26 @@ pub(crate) async fn read_pending(
     router.report(Backpressure::begin_subscriber_read);
     let wanted = read_wanted(shard, place, pending, is_wanted).await;
     router.report(Backpressure::end_subscriber_read);
-    wanted
+    match wanted? {
+        Some(wanted)
+            if wanted
+                .messages
+                .iter()
+                .any(|(_, message)| message.stored.is_desired()) =>
+        {
+            Ok(Box::pin(select_latest(shard, name_of(place), wanted)).await)
+        }
+        other => Ok(other),
+    }
+}
+
+/// Leaves out replaced desired values. `None` while the partition is withheld.
+async fn select_latest(shard: &Rc<Shard>, name: PartitionName, wanted: Wanted) -> Option<Wanted> {
+    let withheld = &router(shard).withheld;
+    let Some(messages) = desired::latest(shard, name, wanted.messages).await else {
+        withheld.borrow_mut().insert(name);
+        return None;
+    };
+    withheld.borrow_mut().remove(&name);
+    Some(Wanted { messages, ..wanted })
 }

@@ -41,9 +41,11 @@ impl Registration {
         untimed.borrow_mut().remove(&(self.id, name));
     }
 
-    /// Whether it is in [`Self::wait_for_time`] for this partition.
-    pub(crate) fn awaits_time(&self, name: PartitionName) -> bool {
+    /// Whether it is in [`Self::wait_for_time`] for this partition, or waits for its desired
+    /// values. Either can last as long as an outage of the uplink.
+    pub(crate) fn awaits_centre(&self, name: PartitionName) -> bool {
         self.router.untimed.borrow().contains_key(&(self.id, name))
+            || self.router.withheld.borrow().contains(&name)
     }
 }
 

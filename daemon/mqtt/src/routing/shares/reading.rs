@@ -180,7 +180,7 @@ impl Subscriber for Group {
         let source = self.sources.borrow().get(&name).cloned();
         let idle = source.as_ref().filter(|source| !source.is_reading.get());
         let count = idle
-            .zip(read)
+            .zip(read.filter(|read| !read.is_desired))
             .and_then(|(source, read)| give_at_once(shard, &self, source, read));
         let is_done = count.is_some()
             && self

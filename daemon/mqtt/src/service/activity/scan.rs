@@ -17,6 +17,7 @@ use runtime::task;
 use storage::disk::Clock as _;
 
 use super::state;
+use crate::base::refusals;
 use crate::log::rules;
 
 /// Bytes of one read; a larger batch comes whole.
@@ -118,6 +119,9 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
             && let Some(topic) = decoder.topic(batch, record)
         {
             tables.handle_message(&topic, (name, record.offset), record.timestamp, now_ms);
+            if decoder.ignores_retain(record) {
+                refusals::RETAIN_HEADER.reached(format_args!("MQTT topic {topic:?}"));
+            }
             if clears_retained(record) {
                 tables.handle_cleared(&topic, (name, record.offset));
             }

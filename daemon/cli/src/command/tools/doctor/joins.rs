@@ -12,6 +12,11 @@ use health::Finding;
 use mirror::PartitionMapping;
 use mirror::limits::KEY_LANES_MAX;
 use mirror::options::sticky_partition;
+use mirror::origin::origins;
+
+use super::rights::Subject;
+use super::sample::Sampler;
+use super::shared_keys::Leaders;
 
 /// Topics that a warning names; it counts the others.
 const NAMED_TOPICS_MAX: usize = 10;
@@ -96,6 +101,56 @@ pub(super) fn examine(
     findings.into_iter().flatten().collect()
 }
 
+/// The targets whose keys are not where Kafka's producers put them. A fleet's own topics are like
+/// that on purpose, so it is a warning only if a sample has the keys of such a producer.
+pub(super) fn misplaced_keys(
+    subject: &Subject<'_>,
+    target_counts: &BTreeMap<String, i32>,
+    leaders: &Leaders,
+    sampler: &mut Sampler<'_>,
+) -> Option<Finding> {
+    let mirror = subject.mirror;
+    let status = subject
+        .status
+        .filter(|_| mirror.mapping != PartitionMapping::Key)?;
+    let mut suspects = BTreeMap::new();
+    for placement in placements(&status.lanes, target_counts).into_values() {
+        let keeps_hashes = placement.source_count.checked_rem(placement.target_count) == Some(0);
+        if !keeps_hashes && !placement.is_by_key() {
+            suspects.extend(leaders.get_key_value(placement.target_topic));
+        }
+    }
+    sampler.plan(suspects.values().map(|leaders| leaders.len()).sum());
+    let mut shared = Vec::new();
+    for (&topic, leaders) in &suspects {
+        let mut has_producer = false;
+        let sampled = sampler.read(topic, leaders, &mut |record| {
+            has_producer |= record.key.is_some() && origins(record.headers).next().is_none();
+            !has_producer
+        });
+        shared.extend(has_producer.then(|| topic.clone()));
+        if sampled.is_err() {
+            break;
+        }
+    }
+    let name = format!("key placement {}", mirror.name);
+    let cause = "the mirror does not put keys in the partitions that Kafka's producers choose";
+    let finding = if let Some(topics) = list(shared) {
+        let harm = "joins and the order by key fail";
+        Finding::warning(
+            &name,
+            format!("{cause}, and another producer writes to {topics}: {harm}"),
+        )
+    } else {
+        let topics = list(suspects.into_keys().cloned().collect())?;
+        Finding::ok(
+            &name,
+            format!("{cause}, which matters if they share or join {topics}"),
+        )
+    };
+    Some(finding.advise(health::keys::REKEY_ADVICE))
+}
+
 fn broken_joins(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Finding> {
     // A target without {topic} merges the topics, so there is nothing to join.
     if !mirror.target.is_reversible() {
@@ -136,7 +191,8 @@ fn broken_joins(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Fi
 fn grown_targets(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Finding> {
     let site = mirror.site_name();
     let has_grown = |placement: &&Placement<'_>| match mirror.mapping {
-        PartitionMapping::Key => placement.has_too_few_lanes(),
+        // `status` reports a single lane, which has a better remedy.
+        PartitionMapping::Key => placement.is_by_key() && placement.has_too_few_lanes(),
         PartitionMapping::Sticky => {
             !mirror.target.has_site() && !placement.is_by_key() && placement.is_outgrown(&site)
         }

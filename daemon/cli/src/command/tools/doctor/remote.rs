@@ -165,6 +165,12 @@ fn examine_mirror(subject: &Subject<'_>, own_cluster: Option<&str>) -> Vec<Findi
                 &mut controller,
                 &mut Sampler::new(&open),
             ));
+            findings.extend(joins::misplaced_keys(
+                subject,
+                &targets.partition_counts,
+                &targets.leader_addresses,
+                &mut Sampler::new(&open),
+            ));
             judge(&name, &address, &targets)
         }
         Err(problem) => Finding::failed(&name, problem.detail).advise(problem.advice),

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use super::json::{Parsed, Reader, Text};
 use crate::limits::MEMBERS_MAX;
+use crate::reader::{Parsed, Reader, Text};
 
 /// Begins a path that counts only from the top of a document, as in JSONPath.
 const TOP_PREFIX: &str = "$.";
@@ -19,21 +19,23 @@ type Mask = u64;
 
 /// The paths that lead through the value being read, and how many of their bytes are matched.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Position {
+pub struct Position {
     paths: Mask,
     matched_bytes: usize,
 }
 
 impl Position {
     /// Whether a wanted member can be inside the value.
-    pub(super) fn is_on_path(self) -> bool {
+    #[must_use]
+    #[inline]
+    pub fn is_on_path(self) -> bool {
         self.paths != 0
     }
 }
 
 /// Members by path, and which of them have occurred.
 #[derive(Debug)]
-pub(super) struct Members {
+pub struct Members {
     paths: Vec<String>,
     /// Those that are also names at any depth.
     anywhere: Mask,
@@ -44,7 +46,7 @@ pub(super) struct Members {
 
 impl Members {
     /// Members that count from the top of a document only.
-    pub(super) fn at_paths<'a>(list: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+    pub fn at_paths<'a>(list: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         Self::at_any_depth(list).map(|members| Self {
             anywhere: 0,
             ..members
@@ -52,20 +54,15 @@ impl Members {
     }
 
     /// Members that have one of these as their path or, unless it begins with `$.`, as their name.
-    pub(super) fn at_any_depth<'a>(
-        list: impl IntoIterator<Item = &'a str>,
-    ) -> Result<Self, String> {
+    pub fn at_any_depth<'a>(list: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         let (mut paths, mut anywhere, mut seen) = (Vec::new(), 0, 0);
         for written in list.into_iter().map(str::trim) {
             if paths.len() == MEMBERS_MAX {
                 return Err(format!("at most {MEMBERS_MAX} members can be named"));
             }
             seen |= Mask::from(written.ends_with(RARE_SUFFIX)) << paths.len();
-            let written = written.strip_suffix(RARE_SUFFIX).unwrap_or(written);
-            check_path(written)?;
-            let path = written.strip_prefix(TOP_PREFIX);
-            anywhere |= Mask::from(path.is_none()) << paths.len();
-            paths.push(path.unwrap_or(written).to_owned());
+            anywhere |= Mask::from(!written.starts_with(TOP_PREFIX)) << paths.len();
+            paths.push(checked_path(written)?.to_owned());
         }
         Ok(Self {
             paths,
@@ -76,24 +73,26 @@ impl Members {
     }
 
     /// The paths of the members that no value has had.
-    pub(super) fn unseen(&self) -> impl Iterator<Item = &str> {
+    pub fn unseen(&self) -> impl Iterator<Item = &str> {
         let paths = self.paths.iter().enumerate();
         let unseen = paths.filter(|(index, _)| self.seen & (1 << index) == 0);
         unseen.map(|(_, path)| path.as_str())
     }
 
     /// Counts all as seen: the value is itself what was looked for.
-    pub(super) fn mark_all_seen(&mut self) {
+    pub fn mark_all_seen(&mut self) {
         self.seen = Mask::MAX;
     }
 
     /// Frees the memory that a long name has taken.
-    pub(super) fn release_scratch(&mut self) {
+    pub fn release_scratch(&mut self) {
         self.scratch = Vec::new();
     }
 
     /// The position of a document.
-    pub(super) const fn top() -> Position {
+    #[must_use]
+    #[inline]
+    pub const fn top() -> Position {
         Position {
             paths: Mask::MAX,
             matched_bytes: 0,
@@ -102,7 +101,7 @@ impl Members {
 
     /// Steps into a member: whether it is wanted, and the position of its value.
     #[inline]
-    pub(super) fn enter(&mut self, outer: Position, name: Text<'_>) -> (bool, Position) {
+    pub fn enter(&mut self, outer: Position, name: Text<'_>) -> (bool, Position) {
         let name = name.decoded(&mut self.scratch);
         let (mut found, mut paths) = (0, 0);
         for (index, path) in self.paths.iter().enumerate() {
@@ -111,10 +110,10 @@ impl Members {
                 found |= bit;
             } else if outer.paths & bit != 0 {
                 let rest = path.get(outer.matched_bytes..).unwrap_or_default();
-                match rest.split_at_checked(name.len()) {
-                    Some((segment, [])) if segment == name => found |= bit,
-                    Some((segment, [b'.', ..])) if segment == name => paths |= bit,
-                    _ => {}
+                match step(rest, name) {
+                    Step::Found => found |= bit,
+                    Step::Inside(_) => paths |= bit,
+                    Step::Elsewhere => {}
                 }
             }
         }
@@ -128,7 +127,7 @@ impl Members {
 
     /// Consumes a value and reports where the values of the wanted members in it are, in order.
     /// One inside another is not reported.
-    pub(super) fn find(
+    pub fn find(
         &mut self,
         reader: &mut Reader<'_>,
         position: Position,
@@ -145,27 +144,38 @@ impl Members {
     }
 
     /// Consumes the value of a wanted member and returns where it is. Others in it count as seen.
-    pub(super) fn whole(
-        &mut self,
-        reader: &mut Reader<'_>,
-        inner: Position,
-    ) -> Parsed<Range<usize>> {
+    pub fn whole(&mut self, reader: &mut Reader<'_>, inner: Position) -> Parsed<Range<usize>> {
         reader.span(|reader| self.find(reader, inner, &mut drop))
     }
 
     /// Reads a whole value and calls `each` with the value of every wanted member.
-    pub(super) fn for_each<'a>(
-        &mut self,
-        value: &'a [u8],
-        mut each: impl FnMut(&'a [u8]),
-    ) -> Parsed {
+    pub fn for_each<'a>(&mut self, value: &'a [u8], mut each: impl FnMut(&'a [u8])) -> Parsed {
         let mut report = |range: Range<usize>| each(value.get(range).unwrap_or_default());
         Reader::new(value).documents(|reader| self.find(reader, Self::top(), &mut report))
     }
 }
 
-/// Refuses the notations of other tools: taken as a name, they would match nothing.
-fn check_path(written: &str) -> Result<(), String> {
+/// Where a path leads, relative to a member.
+pub(crate) enum Step<'a> {
+    Found,
+    /// With the rest of the path.
+    Inside(&'a [u8]),
+    Elsewhere,
+}
+
+#[inline]
+pub(crate) fn step<'a>(path: &'a [u8], name: &[u8]) -> Step<'a> {
+    match path.split_at_checked(name.len()) {
+        Some((segment, [])) if segment == name => Step::Found,
+        Some((segment, [b'.', rest @ ..])) if segment == name => Step::Inside(rest),
+        _ => Step::Elsewhere,
+    }
+}
+
+/// The path without its prefix and suffix. Refuses the notations of other tools: taken as a name,
+/// they would match nothing.
+pub(crate) fn checked_path(written: &str) -> Result<&str, String> {
+    let written = written.strip_suffix(RARE_SUFFIX).unwrap_or(written);
     let path = written.strip_prefix(TOP_PREFIX).unwrap_or(written);
     let is_index = |rest: &str| rest.starts_with(|sign| matches!(sign, ']' | '0'..='9'));
     let reason = if path.split('.').any(str::is_empty) {
@@ -175,7 +185,7 @@ fn check_path(written: &str) -> Result<(), String> {
     } else if written.starts_with('/') || path.contains(['"', '\'', ';', ',']) {
         "is not a member"
     } else {
-        return Ok(());
+        return Ok(path);
     };
     Err(format!(
         "`{written}` {reason}; write a member like `ssn` or `who.email`"

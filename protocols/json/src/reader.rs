@@ -15,25 +15,28 @@ const NOT_FINITE: [&str; 7] = ["NaN", "Infinity", "-Infinity", "nan", "-nan", "i
 
 /// Why a value cannot be read. It holds nothing of the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum JsonError {
+pub enum JsonError {
     /// The syntax is wrong at this index.
     Invalid(usize),
+    /// It is nested too deeply.
     TooDeep,
 }
 
-pub(super) type Parsed<T = ()> = Result<T, JsonError>;
+/// The result of a read.
+pub type Parsed<T = ()> = Result<T, JsonError>;
 
 /// A string as it is written, without its quotes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Text<'a> {
-    pub(super) raw: &'a [u8],
+pub struct Text<'a> {
+    /// With its escapes.
+    pub raw: &'a [u8],
     has_escape: bool,
 }
 
 impl<'a> Text<'a> {
     /// The string with its escapes resolved, in `scratch` if it has any.
     #[inline]
-    pub(super) fn decoded<'b>(self, scratch: &'b mut Vec<u8>) -> &'b [u8]
+    pub fn decoded<'b>(self, scratch: &'b mut Vec<u8>) -> &'b [u8]
     where
         'a: 'b,
     {
@@ -113,14 +116,17 @@ fn end_of_plain_text(bytes: &[u8], mut index: usize) -> usize {
 
 /// A position in a record's value.
 #[derive(Debug)]
-pub(super) struct Reader<'a> {
+pub struct Reader<'a> {
     bytes: &'a [u8],
     index: usize,
     depth: usize,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
+    /// Starts at the first byte.
+    #[must_use]
+    #[inline]
+    pub fn new(bytes: &'a [u8]) -> Self {
         Self {
             bytes,
             index: 0,
@@ -128,21 +134,26 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn invalid<T>(&self) -> Parsed<T> {
+    /// A syntax error at this position.
+    pub fn invalid<T>(&self) -> Parsed<T> {
         Err(JsonError::Invalid(self.index))
     }
 
-    pub(super) fn slice(&self, range: Range<usize>) -> &'a [u8] {
+    /// A part of the value.
+    #[must_use]
+    #[inline]
+    pub fn slice(&self, range: Range<usize>) -> &'a [u8] {
         self.bytes.get(range).unwrap_or_default()
     }
 
+    #[inline]
     fn rest(&self) -> &'a [u8] {
         self.bytes.get(self.index..).unwrap_or_default()
     }
 
     /// Skips white space and returns the next byte.
     #[inline]
-    pub(super) fn peek(&mut self) -> Option<u8> {
+    pub fn peek(&mut self) -> Option<u8> {
         loop {
             match self.bytes.get(self.index)? {
                 b' ' | b'\n' | b'\r' | b'\t' => self.index += 1,
@@ -173,7 +184,7 @@ impl<'a> Reader<'a> {
 
     /// Reads to the end; `each` must consume one document. A scalar must be alone, or
     /// `123-45-6789` would be three numbers.
-    pub(super) fn documents(&mut self, mut each: impl FnMut(&mut Self) -> Parsed) -> Parsed {
+    pub fn documents(&mut self, mut each: impl FnMut(&mut Self) -> Parsed) -> Parsed {
         let is_container = |byte| matches!(byte, Some(b'{' | b'['));
         let may_continue = is_container(self.peek_document());
         loop {
@@ -188,10 +199,7 @@ impl<'a> Reader<'a> {
 
     /// Reads the object whose `{` was peeked; `each` gets a name and must consume its value.
     #[inline]
-    pub(super) fn members(
-        &mut self,
-        mut each: impl FnMut(&mut Self, Text<'a>) -> Parsed,
-    ) -> Parsed {
+    pub fn members(&mut self, mut each: impl FnMut(&mut Self, Text<'a>) -> Parsed) -> Parsed {
         self.sequence(b'}', |reader| {
             let name = reader.string()?;
             if reader.peek() != Some(b':') {
@@ -203,7 +211,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the array whose `[` was peeked; `each` must consume one element.
-    pub(super) fn elements(&mut self, each: impl FnMut(&mut Self) -> Parsed) -> Parsed {
+    pub fn elements(&mut self, each: impl FnMut(&mut Self) -> Parsed) -> Parsed {
         self.sequence(b']', each)
     }
 
@@ -231,10 +239,7 @@ impl<'a> Reader<'a> {
 
     /// Returns where the value is that `consume` reads.
     #[inline]
-    pub(super) fn span(
-        &mut self,
-        consume: impl FnOnce(&mut Self) -> Parsed,
-    ) -> Parsed<Range<usize>> {
+    pub fn span(&mut self, consume: impl FnOnce(&mut Self) -> Parsed) -> Parsed<Range<usize>> {
         self.peek();
         let start = self.index;
         consume(self)?;
@@ -242,7 +247,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes any value.
-    pub(super) fn skip(&mut self) -> Parsed {
+    pub fn skip(&mut self) -> Parsed {
         match self.peek() {
             Some(b'{') => self.members(|reader, _| reader.skip()),
             Some(b'[') => self.elements(Self::skip),
@@ -252,7 +257,7 @@ impl<'a> Reader<'a> {
 
     /// Consumes a string, a number, `true`, `false` or `null`.
     #[inline]
-    pub(super) fn scalar(&mut self) -> Parsed {
+    pub fn scalar(&mut self) -> Parsed {
         let word: &[u8] = match self.peek() {
             Some(b'"') => return self.string().map(drop),
             Some(b't') => b"true",
@@ -284,8 +289,9 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// Consumes a string.
     #[inline]
-    pub(super) fn string(&mut self) -> Parsed<Text<'a>> {
+    pub fn string(&mut self) -> Parsed<Text<'a>> {
         if self.peek() != Some(b'"') {
             return self.invalid();
         }
@@ -334,7 +340,7 @@ impl<'a> Reader<'a> {
 }
 
 /// The text of a valid value: a string without quotes and escapes, anything else as it is written.
-pub(super) fn text_of<'a>(value: &'a [u8], scratch: &'a mut Vec<u8>) -> &'a [u8] {
+pub fn text_of<'a>(value: &'a [u8], scratch: &'a mut Vec<u8>) -> &'a [u8] {
     match Reader::new(value).string() {
         Ok(text) => text.decoded(scratch),
         Err(_) => value,
@@ -342,13 +348,17 @@ pub(super) fn text_of<'a>(value: &'a [u8], scratch: &'a mut Vec<u8>) -> &'a [u8]
 }
 
 /// The finite number that a text spells.
-pub(super) fn number_of(text: &[u8]) -> Option<f64> {
+#[must_use]
+#[inline]
+pub fn number_of(text: &[u8]) -> Option<f64> {
     let number: f64 = str::from_utf8(text.trim_ascii()).ok()?.parse().ok()?;
     number.is_finite().then_some(number)
 }
 
 /// A value without the white space, byte order mark and NULs around it.
-pub(super) fn trimmed(value: &[u8]) -> &[u8] {
+#[must_use]
+#[inline]
+pub fn trimmed(value: &[u8]) -> &[u8] {
     let mut reader = Reader::new(value);
     reader.peek_document();
     let mut rest = reader.rest();
@@ -360,7 +370,9 @@ pub(super) fn trimmed(value: &[u8]) -> &[u8] {
 
 /// Whether a value that failed to parse may still hold an object: one that is cut off, has a
 /// syntax error, is in UTF-16 or in a string, or follows a prefix such as a schema id.
-pub(super) fn may_hold_object(value: &[u8], error: JsonError) -> bool {
+#[must_use]
+#[inline]
+pub fn may_hold_object(value: &[u8], error: JsonError) -> bool {
     let JsonError::Invalid(index) = error else {
         return true;
     };

@@ -1,0 +1,97 @@
+//! The payload fields that MQTT rules copy into keys and headers, which no redaction changes.
+
+use std::collections::BTreeSet;
+
+use mqtt::mapping::{Mapping, Rule};
+use serde::{Deserialize, Serialize};
+use transform::Place;
+
+use crate::baseline::Baseline;
+use crate::protection::{Protection, Redacted};
+use crate::site::{Site, overlaps};
+
+/// A field that the keys or headers of a topic have.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct CopiedField {
+    /// A name, or a pattern if the rule has a template.
+    topic: String,
+    path: String,
+}
+
+fn of_rules(rules: &Mapping) -> BTreeSet<CopiedField> {
+    let mut fields = BTreeSet::new();
+    for rule in rules.rules().iter().filter(|rule| rule.reads_payload()) {
+        for target in rules.targets(rule.filter()) {
+            for path in target.rule.into_iter().flat_map(Rule::payload_paths) {
+                fields.insert(CopiedField {
+                    topic: target.topic.clone(),
+                    path: path.to_owned(),
+                });
+            }
+        }
+    }
+    fields
+}
+
+/// Those of the present rules, and of earlier ones whose topics still exist.
+pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<CopiedField> {
+    let mut fields = of_rules(&site.settings.rules);
+    let earlier = previous.copied_fields.iter();
+    fields.extend(
+        earlier
+            .filter(|field| site.has_topic(&field.topic))
+            .cloned(),
+    );
+    fields
+}
+
+/// One protection for each topic that has a field in its keys or headers, and must not leave with
+/// that field in its values. `of_values` are the other protections of the site.
+pub(crate) fn protections(
+    previous: &Baseline,
+    site: &Site,
+    of_values: &[&Protection],
+) -> Vec<Protection> {
+    let present = of_rules(&site.settings.rules);
+    let mut all = Vec::new();
+    for field in after(previous, site) {
+        let carriers = carriers(site, &field.topic);
+        let has_field = |topic: &str| carriers.iter().any(|carrier| overlaps(carrier, topic));
+        let mut protect = |topic: &str, transform: &str| {
+            all.push(Protection::of_key(
+                topic,
+                &field.path,
+                transform,
+                present.contains(&field),
+            ));
+        };
+        for protection in of_values {
+            if has_field(&protection.topic) && protection.redacted.includes(&field.path) {
+                protect(&protection.topic, &protection.transform);
+            }
+        }
+        // A redaction between topics protects no input, but its output is meant to leave.
+        for transform in &site.transforms.definitions {
+            let redacts = Redacted::by(transform)
+                .iter()
+                .any(|redacted| redacted.includes(&field.path));
+            if transform.on == Place::Topic && redacts && has_field(&transform.input_topic) {
+                for output in &transform.output_topics {
+                    protect(output, &transform.name);
+                }
+            }
+        }
+    }
+    all
+}
+
+/// A pattern, and the topics that transforms derive from its topics.
+fn carriers<'a>(site: &'a Site, pattern: &'a str) -> Vec<&'a str> {
+    let mut topics = vec![pattern];
+    for transform in &site.transforms.definitions {
+        if overlaps(pattern, &transform.input_topic) {
+            topics.extend(site.with_derived(&transform.input_topic));
+        }
+    }
+    topics
+}

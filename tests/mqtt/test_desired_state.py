@@ -1,0 +1,202 @@
+"""With `retain=true`, devices get the last value of each key, and never a replay."""
+
+import shutil
+
+import pytest
+
+from support import Broker, cluster_mqtt, wait_until
+from support.cluster import Cluster
+from support.device_commands import back_up, held_count, mirror_table, restore
+from support.producers import deliver, produce, publish
+from support.rules import findings, receive, session
+
+TOPIC = "settings"
+SETTINGS = {"mqtt.publish.rules": f"{TOPIC} -> set/{{key}} retain=true"}
+COMPACT = ("-c", "cleanup.policy=compact")
+
+
+def write(broker, key, *values, partition=0):
+    produce(broker, TOPIC, values, partition, key.encode())
+
+
+def subscriber(broker, topic_filter="set/#"):
+    client = cluster_mqtt.connect(broker)
+    assert client.subscribe(1, (topic_filter, 1)) == [1]
+    return client
+
+
+def values_of(client):
+    """What arrives before a marker, which follows all retained messages."""
+    client.publish("set/the/end", b"end")
+    messages = []
+    while (message := client.message(30))[1] != b"end":
+        messages.append((message[0], message[1].decode()))
+    return messages
+
+
+def wait_for_value(gateway, value):
+    wait_until(lambda: ("set/boiler", value) in values_of(subscriber(gateway)), f"the value {value}")
+
+
+def downlink(centre):
+    return mirror_table(centre.bootstrap, topics=[], **{"downlink.topics": [TOPIC]})
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with Broker(tmp_path, SETTINGS | {"shards": 2, "memory": "260M"}) as started:
+        started.cli("topic", "create", TOPIC, "--partitions", 2, *COMPACT)
+        yield started
+
+
+@pytest.fixture
+def centre(tmp_path):
+    with Broker(tmp_path / "centre") as started:
+        started.cli("topic", "create", TOPIC, *COMPACT)
+        write(started, "boiler", "60", "45")
+        yield started
+
+
+@pytest.fixture
+def gateway(tmp_path, centre):
+    with Broker(tmp_path / "gateway", SETTINGS, downlink(centre)) as started:
+        wait_for_value(started, "45")
+        yield started
+
+
+@pytest.mark.default
+def test_new_and_sleeping_devices_get_the_last_values_also_after_a_crash(broker):
+    session(broker, "sleeper", "set/boiler").disconnect()
+    write(broker, "boiler", "60", "50")
+    write(broker, "boiler", "45", partition=1)
+    write(broker, "pump", "on", None)
+    headers = {"mqtt.topic": b"elsewhere", "mqtt.expiry": b"1"}
+    deliver(broker, TOPIC, [b"open"], key=b"valve", headers=headers, timestamp=1000)
+    expected = [("set/boiler", "45"), ("set/valve", "open")]
+    assert values_of(subscriber(broker)) == expected
+    broker.kill()
+    broker.start()
+    assert values_of(subscriber(broker)) == expected
+    assert receive(session(broker, "sleeper"), 1) == [("set/boiler", b"45")]
+    device = subscriber(broker, "set/valve")
+    assert device.message()[:4] == ("set/valve", b"open", 1, True)
+    deliver(broker, TOPIC, [None], key=b"valve")
+    assert device.message()[:4] == ("set/valve", b"", 1, False)
+
+
+@pytest.mark.default
+def test_clients_keep_their_retained_messages_except_on_the_topics_of_the_rule(broker):
+    names = [f"set/{number:03}" for number in range(150)]
+    others = [f"{name}/state" for name in names]
+    publish(broker.mqtt_port, [(it, b"client") for it in [*others, "set/007", "set/x"]], True)
+    for name in names:
+        write(broker, name.removeprefix("set/"), "rule")
+    expected = [(name, "rule") for name in names] + [(name, "client") for name in others]
+    assert values_of(subscriber(broker)) == sorted(expected)
+    assert "ignoring a client's retained message" in broker.log()
+
+
+def test_a_large_value_and_a_recreated_topic(broker):
+    write(broker, "boiler", "x" * 500_000)
+    assert values_of(subscriber(broker)) == [("set/boiler", "x" * 500_000)]
+    broker.cli("topic", "delete", TOPIC)
+    broker.cli("topic", "create", TOPIC, *COMPACT)
+    write(broker, "pump", "on")
+    assert values_of(subscriber(broker)) == [("set/pump", "on")]
+
+
+@pytest.mark.default
+def test_what_retains_nothing_draws_a_message(tmp_path):
+    rules = SETTINGS["mqtt.publish.rules"] + "; commands -> cmd/{key}"
+    with Broker(tmp_path, {"mqtt.publish.rules": rules}) as broker:
+        broker.cli("topic", "create", TOPIC)
+        wait_until(lambda: findings(broker, f"table {TOPIC}"), "the warning")
+        broker.cli("topic", "alter", TOPIC, *COMPACT)
+        wait_until(lambda: not findings(broker, f"table {TOPIC}"), "the end of the warning")
+        deliver(broker, "commands", [b"on"], key=b"pump", headers={"mqtt.retain": b"true"})
+        broker.cli("mqtt", "topics")
+        wait_until(lambda: "retains nothing" in broker.log(), "the message about the header")
+
+
+@pytest.mark.default
+def test_a_restart_serves_without_the_uplink_and_a_restore_waits_for_it(centre, gateway):
+    gateway.stop()
+    backup = back_up(gateway)
+    gateway.start()
+    write(centre, "boiler", "50", "55")
+    wait_for_value(gateway, "55")
+    centre.stop()
+    gateway.kill()
+    gateway.start()
+    assert values_of(subscriber(gateway)) == [("set/boiler", "55")]
+
+    gateway.stop()
+    restore(gateway, backup)
+    gateway.start()
+    device = subscriber(gateway)
+    assert values_of(device) == []
+    assert "caught up" in findings(gateway, f"table {TOPIC}")[0]
+    centre.start()
+    assert receive(device, 1) == [("set/boiler", b"55")]
+    assert device.is_quiet(2) and held_count(gateway) == 0
+
+
+def test_a_withheld_value_arrives_although_the_centre_has_no_newer_one(centre, gateway):
+    session(gateway, "sleeper", "set/pump").disconnect()
+    write(centre, "pump", "on")
+    wait_until(lambda: len(values_of(subscriber(gateway))) == 2, "the second value")
+    gateway.stop()
+    centre.stop()
+    restore(gateway, back_up(gateway))
+    gateway.start()
+    device = subscriber(gateway, "set/boiler")
+    sleeper = session(gateway, "sleeper")
+    assert sleeper.subscribe(1, ("set/the/end", 1)) == [1] and values_of(sleeper) == []
+    centre.start()
+    assert receive(device, 1) == [("set/boiler", b"45")]
+    assert receive(sleeper, 1) == [("set/pump", b"on")]
+
+
+def test_a_new_card_skips_a_long_history(centre, gateway):
+    gateway.stop()
+    for _ in range(30):
+        write(centre, "boiler", *["old" * 300] * 200)
+    write(centre, "boiler", "55")
+    centre.stop()
+    shutil.rmtree(gateway.data_dir)
+    gateway.start()
+    device = subscriber(gateway)
+    centre.start()
+    assert receive(device, 1) == [("set/boiler", b"55")]
+    assert device.is_quiet(2) and held_count(gateway) == 0
+
+
+def test_a_new_home_serves_the_values_without_the_uplink(tmp_path, centre):
+    cluster = Cluster(tmp_path, 3, SETTINGS)
+    for node in cluster.nodes:
+        node.tables = downlink(centre)
+    with cluster:
+        wait_for_value(cluster.nodes[0], "45")
+        cluster.wait_until_in_sync(TOPIC)
+        centre.stop()
+        home = cluster_mqtt.home(cluster)
+        home.kill()
+        assert receive(subscriber(cluster.others(home)[0]), 1) == [("set/boiler", b"45")]
+
+
+@pytest.mark.default
+def test_the_remedy_for_an_expiring_copy_brings_the_entries_back(tmp_path, centre):
+    def values():
+        return gateway.cli("consume", TOPIC, "-e", "-f", "%s ", check=False).stdout.split()
+
+    with Broker(tmp_path / "gateway", {}, downlink(centre)) as gateway:
+        wait_until(lambda: values() == ["60", "45"], "the copy")
+        assert not findings(gateway, f"table {TOPIC}")
+        gateway.cli("topic", "alter", TOPIC, "-c", "cleanup.policy=delete")
+        wait_until(lambda: findings(gateway, f"table {TOPIC}"), "the warning")
+        gateway.stop()
+        gateway.start()
+        gateway.cli("topic", "delete", TOPIC)
+        wait_until(lambda: values() == ["60", "45"], "the second copy")
+        assert "compact" in gateway.cli("topic", "describe", TOPIC).stdout
+        assert not findings(gateway, f"table {TOPIC}")
