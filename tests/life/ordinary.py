@@ -20,6 +20,7 @@ SCHEDULED = "to.scheduled"
 EXPIRY_SECONDS = {URGENT: 50, SCHEDULED: 12 * HOUR, "to.lights": HOUR, "to.doors": HOUR}
 EXPIRED_WARNING = "a command that has expired"
 EXPIRED_WARNING_SECONDS = 10 * MINUTE
+CLOCK_WARNING_SECONDS = 7 * 24 * HOUR
 
 
 class OrdinaryPlant(Plant):
@@ -71,6 +72,8 @@ class OrdinaryLife(Story):
         self.valve = Device(plant, self.books, "valve")
         # It is connected only during a check.
         self.sleeper = Device(plant, self.books, "sleeper")
+        # From the event `first_setpoint` on.
+        self.thermostat = None
         self._sensors = Sensors(plant, self.books, self.retry)
         self._expired_at = 0
         plant.stack.callback(self.valve.sleep)
@@ -97,6 +100,8 @@ class OrdinaryLife(Story):
                 for partition in range(count):
                     self._send(kafka, topic, partition, self.valve.name)
                     self._send(kafka, topic, partition, self.sleeper.name)
+        if self.thermostat:
+            self.thermostat.change()
 
     def _send(self, kafka, topic, partition, device):
         [number] = self.books.take_numbers(1)
@@ -108,6 +113,8 @@ class OrdinaryLife(Story):
     def wake_devices(self):
         for device in (self.valve, self.sleeper):
             self.retry(device.poll, f"the connection of {device.name}")
+        if self.thermostat:
+            self.retry(self.thermostat.restart, "the thermostat has no setpoint", "unaccounted")
 
     def deliver(self, device):
         """The way to a device is open, so it has to get all that has not expired."""
@@ -125,6 +132,8 @@ class OrdinaryLife(Story):
         self.deliver(self.valve)
         self.deliver(self.sleeper)
         self.sleeper.sleep()
+        if self.thermostat:
+            self.retry(self.thermostat.check, "the thermostat has an old setpoint", "unaccounted")
         self.retry(self._check_readings, "the centre lacks readings", "unaccounted")
         if count := self.retry(lambda: held_count(self.plant), "the list of held commands"):
             raise Violation(f"held: {count} commands await the owner")
@@ -136,10 +145,12 @@ class OrdinaryLife(Story):
         assert not self.books.missing(self.centre), describe(self.books.missing(self.centre))
 
     def _wait_until_well(self):
-        """A command that has really expired is worth a warning, and so is a missing topic."""
+        """An expired command, a missing topic and a clock that has lost a week are worth a warning."""
         excuses = [f"topic {topic} " for topic in EXPIRY_SECONDS.keys() - self.plant.partition_counts]
         if self.now() < self._expired_at + EXPIRED_WARNING_SECONDS:
             excuses.append(EXPIRED_WARNING)
+        if any(node.clock.shift < -CLOCK_WARNING_SECONDS for node in self.plant.nodes):
+            excuses.append("behind the centre's")
 
         def attempt():
             found = [warning for node in self.plant.live() for warning in warnings(node)]

@@ -2,8 +2,9 @@
 
 import contextlib
 
+from life import setpoints
 from life.ordinary import EXPIRY_SECONDS, SCHEDULED, URGENT
-from life.plant import ONE
+from life.plant import MIRROR, ONE
 from support import binary
 from support.timeline import HOUR, MINUTE
 
@@ -12,6 +13,17 @@ def commissioning(life, _chance):
     """The owner creates the first topics of commands, and restarts the gateways."""
     life.plant.add_partition(URGENT)
     life.plant.add_partition(SCHEDULED)
+    restart_in_turn(life)
+
+
+def first_setpoint(life, _chance):
+    """The owner adds desired state, which release 0.5.0 does not have."""
+    plant = life.plant
+    plant.centre.cli("topic", "create", setpoints.TOPIC, "-c", "cleanup.policy=compact")
+    life.thermostat = setpoints.Thermostat(plant)
+    life.thermostat.change()
+    plant.settings["mqtt.publish.rules"] += f"; {setpoints.RULE}"
+    plant.tables["mirror", MIRROR]["downlink.topics"].append(setpoints.TOPIC)
     restart_in_turn(life)
 
 
@@ -42,10 +54,10 @@ def without_power(life, seconds, *, is_planned):
     leave_commands_waiting(life)
     for node in plant.nodes:
         (node.stop if is_planned else node.kill)()
-    plant.uplink.cut()
     life.send_commands()
     plant.skip(seconds)
     yield
+    plant.uplink.cut()
     life.send_commands()
     for node in plant.nodes:
         node.clock.boot(node.clock.shift - seconds)

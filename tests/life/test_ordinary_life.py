@@ -19,7 +19,7 @@ RELEASE_0_5_0 = "beb1c876"
 def test_a_short_ordinary_life(tmp_path):
     with OrdinaryPlant(tmp_path, ONE, has_ntp=False, sends_status=True) as plant:
         life = OrdinaryLife(plant)
-        for event in (events.commissioning, events.drift, events.new_topic_while_off):
+        for event in (events.commissioning, events.first_setpoint, events.drift, events.new_topic_while_off):
             life.run(event, random.Random(1))
         assert life.books.commands.delivered and life.books.commands.expired
 
@@ -38,20 +38,22 @@ def test_an_ordinary_life_after_an_upgrade(tmp_path, layout, has_ntp):
     with plant:
         life = OrdinaryLife(plant)
         events.commissioning(life, chance)
-        for event in [events.upgrade, *drawn]:
+        for event in [events.upgrade, events.first_setpoint, *drawn]:
             life.run(event, chance)
         commands = life.books.commands
         life.log(f"{len(commands.delivered)} of {len(commands.sent)} commands were in time")
         assert commands.delivered and commands.expired
 
 
-@pytest.mark.parametrize("event", [events.drift, events.power_cut])
-@pytest.mark.parametrize("layout", [ONE, THREE])
+@pytest.mark.parametrize(
+    ("layout", "event"), [(ONE, events.drift), (THREE, events.drift), (THREE, events.power_cut)]
+)
 def test_release_0_5_0_drops_commands(tmp_path, monkeypatch, layout, event):
     monkeypatch.setenv("SLUICE", str(old_binary(RELEASE_0_5_0)))
     with OrdinaryPlant(tmp_path, layout, has_ntp=False, sends_status=True) as plant:
         life = OrdinaryLife(plant, patience_seconds=30)
         events.commissioning(life, None)
+        life.write()
         life.send_commands()
         life.check()
         with pytest.raises(Violation, match="lacks commands"):

@@ -49,6 +49,8 @@ def start_sluice(tmp_path, loop_disk):
 
     def start(scenario, program=None):
         settings = scenario.settings()
+        if program is None:
+            settings["mqtt.publish.rules"] += f"; {targets.DESIRED_RULE}"
         cluster = Cluster(tmp_path, scenario.nodes, settings) if scenario.nodes > 1 else None
         nodes = cluster.nodes if cluster else [Broker(tmp_path, settings)]
         for node in nodes:

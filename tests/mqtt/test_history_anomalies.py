@@ -57,7 +57,7 @@ class Script:
             self.history.deliveries.append(delivery)
 
     def reconnect(self):
-        self.device = Connection("device", is_persistent=True)
+        self.device = Connection("device", is_persistent=True, opened=self.history.now())
 
     @contextlib.contextmanager
     def fault(self, kind):
@@ -304,3 +304,13 @@ def test_only_a_subscription_before_the_puback_overlaps_a_commit(script):
     script.acknowledge(message)
     script.subscribe(by=script.hub)
     assert script.history.subscriptions_during_commits(0) == 1
+
+
+@pytest.mark.parametrize(("first", "kinds"), [(0, {Kind.DESIRED_REPLAYED}), (1, set())])
+def test_a_returning_device_gets_only_the_last_desired_value(first, kinds):
+    script = Script(persistent=True)
+    script.subscribe()
+    values = [script.store(retain=True, is_desired=True, kafka_topic="t") for _ in range(2)]
+    script.reconnect()
+    script.deliver(*values[first:])
+    assert script.kinds() == kinds

@@ -5,6 +5,7 @@ all actors concurrently. Actors assert nothing. They do not wait for a message t
 might lose, but drain its stream, so that the checker reports the loss without a timeout.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from .clients import Client, Producer, Round
@@ -140,6 +141,24 @@ async def kafka_reply(this: Round) -> None:
     # because that filter alone makes the broker read the Kafka topic.
     await this.acknowledged(device.subscribe(producer.rule_topic))
     await device.receive(await producer.produce())
+
+
+async def desired_state(this: Round) -> None:
+    """A Kafka producer changes a setpoint, while panels subscribe and a device sleeps."""
+    producer = Producer(this, is_desired=True)
+    sleeper = await this.subscriber("sleeper", producer.rule_topic, persistent=True)
+    sleeper.close()
+    panels = [await this.connect(f"panel{number}") for number in range(3)]
+
+    async def subscribe_soon(panel: Client) -> None:
+        await this.pause(0.05)
+        panel.subscribe(producer.rule_topic, this.random.choice((0, 1)))
+
+    for panel in panels:
+        value, _ = await asyncio.gather(producer.produce(), subscribe_soon(panel))
+    sleeper = await this.connect("sleeper", persistent=True)
+    for device in [*panels, sleeper, await this.subscriber("late", producer.rule_topic)]:
+        await device.receive(value)
 
 
 async def audit(this: Round) -> None:

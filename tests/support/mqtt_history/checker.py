@@ -27,6 +27,7 @@ class Kind(enum.Enum):
     RETAINED_BACKWARDS = "a retained value was followed by itself or by an older message"
     RETAINED_STALE = "the retained value is absent, or was replaced before the subscription"
     RETAINED_STALE_ON_FULL_DISK = "the retained value was replaced while the disk was full"
+    DESIRED_REPLAYED = "a desired value arrived that was replaced while its device was offline"
     REORDERED = "messages of one publisher and QoS arrived out of order"
     DUPLICATE = "a message arrived twice on one connection"
     REPEATED_AFTER_RECONNECT = "an acknowledged delivery was repeated after a reconnect"
@@ -72,6 +73,7 @@ def check(history: History, guarantees: Guarantees) -> list[Violation]:
         violations += rules.check_start()
         violations += rules.check_retained_state()
         violations += rules.check_completeness()
+        violations += rules.check_desired_values()
         violations += rules.check_order()
         violations += rules.check_repeats()
         if guarantees.live_delivery:
@@ -167,7 +169,7 @@ class _SubscriptionRules:
             if self.order.precedes(message, self.subscription):
                 yield self._violation(Kind.MESSAGE_BEFORE_CUT, f"got {message}")
             for value in self.snapshot.values():
-                is_repeat = message is value and not message.is_resent
+                is_repeat = message is value and not (message.is_resent or message.is_desired)
                 if is_repeat or self._precedes_at_cut(message, value):
                     detail = f"got the retained {value}, and also {message}"
                     yield self._violation(Kind.RETAINED_BACKWARDS, detail)
@@ -210,12 +212,26 @@ class _SubscriptionRules:
         for message in self.matching:
             if message in self.arrived or self.order.may_be_dropped(message):
                 continue
+            if message.is_desired and self._has_same_or_later_value(message):
+                continue
             is_queued_offline = message.qos and self.subscription.qos
             if self.subscription.connection.is_persistent and not is_queued_offline:
                 continue
             last = self.stream_ends.get(message.stream)
             if last and self.order.precedes(message, last) and (kind := self._if_missed(message)):
                 yield self._violation(kind, f"missed {message}")
+
+    def _has_same_or_later_value(self, message: Message) -> bool:
+        return any(it.topic == message.topic and it.sent >= message.sent for it in self.sequence)
+
+    def check_desired_values(self) -> Iterator[Violation]:
+        """A value that was replaced before a connection began does not arrive on it."""
+        for message, deliveries in self.arrived.items():
+            opened = deliveries[-1].connection.opened
+            for later in self.matching if message.is_desired else []:
+                is_successor = later.topic == message.topic and message.sent < later.sent
+                if is_successor and later.acknowledged < opened:
+                    yield self._violation(Kind.DESIRED_REPLAYED, f"got {message}")
 
     def _if_missed(self, message: Message) -> Kind | None:
         """Names the evidence that a message is after the cut. None if there is no evidence."""

@@ -31,7 +31,7 @@ from ..mqtt_client import (
 )
 from ..waiting import PATIENCE_SECONDS, POLL_SECONDS
 from .history import NEVER, Connection, Delivery, History, Message, Operation, Subscription
-from .targets import KAFKA_TOPIC, RULE_PREFIX, Target
+from .targets import DESIRED_TOPIC, KAFKA_TOPIC, RULE_PREFIX, Target
 
 PACKET_ID = struct.Struct(">H")
 SUBSCRIPTION_REFUSED = 0x80
@@ -102,7 +102,7 @@ class Round:
 
     async def connect(self, role: str, *, persistent: bool = False) -> "Client":
         """Connects to any node, and retries until one accepts. Reuse a role to resume a session."""
-        connection = Connection(f"{self.name}.{role}", persistent)
+        connection = Connection(f"{self.name}.{role}", persistent, opened=self.history.now())
         addresses = self.random.sample(self.target.addresses, len(self.target.addresses))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE_SECONDS):
@@ -290,12 +290,14 @@ class Client:
 
 
 class Producer:
-    """Writes records to the Kafka topic that has a publish rule."""
+    """Writes records to a Kafka topic that has a publish rule."""
 
-    def __init__(self, owner: Round) -> None:
+    def __init__(self, owner: Round, *, is_desired: bool = False) -> None:
         self.connection = Connection(f"{owner.name}.producer")
         # Where the rule publishes this producer's records.
-        self.rule_topic = f"{RULE_PREFIX}/{owner.name}"
+        self.rule_topic = f"{DESIRED_TOPIC if is_desired else RULE_PREFIX}/{owner.name}"
+        self._kafka_topic = DESIRED_TOPIC if is_desired else KAFKA_TOPIC
+        self._is_desired = is_desired
         self._round = owner
         owner.history.connections.append(self.connection)
 
@@ -307,14 +309,16 @@ class Producer:
             payload=self._round.payload(self.connection.client, cause),
             topic=topic or self.rule_topic,
             qos=1,
-            kafka_topic=KAFKA_TOPIC,
+            retain=self._is_desired,
+            is_desired=self._is_desired,
+            kafka_topic=self._kafka_topic,
             has_topic_header=topic is not None,
         )
         headers = [("mqtt.topic", topic.encode())] if topic else []
         timestamp = int(time.time() * 1000)
         record = Record(self._round.name.encode(), message.payload.encode(), timestamp, headers)
         history.record_write(message)
-        if not await asyncio.to_thread(self._round.target.produce, record):
+        if not await asyncio.to_thread(self._round.target.produce, self._kafka_topic, record):
             self.connection.lost = history.now()
             raise Interrupted(self.connection.client)
         message.acknowledged = history.now()

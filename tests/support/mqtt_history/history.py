@@ -20,6 +20,8 @@ class Connection:
     is_persistent: bool = False
     # When the broker closed it without being asked to.
     lost: float = NEVER
+    # Before its CONNECT was sent.
+    opened: float = 0
 
 
 @dataclass(eq=False, kw_only=True)
@@ -45,6 +47,8 @@ class Message(Operation):
     # Set for a record of a Kafka producer. The topic has one partition.
     kafka_topic: str | None = None
     has_topic_header: bool = False
+    # Its publish rule has `retain=true`. A later value of its topic may arrive in its place.
+    is_desired: bool = False
     # It was sent again on a later connection, and so may take effect twice.
     is_resent: bool = False
     # A disk fault was kept up until this message had arrived or its publisher was disconnected.

@@ -14,7 +14,9 @@ from .precedence import Guarantees
 FLUSH_SECONDS = 0.02
 KAFKA_TOPIC = "downlink"
 RULE_PREFIX = "rule"
-PARTITIONS = {"mqtt": 1, "state": 3, "commands": 1, KAFKA_TOPIC: 1}
+DESIRED_TOPIC = "desired"
+DESIRED_RULE = f"{DESIRED_TOPIC} -> {DESIRED_TOPIC}/{{key}} retain=true"
+PARTITIONS = {"mqtt": 1, "state": 3, "commands": 1, KAFKA_TOPIC: 1, DESIRED_TOPIC: 1}
 SETTINGS = {
     "mqtt.rules": "state/# -> state; cmd/# -> commands",
     "mqtt.publish.rules": f"{KAFKA_TOPIC} -> {RULE_PREFIX}/{{key}}",
@@ -35,15 +37,18 @@ class Target:
     # The round trips that a client makes before it reacts to a pipelined packet.
     reaction_pings: int = 0
 
-    def produce(self, record: Record) -> bool:
+    def produce(self, topic: str, record: Record) -> bool:
         """Sends a record to its leader once, and returns whether it was acknowledged."""
         try:
-            leader = self.cluster.leader(KAFKA_TOPIC) if self.cluster else self.nodes[0]
+            leader = self.cluster.leader(topic) if self.cluster else self.nodes[0]
             with Connection(leader.bootstrap) as connection:
-                connection.produce(KAFKA_TOPIC, 0, batch([record]))
+                connection.produce(topic, 0, batch([record]))
         except (OSError, AssertionError):
             return False
         return True
+
+    def has_desired_state(self) -> bool:
+        return any(DESIRED_RULE in str(node.settings["mqtt.publish.rules"]) for node in self.nodes)
 
     def flushes(self) -> int:
         return sum(disk.figures()["flushes"] for disk in self.disks)
@@ -60,7 +65,8 @@ def sluice_target(
     """Creates the topics on running nodes that have `SETTINGS`, and slows their disks down."""
     first = nodes[0]
     for topic, partitions in PARTITIONS.items():
-        first.cli("topic", "create", topic, "--partitions", partitions)
+        policy = f"cleanup.policy={'compact' if topic == DESIRED_TOPIC else 'delete'}"
+        first.cli("topic", "create", topic, "--partitions", partitions, "-c", policy)
         if cluster:
             cluster.wait_until_in_sync(topic)
     # These create the internal topics.

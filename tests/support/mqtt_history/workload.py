@@ -24,6 +24,8 @@ class Workload:
         self.history = History()
         self._seed = seed
         self._actors = actors.MQTT_ACTORS + (actors.KAFKA_ACTORS if target.nodes else [])
+        if target.has_desired_state():
+            self._actors.append(actors.desired_state)
         self._started: collections.Counter[str] = collections.Counter()
         self._completed = dict.fromkeys(self._actors, 0)
         self._is_ending = False
