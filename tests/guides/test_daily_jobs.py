@@ -45,7 +45,8 @@ def test_a_site_is_set_up_changed_and_gets_a_command(site, centre):
 
     centre.follow("send-commands", "At the centre")
     site.follow("send-commands", "On a gateway")
-    site.follow("send-commands", "Subscribe")
+    site.follow("send-commands", "A setpoint")
+    site.follow("send-commands", "A command")
     centre.follow("send-commands", "Send")
     site.follow("send-commands", "Receive")
 

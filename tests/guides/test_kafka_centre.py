@@ -60,7 +60,7 @@ def test_the_tour_of_the_readme_on_the_machine_of_apache_kafka(empty_centre):
     take_the_tour(empty_centre, "localhost:9092")
 
 
-def test_the_tour_of_the_readme_reaches_apache_kafka_with_its_defaults(machine):
+def start_plain_kafka(machine, *further_settings):
     centre = machine("kafka.example.com")
     listener = "PLAINTEXT://kafka.example.com:9092"
     settings = [
@@ -68,7 +68,44 @@ def test_the_tour_of_the_readme_reaches_apache_kafka_with_its_defaults(machine):
         f"advertised.listeners={listener}",
         "controller.quorum.voters=1@127.0.0.1:9094",
     ]
-    start_kafka(centre, settings)
+    start_kafka(centre, [*settings, *further_settings])
+    return centre
+
+
+def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine):
+    guide = "from-an-mqtt-connector"
+    centre = start_plain_kafka(machine)
+    java = (
+        f"java -cp '{TESTS}/.cache/kafka/libs/*' org.apache.kafka.tools.ConsoleProducer"
+        " --bootstrap-server kafka.example.com:9092 --reader-property parse.key=true"
+    )
+    centre.run(rf"""
+        sluice topic create meters --partitions 100 -b kafka.example.com:9092
+        sluice topic create settings -c cleanup.policy=compact -b kafka.example.com:9092
+        printf 'm-17\t{{"interval":%d}}\n' 10 60 | {java} --topic settings
+        printf 'm-%d\tjava\n' $(seq 200) | {java} --topic meters
+    """)
+    gateway = machine("gw1")
+    gateway.run("systemctl start sluice")
+    gateway.follow(guide)
+    gateway.run(r"""
+        printf '{"device":{"id":"m-%d"}}\n' $(seq 200) | mosquitto_pub -q 1 -t plant/a/energy -l
+    """)
+    places = r"kcat -C -b kafka.example.com -t meters -e -q -f '%k %p\n'"
+    centre.wait_for(f"{places} | wc -l", "401")
+    assert len(set(centre.run(places).splitlines())) == 200
+    assert "compact" in gateway.run("sluice topic describe settings")
+    gateway.follow(guide, "Undo it")
+
+
+def test_a_new_target_keeps_the_times_where_kafka_would_replace_them(machine):
+    centre = start_plain_kafka(machine, "log.message.timestamp.type=LogAppendTime")
+    take_the_tour(machine("gw1"))
+    assert '"tstype":"create"' in centre.run("kcat -C -b kafka.example.com -t gw1.mqtt -e -q -J")
+
+
+def test_the_tour_of_the_readme_reaches_apache_kafka_with_its_defaults(machine):
+    centre = start_plain_kafka(machine)
     take_the_tour(machine("gw1"))
     assert centre.run("kcat -C -b kafka.example.com -t gw1.mqtt -e -q") == "21.5\n"
 
@@ -88,7 +125,8 @@ def test_readings_commands_and_status_pass_through_apache_kafka(site, centre):
 
     centre.follow("send-commands", "At the centre")
     site.follow("send-commands", "On a gateway")
-    site.follow("send-commands", "Subscribe")
+    site.follow("send-commands", "A setpoint")
+    site.follow("send-commands", "A command")
     centre.follow("send-commands", "Send")
     site.follow("send-commands", "Receive")
 

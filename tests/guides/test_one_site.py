@@ -17,7 +17,7 @@ from support.guide_start import ALLOW, CREATE_USER, INIT, JOIN, PUBLISH, with_gi
 from support.machine import Machine
 
 # This guide is another way to install a gateway, and tests/containers follows it.
-LEFT_OUT = {"run-in-a-container"}
+LEFT_OUT = {"from-an-mqtt-connector", "run-in-a-container"}
 
 
 def begin_with_mosquitto(gateway, centre):
