@@ -146,7 +146,9 @@ class OrdinaryLife(Story):
 
     def _wait_until_well(self):
         """An expired command, a missing topic and a clock that has lost a week are worth a warning."""
-        excuses = [f"topic {topic} " for topic in EXPIRY_SECONDS.keys() - self.plant.partition_counts]
+        excuses = [
+            f"topic {topic} " for topic in EXPIRY_SECONDS.keys() - self.plant.partition_counts
+        ]
         if self.now() < self._expired_at + EXPIRED_WARNING_SECONDS:
             excuses.append(EXPIRED_WARNING)
         if any(node.clock.shift < -CLOCK_WARNING_SECONDS for node in self.plant.nodes):

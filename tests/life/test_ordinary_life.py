@@ -19,7 +19,12 @@ RELEASE_0_5_0 = "beb1c876"
 def test_a_short_ordinary_life(tmp_path):
     with OrdinaryPlant(tmp_path, ONE, has_ntp=False, sends_status=True) as plant:
         life = OrdinaryLife(plant)
-        for event in (events.commissioning, events.first_setpoint, events.drift, events.new_topic_while_off):
+        for event in (
+            events.commissioning,
+            events.first_setpoint,
+            events.drift,
+            events.new_topic_while_off,
+        ):
             life.run(event, random.Random(1))
         assert life.books.commands.delivered and life.books.commands.expired
 

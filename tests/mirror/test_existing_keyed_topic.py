@@ -5,7 +5,15 @@ import json
 import pytest
 
 from support import Broker, wait_until
-from support.keyed_topic import METER_COUNT, RULE, TOPIC, as_by_java, mirror_to, placed, publish_round
+from support.keyed_topic import (
+    METER_COUNT,
+    RULE,
+    TOPIC,
+    as_by_java,
+    mirror_to,
+    placed,
+    publish_round,
+)
 from support.producers import produce, publish
 from support.rules import findings
 

@@ -35,7 +35,9 @@ def values_of(client):
 
 
 def wait_for_value(gateway, value):
-    wait_until(lambda: ("set/boiler", value) in values_of(subscriber(gateway)), f"the value {value}")
+    wait_until(
+        lambda: ("set/boiler", value) in values_of(subscriber(gateway)), f"the value {value}"
+    )
 
 
 def downlink(centre):

@@ -4,7 +4,16 @@ import pytest
 
 from support import Broker, wait_until
 from support.live import RULES, payloads, publisher, store, subscriber
-from support.mqtt_client import PINGRESP, PUBACK, PUBLISH, SUBACK, Client, packet, publish_packet, string
+from support.mqtt_client import (
+    PINGRESP,
+    PUBACK,
+    PUBLISH,
+    SUBACK,
+    Client,
+    packet,
+    publish_packet,
+    string,
+)
 
 WAITING = {
     "new topic": [publish_packet("plant/new/state", "on")],

@@ -25,7 +25,9 @@ def apply(gateway, tables=""):
 
 def record(directory):
     """A command waits under a removed rule, and the centre has no topic of commands yet."""
-    settings = stored.KEEP_FOREVER | {"mqtt.publish.rules": f"{RULE}; local -> cmd/valve topic=rule"}
+    settings = stored.KEEP_FOREVER | {
+        "mqtt.publish.rules": f"{RULE}; local -> cmd/valve topic=rule"
+    }
     with (
         Broker(directory / "centre") as centre,
         Broker(directory, settings, mirror_table(centre.bootstrap, topics=[])) as gateway,

@@ -13,6 +13,9 @@ use crate::blocking::BlockingStream;
 use crate::kafka_client::{self, CallError, Cause, Client, LoginError};
 use crate::{Meter, token};
 
+/// The last version of Produce and of Fetch that names topics. A missing topic has no id.
+pub const NAMED_TOPICS_VERSION: i16 = 12;
+
 /// Largest response that is read. Doctor may run next to a broker on a very small board.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 

@@ -19,6 +19,7 @@ mod packet_size;
 pub mod path_mtu;
 mod probe;
 pub mod registry;
+pub mod sample;
 pub mod shard_stream;
 mod tls;
 pub mod token;

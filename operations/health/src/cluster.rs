@@ -73,6 +73,7 @@ pub fn list_nodes(nodes: &[i32]) -> String {
 }
 
 /// The cluster as one node sees it.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 #[derive(Debug, Default)]
 pub struct Cluster {
     /// That node.

@@ -1,7 +1,7 @@
 //! The offsets above a session's cursors that hold nothing more for it.
 //!
-//! A cursor cannot pass a message that still waits. Without its gaps, a session would read all later
-//! records again after a restart, and would repeat the messages that it has got live.
+//! A cursor cannot pass a message that still waits. Without its gaps, a session would read all
+//! later records again after a restart, and would repeat the messages that it has got live.
 //!
 //! Invariant: a gap stays true for the life of its session, so any stored gaps may be combined.
 

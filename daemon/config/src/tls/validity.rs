@@ -13,8 +13,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use security::certificate::Certificate;
 
-/// How long a certificate is refused that its own server's clock has shown to be expired. That clock
-/// may be the wrong part, and only a new connection can show that it has been corrected.
+/// How long a certificate is refused that its own server's clock has shown to be expired. That
+/// clock may be the wrong part, and only a new connection can show that it has been corrected.
 const DISPUTE_MS: i64 = 60_000;
 
 /// Like the system's clock, it holds for the process.

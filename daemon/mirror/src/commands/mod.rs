@@ -377,7 +377,7 @@ impl Commands {
         Ok(())
     }
 
-    /// After a boot or an outage, the link often brings the commands just before it brings the time.
+    /// After a boot or an outage, the link often brings the commands just before the time.
     async fn learn_time(&self, commands: &[Command]) -> Result<(), String> {
         let shard = self.shard();
         let uplink = &self.uplink;

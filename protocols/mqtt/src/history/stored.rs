@@ -36,7 +36,7 @@ struct Expiries {
     spans: BTreeMap<(TopicId, u64), u32>,
 }
 
-/// The [later options](OutgoingRule::later_options) of publish rules, which follow the [`Expiries`].
+/// The [later options](OutgoingRule::later_options) of publish rules, after the [`Expiries`].
 #[derive(Default, Serialize, Deserialize)]
 struct Options {
     present: Vec<Vec<String>>,

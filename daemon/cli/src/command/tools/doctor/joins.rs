@@ -13,9 +13,9 @@ use mirror::PartitionMapping;
 use mirror::limits::KEY_LANES_MAX;
 use mirror::options::sticky_partition;
 use mirror::origin::origins;
+use outbound::sample::Sampler;
 
 use super::rights::Subject;
-use super::sample::Sampler;
 use super::shared_keys::Leaders;
 
 /// Topics that a warning names; it counts the others.

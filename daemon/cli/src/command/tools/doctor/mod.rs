@@ -14,7 +14,6 @@ mod path_mtu;
 mod ports;
 mod remote;
 mod rights;
-mod sample;
 mod shared_keys;
 mod tier;
 

@@ -23,11 +23,11 @@ use kafka_lite::record_batch::Compression;
 use mirror::{HeaderFormat, SiteSpelling};
 use outbound::Meter;
 use outbound::kafka::{Connection, Problem};
+use outbound::sample::Sampler;
 use runtime::data_directory::{stored_cluster_id, stored_topics};
 
 use super::super::broker::Snapshot;
 use super::rights::{self, Subject};
-use super::sample::Sampler;
 use super::shared_keys::{self, Leaders};
 use super::{AS_ROOT, is_denied, joins};
 

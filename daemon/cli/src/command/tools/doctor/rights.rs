@@ -20,10 +20,7 @@ use kafka_lite::api::produce::{
 };
 use kafka_lite::error_code::ErrorCode;
 use mirror::SiteSpelling;
-use outbound::kafka::{Connection, Problem};
-
-/// The last version of Produce and of Fetch that names topics. A missing topic has no id.
-pub(super) const NAMED_TOPICS_VERSION: i16 = 12;
+use outbound::kafka::{Connection, NAMED_TOPICS_VERSION, Problem};
 
 /// Stands for the `*` of a pattern, in the name of a topic that a sensor may create later.
 const SAMPLE_NAME: &str = "new-topic";

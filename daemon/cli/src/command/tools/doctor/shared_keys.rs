@@ -15,9 +15,9 @@ use kafka_lite::api::describe_configs::{
 use kafka_lite::record_batch::Record;
 use mirror::origin::origins;
 use outbound::kafka::{Connection, Problem};
+use outbound::sample::Sampler;
 
 use super::rights::Subject;
-use super::sample::Sampler;
 
 /// Kafka's resource type of a topic.
 const TOPIC_RESOURCE: i8 = 2;

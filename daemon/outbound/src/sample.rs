@@ -11,9 +11,8 @@ use kafka_lite::api::list_offsets::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
 use mirror::fetched::{listed_offset, visit_records};
-use outbound::kafka::{Connection, Problem};
 
-use super::rights::NAMED_TOPICS_VERSION;
+use crate::kafka::{Connection, NAMED_TOPICS_VERSION, Problem};
 
 /// Bytes of all samples of one mirror, which may have a metered link. One batch can exceed it.
 const SAMPLE_BYTES: usize = 1 << 20;
@@ -36,7 +35,8 @@ type Open<'a> = &'a dyn Fn(&HostPort) -> Result<Connection, Problem>;
 /// Takes a record, and returns whether more are wanted.
 type Visit<'a> = dyn FnMut(&Record<'_>) -> bool + 'a;
 
-pub(super) struct Sampler<'a> {
+/// Reads the newest records of topics, within one budget of bytes.
+pub struct Sampler<'a> {
     open: Open<'a>,
     /// By address.
     connections: BTreeMap<String, Connection>,
@@ -53,7 +53,8 @@ enum End {
 }
 
 impl<'a> Sampler<'a> {
-    pub(super) fn new(open: Open<'a>) -> Self {
+    /// `open` connects to the leader of a partition.
+    pub fn new(open: Open<'a>) -> Self {
         Self {
             open,
             connections: BTreeMap::new(),
@@ -63,12 +64,15 @@ impl<'a> Sampler<'a> {
     }
 
     /// Shares the budget among this many partitions.
-    pub(super) fn plan(&mut self, partition_count: usize) {
+    pub fn plan(&mut self, partition_count: usize) {
         self.remaining_partitions = partition_count;
     }
 
     /// Returns whether `visit` got every record of the topic.
-    pub(super) fn read(
+    ///
+    /// # Errors
+    /// A leader cannot be reached, or refuses the read.
+    pub fn read(
         &mut self,
         topic: &str,
         leaders: &BTreeMap<i32, HostPort>,
