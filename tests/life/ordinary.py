@@ -145,7 +145,7 @@ class OrdinaryLife(Story):
         assert not self.books.missing(self.centre), describe(self.books.missing(self.centre))
 
     def _wait_until_well(self):
-        """An expired command, a missing topic and a clock that has lost a week are worth a warning."""
+        """An expired command, a missing topic and a clock that has lost a week may warn."""
         excuses = [
             f"topic {topic} " for topic in EXPIRY_SECONDS.keys() - self.plant.partition_counts
         ]

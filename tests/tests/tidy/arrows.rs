@@ -1,7 +1,7 @@
 //! The dependencies between the crates, as ARCHITECTURE.md describes them.
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-pub(crate) const ARROWS: [(&str, &[&str]); 41] = [
+pub(crate) const ARROWS: [(&str, &[&str]); 42] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -25,8 +25,9 @@ pub(crate) const ARROWS: [(&str, &[&str]); 41] = [
     ("mirror-policy", &["kafka-lite"]),
     ("mirror", &["kafka-lite", "mirror-policy"]),
     ("bridge", &["kafka-lite", "mirror", "mqtt"]),
-    ("mqtt", &["kafka-lite"]),
-    ("transform", &["kafka-lite", "sparkplug"]),
+    ("json-fields", &[]),
+    ("mqtt", &["json-fields", "kafka-lite"]),
+    ("transform", &["json-fields", "kafka-lite", "sparkplug"]),
     ("routes", &["kafka-lite", "mqtt", "transform"]),
     ("security", &["kafka-lite", "mqtt"]),
     ("sparkplug", &["kafka-lite"]),
