@@ -87,7 +87,7 @@ def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine
     """)
     gateway = machine("gw1")
     gateway.run("systemctl start sluice")
-    gateway.follow(guide)
+    gateway.follow(guide, "Set it up")
     gateway.run(r"""
         printf '{"device":{"id":"m-%d"}}\n' $(seq 200) | mosquitto_pub -q 1 -t plant/a/energy -l
     """)
