@@ -21,6 +21,8 @@ pub struct Options {
     pub site: Site,
     /// Cluster id of this gateway: a broker that has it is not the centre.
     pub cluster_id: String,
+    /// Cluster id of a centre that the site has left on purpose. What it got is not lost.
+    pub former_centre: Option<String>,
     /// Brokers of the centre to ask first; not empty.
     pub bootstrap: Vec<Address>,
     /// Who this gateway is to the brokers of the centre; `None` does not log in.
@@ -74,6 +76,7 @@ impl Options {
             name: name.to_owned(),
             site,
             cluster_id: String::new(),
+            former_centre: None,
             bootstrap,
             login: None,
             target: TargetName::default(),

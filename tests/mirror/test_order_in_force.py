@@ -373,3 +373,47 @@ def test_those_records_are_held_back_if_they_have_missed_a_module(operator, is_i
             allowed = operator.mirror(SITE, topics=["raw", "other"], unredacted=["raw"])
             assert operator.apply(SITE, allowed + on_ingest)[0] == "applied"
         assert arrived(operator.centre, 1) == ['{"ssn":null}']
+
+
+@pytest.mark.parametrize("has_older_order", [False, pytest.param(True, marks=pytest.mark.default)])
+def test_a_backup_that_cannot_verify_the_order_in_force_holds_all(operator, has_older_order):
+    backup = operator.directory / "backup"
+    with LimitedBroker() as hub:
+        gateway = operator.gateway(SITE)
+        plain = 'mqtt.rules = "plant/# -> raw"\n' + gateway.tables + bridge_table(hub.port)
+        gateway.tables = plain
+        with gateway:
+            wait_until(lambda: "records are sent from now on" in gateway.log(), "the first orders")
+            if has_older_order:
+                assert operator.apply(SITE, plain)[0] == "applied"
+            gateway.stop()
+            shutil.copytree(gateway.data_dir, backup)
+            gateway.start()
+            assert operator.apply(SITE, plain + ON_INGEST, key=operator.spare)[0] == "applied"
+            gateway.kill()
+            shutil.rmtree(gateway.data_dir)
+            backup.rename(gateway.data_dir)
+            gateway.settings["fleet.keys"] = operator.public_keys[:1]
+            gateway.start()
+            publish(gateway.mqtt_port, [("plant/1", ORIGINAL.encode())])
+            for path in ("/mirrors", "/mqtt"):
+                wait_until(lambda path=path: "held back" in gateway.admin("GET", path)[1], path)
+            assert not hub.arrivals and not read(operator.centre, TARGET)
+            gateway.stop()
+            gateway.settings["fleet.keys"] = operator.public_keys
+            gateway.start()
+            assert arrived(operator.centre, 1) == [REDACTED]
+            wait_until(lambda: hub.arrivals, "the held message")
+            assert "ada" not in str(hub.arrivals)
+
+
+@pytest.mark.parametrize("name", [pytest.param("hq", marks=pytest.mark.default), "renamed"])
+def test_orders_use_an_applied_address_only_while_that_of_the_files_fails(operator, name):
+    of_files = Broker(operator.directory / "first")
+    with operator.gateway(SITE, bootstrap=of_files.bootstrap) as gateway:
+        apply(gateway, operator.mirror(SITE, name=name))
+        store(gateway, ORIGINAL)
+        assert arrived(operator.centre, 1) == [ORIGINAL]
+        assert name in operator.run("get", "site", SITE).stdout
+        with of_files as operator.centre:
+            assert name in operator.run("get", "site", SITE).stdout

@@ -13,7 +13,8 @@ from support.bundled_site import BundledSite, admit, password_flags, set_passwor
 from support.command import binary
 from support.old_releases import old_binary
 from support.orders import Operator, make_key, rejected
-from support.secure import MOSQUITTO_HASHES, Site
+from support.rules import findings
+from support.secure import MOSQUITTO_HASHES, Site, table
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
 
@@ -91,12 +92,16 @@ def test_a_wrong_authority_or_address_is_corrected(site, operator, tmp_path):
             (("--centre-ca", stranger.authority), "TLS"),
             (("--centre", f"127.0.0.1:{free_port()}"), "cannot connect"),
             (centre_flags(stranger), "lacks this order"),
+            (password_flags(operator, SECOND), "an address that has never worked"),
         ]:
             site.init(*flags)
             states, details = site.send()
-            assert states == {"stored"} and cause in details
+            assert states == {"refused"} and cause in details
             site.forwards()
-    assert site.renew(*centre_flags(operator.centre)) == {"proven"}
+    site.wait_until_listed("refused")
+    addresses = f"{operator.centre.address('sasl')},127.0.0.1:{free_port()}"
+    assert site.renew("--centre", addresses, "--centre-ca", operator.centre.authority) == {"stored"}
+    assert site.renew(*password_flags(operator, FIRST)) == {"proven"}
 
 
 def test_a_login_with_fewer_rights_waits_while_the_old_one_works(site, operator):
@@ -107,7 +112,7 @@ def test_a_login_with_fewer_rights_waits_while_the_old_one_works(site, operator)
     centre.allow("new", "read", "--topic", f"{SITE}.raw")
     site.init("--centre-username", "new", *password_flags(operator, SECOND))
     states, details = site.send()
-    assert states == {"stored"} and "lacks the right Write" in details
+    assert states == {"refused"} and "lacks the right Write" in details
     site.forwards()
     centre.allow("new", "write", "--topic", f"{SITE}.", "--prefixed")
     wait_until(lambda: "topic sluice-fleet" in site.send()[1], "the next missing right")
@@ -116,7 +121,7 @@ def test_a_login_with_fewer_rights_waits_while_the_old_one_works(site, operator)
     site.forwards()
 
 
-def test_any_other_difference_is_refused_by_name(site):
+def test_any_other_difference_is_listed_and_not_taken(site):
     for file, line, name in [
         ("settings.toml", 'storage.bytes.max = "9G"', "storage.bytes.max"),
         ("settings.toml", 'mqtt.rules = ["a/# -> b"]', "mqtt.rules"),
@@ -125,7 +130,8 @@ def test_any_other_difference_is_refused_by_name(site):
         before = (site.directory / file).read_text()
         site.edit(file, before, f"{before}{line}\n")
         states, details = site.send()
-        assert states == {"refused"} and name in details
+        assert states == {"proven"} and name in details
+        site.forwards()
         site.edit(file, f"{line}\n", "")
     site.edit("mirror.toml", "site/centre.password", "site/order.secret")
     assert "outside the bundle" in site.send()[1]
@@ -143,7 +149,7 @@ def test_an_added_node_and_a_copy_of_applied_settings_prevent_no_renewal(operato
     )
     with new_site(operator, count=3) as site:
         site.edit("settings.toml", "\n", "\n" + redaction)
-        assert site.send()[0] == {"refused"}
+        assert "not renewed: transform[private]" in site.send()[1]
         applied = operator.run("get", "site", SITE).stdout + redaction
         assert operator.apply(SITE, applied)[0] == "applied"
         site.init("--witness", "panel=127.19.51.3")
@@ -257,12 +263,12 @@ def test_a_rollout_stops_at_a_refusal_and_an_offline_site_is_listed(site, operat
     with new_site(operator, "plant-8") as second:
         command = ("join", site.directory, second.directory, "--first=1", "--watch=1s")
         for each in (site, second):
-            each.edit("settings.toml", '"1s"', '"2s"')
+            each.edit("mirror.toml", "site/centre.password", "site/order.secret")
         assert "1 not sent, 1 refused" in operator.run(*command, check=False).stdout
         second.gateways[0].kill()
         wait_until(lambda: second.listed("state") == ["silent"], "the silence")
         for each in (site, second):
-            each.edit("settings.toml", '"2s"', '"1s"')
+            each.edit("mirror.toml", "site/order.secret", "site/centre.password")
         assert "1 proven, 1 offline" in operator.run(*command).stdout
         assert second.listed() == ["waiting"]
         second.gateways[0].start()
@@ -310,3 +316,107 @@ def test_init_keeps_each_secret_and_no_bad_or_outdated_users_are_sent(operator):
     assert "users has changed" in operator.run("join", site.directory, check=False).stderr
     result = run_sluice("site", "init", site.directory, check=False)
     assert result.returncode == 2 and f"{site.directory}/users: line 1" in result.stderr
+
+
+@pytest.mark.default
+def test_the_directory_keeps_every_login_and_a_theft_reuses_none(operator):
+    site = new_site(operator)
+    (site.directory / "centre.password").write_text("edited\n")
+    site.init()
+    site.init(*password_flags(operator, SECOND))
+    site.init()
+    kept = sorted(site.directory.glob("previous/*/centre.password"))
+    assert [file.read_text().strip() for file in kept[-2:]] == [FIRST, "edited"]
+    for node, user, password, error in [
+        ("gw9", "new", "unused", "no node gw9"),
+        ("gw1", SITE, "unused", "name a new user"),
+        ("gw1", "new", FIRST, "the card has this password"),
+    ]:
+        flags = ("--stolen", node, "--centre-username", user, *password_flags(operator, password))
+        result = run_sluice("site", "init", site.directory, *flags, check=False)
+        assert result.returncode == 2 and error in result.stderr
+    stolen = (site.directory / "gw1.order.secret").read_text()
+    site.init("--stolen", "gw1", "--centre-username", "new", *password_flags(operator, "unused"))
+    [kept_secret] = site.directory.glob("previous/*/gw1.order.secret")
+    assert kept_secret.read_text() == stolen != (site.directory / "gw1.order.secret").read_text()
+
+
+def test_a_password_arrives_beside_a_listener_for_future_cards(site):
+    [gateway] = site.gateways
+    keys = {"name": "plain", "protocol": "mqtt", "listen": f"{gateway.host}:1884"}
+    listener = table("listener", keys | {"authentication": "sasl"})
+    gateway.tables += listener
+    restart(gateway)
+    site.edit("settings.toml", "\n", "\n" + listener)
+    change_password(site)
+    restart(gateway)
+    site.forwards()
+    assert "not renewed: listener[plain]" in site.send()[1]
+
+
+def test_a_new_key_before_the_signer_is_not_sent(site, operator, tmp_path):
+    site.init("--fleet-key", f"{make_key(tmp_path / 'new.key')},{operator.public_keys[1]}")
+    result = operator.run("join", site.directory, key=operator.spare, check=False)
+    assert result.returncode == 2 and "retire it at once" in result.stderr
+    operator.run("get", "site", SITE)
+
+
+def test_a_new_user_waits_for_a_mirror_in_the_gateways_own_file(site, operator):
+    [gateway] = site.gateways
+    first = (site.directory / "mirror.toml").read_text()
+    second = first.replace("headquarters", "alarms").replace("{site}.", "{site}.fast.")
+    (gateway.etc / "conf.d/alarms.toml").write_text(second)
+    restart(gateway)
+    admit(operator.centre, "new", SECOND, SITE)
+    site.init("--centre-username", "new", *password_flags(operator, SECOND))
+    states, details = site.send()
+    assert states == {"refused"} and "mirror alarms could no longer connect" in details
+    assert operator.apply(SITE, first + second)[0] == "applied"
+    wait_until(lambda: site.send() == ({"proven"}, ""), "the proof")
+    assert gateway.cli("site", "export").stdout.count('sasl.username = "new"') == 2
+
+
+def test_a_planned_move_is_no_loss(site, operator, tmp_path):
+    [gateway] = site.gateways
+    site.forwards()
+    with Site(tmp_path / "new") as new_centre:
+        admit(new_centre, SITE, FIRST, SITE)
+        profile = operator.write("new-centre", f'brokers = "{new_centre.bootstrap}"')
+        site.init(*centre_flags(new_centre))
+        assert site.send("--new-centre", profile, "--first=1", "--watch=15s")[0] == {"proven"}
+        operator.centre = new_centre
+        site.readings.clear()
+        site.forwards()
+        assert not findings(gateway, "centre headquarters")
+        new_centre.cli("topic", "delete", f"{SITE}.raw")
+        site.readings.clear()
+        site.forwards()
+        wait_until(lambda: findings(gateway, "centre headquarters"), "the real loss")
+
+
+def test_the_cluster_secret_waits_for_a_witness_that_is_off(operator):
+    site = new_site(operator, count=2)
+    site.add_witness()
+    [witness] = site.witnesses
+    first, second = site.gateways
+    with site:
+        first.cli("cluster", "health", "--wait")
+        site.forwards()
+        witness.kill()
+        (site.directory / "cluster.secret").write_text("another secret for this cluster" * 2)
+        assert site.renew() == {"proven"}
+        wait_until(lambda: witness.host in "".join(findings(first, "renewal")), "the warning")
+        restart(second)
+        witness.spawn()
+        for node in (first, second, witness):
+            wait_until(lambda node=node: "stage=Complete" in node.log(), "the new secret")
+        witness.kill()
+        witness.spawn()
+        in_image = second.root / second.data_dir.relative_to("/")
+        in_image.parent.mkdir(parents=True)
+        in_image.symlink_to(second.data_dir)
+        second.stop()
+        second.join(site.bundle(second))
+        restart(second)
+        first.cli("cluster", "health", "--wait")
+        site.forwards()

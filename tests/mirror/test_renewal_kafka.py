@@ -141,7 +141,7 @@ def test_client_certificate_and_authority(site, operator, cut_power):
     make_certificate(files, "other", "renewed", "DNS:gateway")
     for flags, state in [
         (certificate_flags(centre, "renewed"), "proven"),
-        (("--centre-ca", files / "other.pem"), "stored"),
+        (("--centre-ca", files / "other.pem"), "refused"),
         (("--centre-ca", files / "both.pem"), "proven"),
     ]:
         site.init(*flags)
@@ -159,7 +159,7 @@ def test_centre(site, operator, cut_power, tmp_path):
     settings = operator.run("get", "site", SITE).stdout + "batch.bytes = 5000\n"
     assert operator.apply(SITE, settings)[0] == "applied"
     site.init("--centre", f"127.0.0.1:{free_port()}")
-    reaches(site, "stored")
+    reaches(site, "refused")
     cut_power()
     with kafka(tmp_path / "new") as new_centre:
         profile = operator.write("new-centre", f'brokers = "{new_centre.bootstrap}"')
@@ -174,7 +174,7 @@ def test_centre(site, operator, cut_power, tmp_path):
 
 
 def test_stolen_gateway(site, operator, cut_power):
-    """The steps of the guide. A connection with the old login stands for the stolen gateway."""
+    """The stolen gateway is left out for good. A connection with the old login stands for it."""
     centre = operator.centre
     brokers = ("--brokers", centre.bootstrap)
     site.forwards()

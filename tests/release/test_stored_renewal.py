@@ -28,7 +28,7 @@ def record(directory):
             [gateway] = site.gateways
             (site.directory / "users").write_text(f"boiler:{MOSQUITTO_HASHES['pbkdf2']}\n")
             assert site.renew("--centre", f"{centre.bootstrap},127.19.51.2:2") == {"proven"}
-            assert site.renew("--centre", "127.19.51.2:1") == {"stored"}
+            assert site.renew("--centre", "127.19.51.2:1") == {"refused"}
             gateway.cli("user", "create", "local", stdin="secret\n")
             gateway.stop()
     (site.directory / "users").unlink()

@@ -84,6 +84,7 @@ class BundledSite(contextlib.ExitStack):
             Gateway(operator.directory / f"machines/{name}/gw{number}", f"{network}.{number}")
             for number in range(1, count + 1)
         ]
+        self.witnesses: list[Gateway] = []
         nodes = ",".join(f"{gateway.name}={gateway.host}" for gateway in self.gateways)
         self.init("--nodes", nodes, "--fleet-key", ",".join(operator.public_keys), *flags)
         (self.directory / "settings.toml").write_text('fleet.interval = "1s"\n')
@@ -92,9 +93,18 @@ class BundledSite(contextlib.ExitStack):
             for gateway in self.gateways:
                 gateway.flags = ["--rpc-listen", f"{gateway.host}:33145"]
 
+    def add_witness(self) -> None:
+        """Before the start of a site with two gateways."""
+        first = self.gateways[0]
+        witness = Gateway(first.root.parent.with_name("panel"), first.host + "0")
+        witness.tables = ""
+        witness.flags = ["--rpc-listen", f"{witness.host}:33145"]
+        self.witnesses.append(witness)
+        self.init("--witness", f"{witness.name}={witness.host}")
+
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as started:
-            for gateway in self.gateways:
+            for gateway in self.gateways + self.witnesses:
                 gateway.join(self.bundle(gateway))
                 started.push(gateway).spawn()
             for gateway in self.gateways:

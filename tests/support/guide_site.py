@@ -88,11 +88,11 @@ def replay_and_retire_the_key(site: Machine, centre: Machine) -> None:
 
 
 def renew_by_orders(site: Machine, centre: Machine, *, with_password: bool) -> None:
-    """Follows the guide to renewal, on a single gateway that takes orders."""
+    """Follows the guide to renewal, on a single gateway. tests/life follows its other parts."""
     headings = ["Sensors and the gateways' certificates"]
     if with_password:
-        headings = ["The password at the centre", *headings, "If a gateway is stolen"]
+        headings = ["The password at the centre", *headings]
     (centre.home / "plant-7").symlink_to(site.home / "plant-7")
     centre.run("echo RENEWED > new.password")
     for heading in headings:
-        centre.follow("renew-a-site", heading, replace={" --remove gw3": ""})
+        centre.follow("renew-a-site", heading)

@@ -1,5 +1,6 @@
 """Apache Kafka as a centre that wants TLS with client certificates, and SASL."""
 
+import contextlib
 import pathlib
 import subprocess
 
@@ -94,3 +95,18 @@ class SecureCentre(KafkaCentre):
                 "ssl.certificate.location": str(self.files / "gateway.pem"),
                 "ssl.key.location": str(self.files / "gateway.key"), **others}
         return {key: value for key, value in keys.items() if value is not None}
+
+
+@contextlib.contextmanager
+def centre_with_acls(directory, *settings):
+    """It wants no client certificates. `admin` and the plain listener have all rights."""
+    directory.mkdir()
+    centre = SecureCentre(directory)
+    try:
+        centre.start(
+            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "super.users=User:ANONYMOUS;User:admin", "connections.max.reauth.ms=0",
+            "listener.name.sasl_ssl.ssl.client.auth=none", *settings)
+        yield centre
+    finally:
+        centre.stop()

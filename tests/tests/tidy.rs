@@ -615,6 +615,29 @@ fn front_ends_read_the_whole_log() {
 }
 
 #[test]
+fn records_leave_only_with_a_permit() {
+    let senders = ["daemon/bridge/", "daemon/mirror/", "daemon/tier/"];
+    // What these read stays on the node.
+    let exempt = [
+        "daemon/mirror/src/commands/",
+        "daemon/mirror/src/letter_writers.rs",
+    ];
+    let has_unchecked_read = |path: &String| {
+        let text = read(path);
+        let reads = text.contains("read_stable(") || text.contains("Query::Records(");
+        reads && !text.contains("permit.release(") && !text.contains("exit::admit(")
+    };
+    let mut faults = rust_files();
+    faults.retain(|path| senders.iter().any(|name| path.starts_with(name)));
+    faults.retain(|path| !exempt.iter().any(|name| path.starts_with(name)));
+    faults.retain(has_unchecked_read);
+    check(
+        "an outbound read needs a permit of `node::site::exit`",
+        &faults,
+    );
+}
+
+#[test]
 fn site_settings_are_read_from_the_snapshot() {
     let fields = "mirrors mqtt_bridges mqtt_rules mqtt_publish_rules transforms";
     let is_stale = |path: &String| {

@@ -32,6 +32,7 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 #[derive(Default)]
 pub struct BundleProblems {
     pub(crate) renewal: Mutex<Option<Finding>>,
+    pub(crate) cluster_secret: Mutex<Option<Finding>>,
     import: Mutex<Option<String>>,
 }
 
@@ -44,6 +45,7 @@ impl BundleProblems {
         lock(&self.renewal)
             .iter()
             .cloned()
+            .chain(lock(&self.cluster_secret).clone())
             .chain(of_import)
             .collect()
     }

@@ -10,6 +10,7 @@ mod access;
 mod bridges;
 mod bundle_users;
 mod cluster;
+pub mod cluster_secret;
 pub mod degraded;
 mod flash;
 mod group_lag;
@@ -81,6 +82,8 @@ pub struct Admin {
     pub orders: OrderStatus,
     /// What is wrong with the node's bundle.
     pub bundle_problems: BundleProblems,
+    /// A change of the cluster secret.
+    pub cluster_secret: cluster_secret::SecretChange,
     /// Finds what a start would find wrong with the configuration and its files. It blocks.
     pub check_next_start: Arc<dyn Fn() -> Option<health::node::StartProblem> + Send + Sync>,
     /// Runs the probes of `sluice doctor`, given `/config`, `/mirrors` and the verdict. It blocks.

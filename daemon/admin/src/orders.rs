@@ -1,8 +1,9 @@
 //! Fetches the site's orders from the centre, and runs them as calls of the admin routes.
 //!
-//! The rules are in [`fleet::Inbox`]. The connection comes from a mirror of the node's own files,
-//! and ignores that mirror's pause, windows, rate and cap, so no order can keep the next one away.
+//! The rules are in [`fleet::Inbox`]. The connection ignores its mirror's pause, windows, rate and
+//! cap, so no order can keep the next one away.
 
+mod fallback;
 mod in_force;
 mod login_trial;
 mod pacing;
@@ -18,14 +19,14 @@ use config::Config;
 use config::fleet::order_topic;
 use config::mirror::MirrorConfig;
 use fleet::{
-    Action, Claim, Inbox, Ledger, LocalState, MissingSettings, Order, OrderResult, Readiness,
-    Rejection, Slot,
+    Action, Claim, Inbox, Ledger, LocalState, MissingSettings, Order, OrderHold, OrderResult,
+    Readiness, Rejection, Slot,
 };
 use health::Finding;
 use kafka_lite::catalog::SITE_SPACE;
 use node::site::apply::Refusal;
 use node::site::ledger::{self, Ticket};
-use node::site::{first_orders, order_copy, routes};
+use node::site::{order_copy, routes};
 use outbound::Meter;
 use outbound::kafka::Problem;
 use outbound::order_topic::OrderTopic;
@@ -59,7 +60,7 @@ struct Progress {
     last_rejection: Option<Rejection>,
     /// Why the topic cannot be used, after [`FAILURES_REPORTED`] attempts or a denial.
     problem: Option<Problem>,
-    /// An attempt has ended, and the node still waits for its [`first_orders`].
+    /// An attempt has ended, and the node still waits for its first orders.
     is_holding: bool,
     /// Why the node does not have the settings that were in force.
     missing: Option<MissingSettings>,
@@ -71,6 +72,8 @@ struct Progress {
 struct Link {
     topic: OrderTopic,
     inbox: Inbox,
+    /// The last read has used the running mirror's connection.
+    is_on_fallback: bool,
 }
 
 struct Task {
@@ -80,6 +83,9 @@ struct Task {
     progress: Progress,
     /// The node's own settings, as of this round.
     files: Arc<Config>,
+    /// `fleet.mirror`, as those last had it.
+    own_mirror: MirrorConfig,
+    own_files: Arc<dyn OwnFiles>,
     /// As of the last read of the ledger.
     local: LocalState,
     copies: Copies,
@@ -104,8 +110,8 @@ impl OrderStatus {
         let (sent, received) = progress.meter.totals();
         if let (Some(cause), None) = (&progress.missing, &progress.problem) {
             let effect = match progress.is_holding {
-                true => first_orders::REASON,
-                false => "this gateway has older settings than its site had",
+                true => OrderHold::FirstOrders.to_string(),
+                false => "this gateway has older settings than its site had".to_owned(),
             };
             let advice = "send the site its file again with `sluice fleet apply --overwrite`";
             return Some(Finding::warning(CHECK, format!("{effect}: {cause}")).advise(advice));
@@ -127,7 +133,7 @@ impl OrderStatus {
                         "the node tries again; its log and the order's result name the cause",
                     )
                 });
-                let detail = format!("{}: {detail}", first_orders::REASON);
+                let detail = format!("{}: {detail}", OrderHold::FirstOrders);
                 Finding::warning(CHECK, detail).advise(advice)
             }
             (Some(Problem { detail, advice, .. }), _) => {
@@ -166,13 +172,19 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
     let progress = Progress::default();
     let inbox = Inbox::new(site, &settings.keys, node, settings.interval);
     let mut pacing = Pacing::new(settings.interval, inbox.backoff_max());
-    let topic = OrderTopic::new(order_topic(site), mirror, progress.meter.clone());
+    let topic = OrderTopic::new(order_topic(site), mirror.clone(), progress.meter.clone());
     let mut task = Task {
         admin,
-        link: Arc::new(Mutex::new(Link { topic, inbox })),
+        link: Arc::new(Mutex::new(Link {
+            topic,
+            inbox,
+            is_on_fallback: false,
+        })),
         started: Instant::now(),
         progress,
         files: own_files.loaded().await,
+        own_mirror: mirror,
+        own_files: Arc::clone(&own_files),
         local: LocalState::default(),
         copies: Copies::default(),
     };
@@ -181,7 +193,7 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
         task.report();
         task.files = own_files.loaded().await;
         if let Some(mirror) = find(Arc::clone(&task.files)) {
-            lock(&task.link).topic.set_mirror(&mirror);
+            task.own_mirror = mirror;
         }
         lock(&task.link).set_keys(&task.files.fleet.keys);
         let served = Box::pin(task.serve()).await;
@@ -201,6 +213,7 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
             is_holding || problem.is_denied || pacing.failures() >= FAILURES_REPORTED
         });
         task.report();
+        task.try_own_connection().await;
         pacing.wait(&task.admin.process.site, pause).await;
         if pacing.was_wanted() {
             lock(&task.link).inbox.retry_settings_now();
@@ -226,7 +239,7 @@ impl Task {
     async fn serve(&mut self) -> Result<(), Problem> {
         let process = Arc::clone(&self.admin.process);
         let began = Instant::now();
-        let read = (self.at_centre(|link| link.topic.read(&mut link.inbox))).await;
+        let read = self.read_orders().await;
         let is_read = read.is_ok();
         if read.as_ref().is_err_and(|problem| problem.is_denied) {
             // Waiting does not help a site that has its settings.
@@ -251,10 +264,14 @@ impl Task {
                 process.site.handle_orders_read(began);
             }
             // A node that has joined a site with ordered settings does not need the centre.
-            let has_settings = ledger.in_force().is_some() || readiness == Some(Readiness::Ready);
+            let is_informed = is_read || process.config.cluster.is_some();
+            let has_order = ledger.in_force().is_some()
+                && !lock(&self.link).inbox.lacks_order_in_force(&ledger);
+            let has_settings = (is_informed && has_order) || readiness == Some(Readiness::Ready);
             if self.progress.is_holding && has_settings {
-                let end_wait = spawn_blocking(move || process.site.end_wait_for_orders());
+                let end_wait = spawn_blocking(move || process.site.set_awaiting_orders(false));
                 end_wait.await.map_err(local_problem)?;
+                info!("the wait for the first orders has ended; records are sent from now on");
                 self.progress.is_holding = false;
             }
         }
@@ -301,6 +318,7 @@ impl Task {
         let now = self.started.elapsed();
         loop {
             let (ledger, nodes_up) = self.ledger().await?;
+            self.hold_if_outdated(&ledger).await;
             let action = lock(&self.link).inbox.poll(now, &ledger, &nodes_up);
             match action {
                 None => return Ok(()),

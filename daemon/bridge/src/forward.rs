@@ -18,7 +18,8 @@ use mirror::{Now, SourceKey};
 use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
-use node::site::routes::{self, Destination};
+use node::site::exit::{self, Content, Hold, OrderHold};
+use node::site::routes::Destination;
 use runtime::lock::lock;
 use runtime::task;
 use storage::Urgency;
@@ -407,8 +408,20 @@ impl Forward {
         selector: Arc<Selector>,
         next: (SourceKey, i64),
     ) -> Result<bridge::Chunk, String> {
-        shard.process().site.admit_sending()?;
-        if self.core().is_resend(next.0) {
+        let is_resend = self.core().is_resend(next.0);
+        let catalog = shard.catalog();
+        let topic = catalog.topic_by_id(&next.0.topic_id.0);
+        let content = match is_resend {
+            true => Content::State,
+            false => Content::Topic(&topic.ok_or("it was deleted")?.name),
+        };
+        let destination = Destination::Bridge(self.config.name.clone());
+        let permit = match exit::admit(&shard, &destination, content) {
+            // The forwarder repeats a read that has not advanced.
+            Err(Hold::Orders(OrderHold::NewConnection)) => return Ok(bridge::Chunk::default()),
+            decided => decided.map_err(|hold| hold.to_string())?,
+        };
+        if is_resend {
             // A partition that cannot be opened must not hold back the retained messages.
             let has_fault = self
                 .faults()
@@ -419,14 +432,11 @@ impl Forward {
             if !is_ready || !self.core().may_resend(&self.now()) {
                 return Ok(bridge::Chunk::default());
             }
-            return resend::read(&shard, &self.config, &selector, next).await;
+            return resend::read(&shard, &permit, &self.config, &selector, next).await;
         }
-        let routes = routes::current(&shard);
-        let topic = routes.catalog().topic_by_id(&next.0.topic_id.0);
-        let destination = Destination::Bridge(self.config.name.clone());
-        routes.admit(&destination, &topic.ok_or("it was deleted")?.name)?;
         if next.0.partition == RETRY_PARTITION {
-            return letters::read(&shard, &self.config, next, self.started.elapsed()).await;
+            return letters::read(&shard, &permit, &self.config, next, self.started.elapsed())
+                .await;
         }
         let filters = &self.config.forward.selection.filters[..];
         let end = |offset| {
@@ -436,7 +446,7 @@ impl Forward {
         if first_end <= next.1 {
             return Ok(bridge::Chunk::default());
         }
-        let chunk = reads::read(Rc::clone(&shard), selector, next, end).await?;
+        let chunk = reads::read(Rc::clone(&shard), &permit, selector, next, end).await?;
         if chunk.end_offset >= first_end {
             self.core().retry_reads();
         }

@@ -20,11 +20,12 @@ use mqtt_server::refusals;
 use node::dead_letter;
 use node::shard::Shard;
 use node::shard::control::Control;
+use node::site::exit::Permit;
 use serde::{Deserialize, Serialize};
 
 use super::BridgeTask;
 use super::inbound::{has_payload, retained_of};
-use super::reads::{self, Query};
+use super::reads;
 use crate::limits::MQTT_FORWARD_READ_BYTES;
 
 /// The `forward.prefix` with which its key begins.
@@ -152,6 +153,7 @@ pub(super) async fn write(
 /// The next dead letters of a bridge, as its present settings would send them.
 pub(super) async fn read(
     shard: &Rc<Shard>,
+    permit: &Permit<'_>,
     bridge: &BridgeConfig,
     (key, offset): (SourceKey, i64),
     monotonic: Duration,
@@ -166,7 +168,7 @@ pub(super) async fn read(
         let _first_batch = budgets
             .reserve_first_batch(MQTT_FORWARD_READ_BYTES as u64, 2)
             .await;
-        let (bounds, _, pieces) = reads::ask(Rc::clone(shard), key, Query::Records(offset)).await?;
+        let (bounds, pieces) = reads::records(shard, permit, key, offset).await?;
         chunk.bounds = bounds;
         chunk.end_offset =
             reads::visit(&pieces, offset.max(bounds.log_start_offset), |_, record| {

@@ -27,6 +27,7 @@ use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
+use node::site::exit::Permit;
 use serde::{Deserialize, Serialize};
 
 use super::sources::name_of;
@@ -154,6 +155,17 @@ pub(super) async fn ask(
     response.map(|(bounds, offset)| (bounds, offset, pieces))
 }
 
+/// The bounds of a partition, and its batches from `offset` on as they may leave.
+pub(super) async fn records(
+    shard: &Rc<Shard>,
+    permit: &Permit<'_>,
+    key: SourceKey,
+    offset: i64,
+) -> Result<(LogBounds, Vec<Bytes>), String> {
+    let (bounds, _, stored) = ask(Rc::clone(shard), key, Query::Records(offset)).await?;
+    Ok((bounds, permit.release(stored)?))
+}
+
 /// What decides which records of a bridge's partitions are sent.
 pub(super) struct Selector {
     bridge: Recipient,
@@ -245,6 +257,7 @@ impl Selector {
 /// The next messages of a partition, up to the `sendable_end` of the first offset that exists.
 pub(super) async fn read(
     shard: Rc<Shard>,
+    permit: &Permit<'_>,
     selector: Arc<Selector>,
     (key, offset): (SourceKey, i64),
     sendable_end: impl Fn(i64) -> i64,
@@ -252,12 +265,11 @@ pub(super) async fn read(
     let bytes = MQTT_FORWARD_READ_BYTES as u64;
     let _memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
-    let (bounds, _, pieces) = ask(Rc::clone(&shard), key, Query::Records(offset)).await?;
+    let (bounds, pieces) = records(&shard, permit, key, offset).await?;
     rules::settled(&shard).await;
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&key.topic_id.0);
     let topic: &str = &topic.ok_or("it was deleted")?.name;
-    let pieces = node::site::routes::redact_early(&shard, topic, pieces)?;
     let (history, clock) = (rules::history(&shard), shard.expiry_clock());
     let decoder = rules::decoder(&history, topic, name_of(key)).for_bridge();
     let first_offset = offset.max(bounds.log_start_offset);

@@ -14,7 +14,7 @@ use mirror::SourceKey;
 use mqtt::record::StoredMessage;
 use mqtt_server::bridging::retained;
 use node::shard::Shard;
-use node::site::routes::{self, Destination};
+use node::site::exit::Permit;
 use tracing::warn;
 
 use super::reads::{self, Query, Selector};
@@ -45,6 +45,7 @@ pub(super) async fn find(
 /// The next retained messages that the bridge forwards and that nothing has replaced.
 pub(super) async fn read(
     shard: &Rc<Shard>,
+    permit: &Permit<'_>,
     bridge: &BridgeConfig,
     selector: &Selector,
     (key, offset): (SourceKey, i64),
@@ -52,15 +53,11 @@ pub(super) async fn read(
     if !retained::wait_until_loaded(shard).await {
         return Err("it is not loaded yet".to_owned());
     }
-    let mut chunk = read_records(shard, selector, (key, offset)).await?;
+    let mut chunk = read_records(shard, permit, selector, (key, offset)).await?;
     let mut last_offsets = BTreeMap::new();
     for (message, _) in &chunk.messages {
         last_offsets.insert(Arc::clone(&message.topic), message.offset);
     }
-    let (routes, destination) = (
-        routes::current(shard),
-        Destination::Bridge(bridge.name.clone()),
-    );
     let (prefix_bytes, mut withheld) = (bridge.forward.selection.prefix.len(), 0_u64);
     for (message, defect) in std::mem::take(&mut chunk.messages) {
         if last_offsets.get(&message.topic) != Some(&message.offset) {
@@ -71,7 +68,7 @@ pub(super) async fn read(
         if current.is_none_or(|current| current.offset != message.offset) {
             continue;
         }
-        match routes.admits_resend(&destination, topic, &message.payload) {
+        match permit.allows_retained(topic, &message.payload) {
             true => chunk.messages.push((message, defect)),
             false => withheld += 1,
         }
@@ -85,13 +82,14 @@ pub(super) async fn read(
 
 async fn read_records(
     shard: &Rc<Shard>,
+    permit: &Permit<'_>,
     selector: &Selector,
     (key, offset): (SourceKey, i64),
 ) -> Result<Chunk, String> {
     let (budgets, read_bytes) = (shard.budgets(), MQTT_FORWARD_READ_BYTES as u64);
     let _memory = budgets.mqtt_reads.reserve(read_bytes).await;
     let _first_batch = budgets.reserve_first_batch(read_bytes, 2).await;
-    let (bounds, _, pieces) = reads::ask(Rc::clone(shard), key, Query::Records(offset)).await?;
+    let (bounds, pieces) = reads::records(shard, permit, key, offset).await?;
     let (mut found, mut bytes) = (Chunk::default(), 0);
     let end_offset = reads::visit(&pieces, offset.max(bounds.log_start_offset), |_, record| {
         if let Some(mut stored) = StoredMessage::read(record) {

@@ -402,7 +402,9 @@ impl<'a> Session<'a> {
         {
             return Ok(order_gate::POLL_INTERVAL);
         }
-        self.order_wait = None;
+        if self.order_wait.take().is_some() {
+            forward.core().retry_reads();
+        }
         let now = forward.now();
         // No window limits QoS 0, so the socket has to.
         let is_blocked = self.client.writer.is_pending() && forward.core().has_live_filters();

@@ -46,8 +46,8 @@ pub struct ClusterConfig {
 pub struct ClusterSecrets {
     /// The one that it proves; empty without a file.
     pub own: String,
-    /// One that it also accepts from other nodes, while the secret is being changed.
-    pub accepted: Option<String>,
+    /// Those that it also accepts from other nodes, while the secret is being changed.
+    pub accepted: Vec<String>,
 }
 
 impl ClusterConfig {
@@ -99,7 +99,7 @@ impl ClusterConfig {
         );
         Ok(ClusterSecrets {
             own: own.transpose()?.unwrap_or_default(),
-            accepted: accepted.transpose()?,
+            accepted: with_renewed(accepted.transpose()?),
         })
     }
 
@@ -111,7 +111,7 @@ impl ClusterConfig {
         let own = self.secret_file.as_deref();
         ClusterSecrets {
             own: own.map_or_else(String::new, |file| read(file).unwrap_or_else(random)),
-            accepted: self.accepted_secret_file.as_deref().and_then(read),
+            accepted: with_renewed(self.accepted_secret_file.as_deref().and_then(read)),
         }
     }
 
@@ -141,6 +141,15 @@ impl ClusterConfig {
         }
         Ok(())
     }
+}
+
+/// The accepted secret of the configuration, and those of a renewal that is under way.
+fn with_renewed(configured: Option<String>) -> Vec<String> {
+    let mut accepted = Vec::from_iter(configured);
+    if let Some(rotation) = crate::bundle::overlay::rotation() {
+        accepted.extend(rotation.accepted);
+    }
+    accepted
 }
 
 fn read_secret_file(key: &str, file: &Path) -> Result<String, String> {

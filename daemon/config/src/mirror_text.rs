@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
+use crate::site::edits::is_login_key;
 use crate::toml_text::valid_toml;
 
 /// A file, and one of its mirrors.
@@ -78,6 +79,30 @@ impl MirrorText {
         }
     }
 
+    /// Selects only the mirror of this name.
+    pub(crate) fn named(text: &str, name: &str) -> Option<Self> {
+        let found = Self::new(text, name).ok()?;
+        (found.get("name")? == name).then_some(found)
+    }
+
+    /// Takes the address, proxy, TLS and login of another mirror.
+    pub(crate) fn take_login(&mut self, source: &Self) {
+        for key in self.login_keys().into_iter().chain(source.login_keys()) {
+            let entry = source.entry(&key);
+            match entry.and_then(|entry| source.text.get(entry.value)) {
+                Some(value) => self.set(&key, value),
+                None => self.remove(&key),
+            }
+        }
+    }
+
+    fn login_keys(&self) -> Vec<String> {
+        let keys = self.with_table(|table| Some(dotted_keys(table)));
+        let mut keys = keys.unwrap_or_default();
+        keys.retain(|key| is_login_key(key));
+        keys
+    }
+
     /// The whole file.
     pub fn into_text(self) -> String {
         self.text
@@ -91,10 +116,36 @@ impl MirrorText {
     }
 
     fn entry(&self, key: &str) -> Option<Entry> {
+        self.with_table(|table| find(table, key))
+    }
+
+    fn with_table<T>(&self, read: impl FnOnce(&DeValue<'_>) -> Option<T>) -> Option<T> {
         let root = DeTable::parse(&self.text).ok()?;
         let mirrors = root.get_ref().get("mirror")?.get_ref().as_array()?;
-        find(mirrors.get(self.index)?.get_ref(), key)
+        read(mirrors.get(self.index)?.get_ref())
     }
+}
+
+/// The value of a key outside the mirrors, in TOML's syntax.
+pub(crate) fn written_value(text: &str, key: &str) -> Option<String> {
+    let text = valid_toml(text.as_bytes()).ok()?;
+    let root = DeValue::Table(DeTable::parse(&text).ok()?.into_inner());
+    text.get(find(&root, key)?.value).map(str::to_owned)
+}
+
+/// The full names of all values in a table.
+fn dotted_keys(table: &DeValue<'_>) -> Vec<String> {
+    let mut keys = Vec::new();
+    for (key, value) in table.as_table().into_iter().flatten() {
+        let name = key.get_ref();
+        if value.get_ref().as_table().is_none() {
+            keys.push(name.to_string());
+        }
+        for inner in dotted_keys(value.get_ref()) {
+            keys.push(format!("{name}.{inner}"));
+        }
+    }
+    keys
 }
 
 /// Finds a dotted key, however its parts are split between tables and quoted keys.

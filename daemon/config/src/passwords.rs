@@ -10,7 +10,6 @@ use std::path::Path;
 
 use mqtt::password::Passwords;
 
-use crate::bundle::overlay;
 use crate::limits::PASSWORD_FILE_BYTES_MAX;
 use crate::text_file;
 
@@ -28,9 +27,9 @@ impl Stamp {
 
 /// The state of the file now; `None` when it cannot be looked at.
 pub fn stamp(path: &Path) -> Option<Stamp> {
-    if let Some(text) = overlay::text_of(path) {
-        let checksum = crc32c::crc32c(text.as_bytes());
-        return Some(Stamp(0, 0, text.len() as u64, checksum.into()));
+    if let Some(bytes) = text_file::renewed(path) {
+        let checksum = crc32c::crc32c(&bytes);
+        return Some(Stamp(0, 0, bytes.len() as u64, checksum.into()));
     }
     fs::metadata(path).ok().map(|metadata| Stamp::of(&metadata))
 }
@@ -41,20 +40,18 @@ pub fn stamp(path: &Path) -> Option<Stamp> {
 /// One line for the operator, which continues "mqtt.password.file: ".
 pub fn read(path: &Path) -> Result<(Passwords, Stamp), String> {
     let refused = |reason: String| format!("{}: {reason}", path.display());
-    let file = text_file::open_secret(path).map_err(refused)?;
-    let metadata = file
-        .metadata()
-        .map_err(|error| refused(error.to_string()))?;
-    let text = text_file::read(file, PASSWORD_FILE_BYTES_MAX).map_err(refused)?;
+    // Taken first, so that a change during the read is noticed later.
+    let before = stamp(path).unwrap_or(Stamp(0, 0, 0, 0));
+    let bytes = text_file::read_in_force(path, text_file::open_secret, PASSWORD_FILE_BYTES_MAX);
+    let text = text_file::decode(&bytes.map_err(refused)?).map_err(refused)?;
     let passwords = Passwords::parse(&text).map_err(|error| refused(error.to_string()))?;
-    Ok((passwords, Stamp::of(&metadata)))
+    Ok((passwords, before))
 }
 
 /// The entries that are intact in a file which [`read`] refuses; none if it is unreadable or
 /// insecure.
 pub fn read_intact(path: &Path) -> Passwords {
-    let bytes = text_file::open_secret(path)
-        .and_then(|file| text_file::read_bytes(file, PASSWORD_FILE_BYTES_MAX));
+    let bytes = text_file::read_in_force(path, text_file::open_secret, PASSWORD_FILE_BYTES_MAX);
     Passwords::parse_intact(&text_file::decode_lossy(&bytes.unwrap_or_default()))
 }
 

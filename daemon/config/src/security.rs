@@ -17,7 +17,6 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::bundle::overlay;
 use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
@@ -215,11 +214,7 @@ fn system_authorities(key: &str) -> Result<RootCertStore, String> {
 /// One line that names `key` and the file.
 pub fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
-    let bytes = match overlay::text_of(file) {
-        Some(text) => Ok(text.into_bytes()),
-        None => text_file::open(file)
-            .and_then(|opened| text_file::read_bytes(opened, CERTIFICATE_FILE_BYTES_MAX)),
-    };
+    let bytes = text_file::read_in_force(file, text_file::open, CERTIFICATE_FILE_BYTES_MAX);
     let pem = bytes.and_then(|bytes| text_file::pem(&bytes));
     let pem = pem.map_err(|reason| refused(&reason))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
@@ -262,10 +257,7 @@ pub(crate) fn secret_path(file: &Path) -> String {
 
 /// A file that only its owner and group may read.
 pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
-    if let Some(text) = overlay::text_of(path) {
-        return text_file::read_bytes(text.as_bytes(), SECRET_FILE_BYTES_MAX);
-    }
-    text_file::read_bytes(text_file::open_secret(path)?, SECRET_FILE_BYTES_MAX)
+    text_file::read_in_force(path, text_file::open_secret, SECRET_FILE_BYTES_MAX)
 }
 
 /// Bytes for a nonce, a salt or a key.

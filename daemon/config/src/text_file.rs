@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::bundle::overlay;
 use super::secret_mount;
 use super::value::{format_size, is_blank};
 
@@ -88,6 +89,23 @@ pub fn open_secret(path: &Path) -> Result<File, String> {
         ));
     }
     Ok(file)
+}
+
+/// The contents that a renewal has put in the place of a file.
+pub(crate) fn renewed(path: &Path) -> Option<Vec<u8>> {
+    overlay::text_of(path).map(String::into_bytes)
+}
+
+/// The renewed contents of a file, or else those on the disk, through [`open`] or [`open_secret`].
+pub(crate) fn read_in_force(
+    path: &Path,
+    open_file: fn(&Path) -> Result<File, String>,
+    bytes_max: u64,
+) -> Result<Vec<u8>, String> {
+    match renewed(path) {
+        Some(bytes) => read_bytes(bytes.as_slice(), bytes_max),
+        None => read_bytes(open_file(path)?, bytes_max),
+    }
 }
 
 /// Reads to the end, which a device that was named by mistake does not have.

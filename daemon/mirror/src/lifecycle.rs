@@ -287,6 +287,7 @@ impl MirrorService {
         let options = Options {
             login: pending_login(config)?,
             cluster_id: identity.cluster_id.clone(),
+            former_centre: config::bundle::overlay::former_centre(),
             target: config.target.clone(),
             spelling,
             mapping: config.mapping,

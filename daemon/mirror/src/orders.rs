@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use mirror::Mirror;
+use node::site::exit::{self, Content, Hold, OrderHold, Permit};
 use node::site::order_gate::POLL_INTERVAL;
 use node::site::routes::Destination;
 use runtime::task;
@@ -11,7 +12,7 @@ use super::connection::Host;
 use super::runner::Runner;
 
 impl Runner {
-    fn destination(&self) -> Destination {
+    pub(super) fn destination(&self) -> Destination {
         Destination::Mirror(self.config().name.clone())
     }
 
@@ -23,17 +24,28 @@ impl Runner {
         }
     }
 
-    /// Delays a read for a bounded time. Returns false if the link has failed meanwhile.
-    pub(super) async fn wait_for_orders(&self) -> bool {
-        let site = &self.shard().process().site;
-        let destination = self.destination();
-        // The read of a new node fails at once, with the reason.
-        while !site.is_awaiting_orders() && site.must_wait_for_orders(&destination) {
-            if self.is_stopped() || !self.inspect(|mirror, _| mirror.is_connected()) {
-                return false;
+    /// Waits for the orders for a bounded time. Any other hold fails at once, with its reason.
+    pub(super) async fn permit<'a>(
+        &'a self,
+        destination: &'a Destination,
+        content: Content<'a>,
+    ) -> Result<Permit<'a>, String> {
+        loop {
+            match exit::admit(self.shard(), destination, content) {
+                Err(Hold::Orders(OrderHold::NewConnection)) => {}
+                decided => return decided.map_err(|hold| hold.to_string()),
             }
-            task::sleep(POLL_INTERVAL).await;
+            if self
+                .shard()
+                .process()
+                .site
+                .must_wait_for_orders(destination)
+            {
+                if self.is_stopped() || !self.inspect(|mirror, _| mirror.is_connected()) {
+                    return Err("the link has failed before the orders were read".to_owned());
+                }
+                task::sleep(POLL_INTERVAL).await;
+            }
         }
-        true
     }
 }

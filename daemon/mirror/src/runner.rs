@@ -25,7 +25,7 @@ use node::partition::Partition;
 use node::readers::{Lag, ReaderKind, Report};
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, SharedLink};
-use node::site::routes::{self, Destination};
+use node::site::exit::Content;
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::task;
@@ -337,8 +337,8 @@ impl Runner {
         // What is read, and what is built of it.
         let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
         task::spawn(async move {
-            if !runner.wait_for_orders().await {
-                let reason = "the link has failed before the orders were read".to_owned();
+            // A wait for the orders must not hold the memory that the read reserves.
+            if let Err(reason) = runner.permit(&runner.destination(), Content::State).await {
                 return runner.input(|mirror, now| mirror.handle_read(now, lane, Err(reason)));
             }
             let paced = match &source {
@@ -417,8 +417,10 @@ impl Runner {
         range: Range<i64>,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, String> {
-        let destination = Destination::Mirror(self.config.name.clone());
-        routes::admit(&self.shard, &destination, partition.topic())?;
+        let destination = self.destination();
+        let permit = self
+            .permit(&destination, Content::Topic(partition.topic()))
+            .await?;
         let (first, end) = (range.start, range.end);
         // An earlier leader's batch is rebuilt whole, so this one waits until it has the markers.
         if partition.last_stable_offset() < end.min(partition.high_watermark()) {
@@ -441,7 +443,7 @@ impl Runner {
         }
         let stored = partition.read_stable(first..end, bytes_max).await;
         let stored = stored.map_err(|error| error.to_string())?;
-        routes::redact_early(shard, partition.topic(), stored)
+        permit.release(stored)
     }
 
     fn write(

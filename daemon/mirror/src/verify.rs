@@ -13,6 +13,7 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
+use node::site::exit::read_redacted;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
@@ -176,15 +177,17 @@ impl Runner {
         let budget = &self.shard().budgets().mirror_reads;
         let _reserved = budget.reserve(MIRROR_STATE_READ_BYTES as u64).await;
         let pieces = match offsets.is_empty() {
-            true => Ok(Vec::new()),
+            true => Vec::new(),
             false => {
-                partition
-                    .read_stable(offsets.clone(), MIRROR_STATE_READ_BYTES)
-                    .await
+                read_redacted(
+                    self.shard(),
+                    partition,
+                    offsets.clone(),
+                    MIRROR_STATE_READ_BYTES,
+                )
+                .await?
             }
         };
-        let pieces = pieces.map_err(|error| error.to_string())?;
-        let pieces = node::site::routes::redact_early(self.shard(), partition.topic(), pieces)?;
         self.inspect(|mirror, _| summarise(mirror, &pieces))
             .map_err(|error| error.to_string())
     }

@@ -30,6 +30,8 @@ pub struct Problem {
     pub advice: String,
     /// The cluster has accepted the login, and has denied access to a topic.
     pub is_denied: bool,
+    /// A broker was reached, and has refused the user or the password.
+    pub is_login_refused: bool,
 }
 
 /// An open and authenticated connection.
@@ -51,6 +53,7 @@ impl Problem {
             detail: detail.into(),
             advice: advice.into(),
             is_denied: false,
+            is_login_refused: false,
         }
     }
 }
@@ -181,6 +184,7 @@ fn login_problem(address: &HostPort, mechanism: Mechanism, error: LoginError) ->
         true => "check the keys sasl.oauthbearer.*, and that the token has not expired",
         false => "check sasl.username and sasl.password.file",
     };
+    let is_login_refused = matches!(error, LoginError::Rejected { .. });
     let (reason, advice) = match error {
         LoginError::Call(error) => return call_problem(address, error),
         LoginError::Handshake(ErrorCode::UnsupportedSaslMechanism, offered) => (
@@ -194,7 +198,10 @@ fn login_problem(address: &HostPort, mechanism: Mechanism, error: LoginError) ->
         ),
         LoginError::Exchange(reason) => (reason, credentials),
     };
-    Problem::new(format!("SASL {}: {reason}", mechanism.name()), advice)
+    Problem {
+        is_login_refused,
+        ..Problem::new(format!("SASL {}: {reason}", mechanism.name()), advice)
+    }
 }
 
 fn transport_problem(address: &HostPort, error: &io::Error) -> Problem {

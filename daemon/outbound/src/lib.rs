@@ -7,6 +7,7 @@
 pub mod blocking;
 pub mod bucket;
 mod dial;
+pub mod excess_rights;
 pub mod http;
 pub mod kafka;
 pub mod kafka_client;

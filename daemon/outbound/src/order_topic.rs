@@ -152,6 +152,16 @@ impl OrderTopic {
         }
     }
 
+    /// The settings of its connection.
+    pub const fn mirror(&self) -> &MirrorConfig {
+        &self.mirror
+    }
+
+    /// The id of the cluster that it has reached last.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.as_deref()
+    }
+
     /// Uses other settings for the connection from now on.
     pub fn set_mirror(&mut self, mirror: &MirrorConfig) {
         if self.mirror.bootstrap != mirror.bootstrap {
@@ -304,7 +314,14 @@ impl OrderTopic {
         for seed in &self.mirror.bootstrap {
             let (host, port) = (seed.host.clone(), seed.port);
             let address = HostPort { host, port };
-            opened = open(&address).map(|connection| (address, connection));
+            let attempt = open(&address).map(|connection| (address, connection));
+            // A refused login says more than another address that is down.
+            let was_refused = opened
+                .as_ref()
+                .is_err_and(|problem: &Problem| problem.is_login_refused);
+            if attempt.is_ok() || !was_refused {
+                opened = attempt;
+            }
             if opened.is_ok() {
                 break;
             }

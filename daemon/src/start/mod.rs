@@ -135,6 +135,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         files: Mutex::default(),
         orders: admin::OrderStatus::default(),
         bundle_problems: admin::BundleProblems::default(),
+        cluster_secret: admin::cluster_secret::SecretChange::default(),
         doctor: cli::command::tools::doctor_in_process,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -442,6 +443,7 @@ async fn serve(
         site,
         listeners: secured,
     };
+    tasks.spawn(admin::cluster_secret::run(Arc::clone(&admin)));
     if process.config.takes_orders() {
         tasks.spawn(admin::take_orders(
             Arc::clone(&admin),

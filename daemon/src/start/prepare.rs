@@ -198,7 +198,7 @@ fn open_endpoint(
     let secret = cluster.read_secret();
     let lacks_secret = secret.is_err();
     let secret = secret.unwrap_or_else(|_| cluster.read_usable_secrets());
-    if secret.accepted.is_some() {
+    if cluster.accepted_secret_file.is_some() {
         warn!("two secrets are accepted; remove cluster.secret.accepted.file after the change");
     }
     let endpoint = Endpoint::new(cluster, &secret, listener, Arc::clone(resolver))

@@ -200,8 +200,8 @@ impl OwnFiles for Reloader {
         })
     }
 
-    fn root(&self) -> PathBuf {
-        self.site.files.root.clone()
+    fn restart_bridges(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(self.site.restart_bridges())
     }
 }
 

@@ -114,6 +114,16 @@ impl SiteSettings {
         self.admin.bridges.start_missing(&settings).await;
     }
 
+    /// Lets the bridges start again from their stored cursors, between two changes.
+    pub(super) async fn restart_bridges(&self) {
+        let _state = self.state.lock().await;
+        let settings = self.admin.process.settings();
+        let mut without = Box::new(Config::clone(&settings));
+        without.remove_uplinks();
+        self.admin.bridges.stop_changed(&without).await;
+        self.admin.bridges.start_missing(&settings).await;
+    }
+
     /// Puts the settings of the files in force, or their edits if applied settings are.
     pub(super) async fn reload(&self, loaded: Arc<Config>) -> Result<(), String> {
         let (mut state, process) = (self.state.lock().await, &self.admin.process);

@@ -11,7 +11,8 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::{self, Call};
 use node::shard::Shard;
-use node::site::routes;
+use node::site::exit::{self, Content, Permit};
+use node::site::routes::Destination;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
@@ -120,7 +121,7 @@ impl LeaderCall for StateRead {
     }
 }
 
-struct Leaders<'a>(&'a Rc<Shard>);
+struct Leaders<'a>(&'a Rc<Shard>, Permit<'a>);
 
 impl Logs for Leaders<'_> {
     async fn read(&self, log: LogKey, offset: i64) -> Result<LogPiece, TierError> {
@@ -141,10 +142,10 @@ impl Logs for Leaders<'_> {
     }
 
     fn may_save(&self, log: LogKey, key: &[u8]) -> bool {
-        let routes = routes::current(self.0);
-        let topic = routes.catalog().topic_by_id(&log.topic_id);
+        let catalog = self.0.catalog();
+        let topic = catalog.topic_by_id(&log.topic_id);
         topic.is_some_and(|topic| &*topic.name != MQTT_RETAINED_TOPIC)
-            || routes.admits_retained(&String::from_utf8_lossy(key))
+            || self.1.allows_retained(&String::from_utf8_lossy(key), &[])
     }
 }
 
@@ -164,8 +165,11 @@ impl Versions {
                 topic_id: topic.topic_id,
                 partition: 0,
             };
-            let piece = Leaders(shard).read(log, i64::MAX).await;
-            schemas = piece.ok().map(|piece| piece.end_offset);
+            let offset = i64::MAX;
+            let called = node::call_leader(shard, StateRead { log, offset }, Bytes::new()).await;
+            if let Ok((Ok((end_offset, _)), _)) = called {
+                schemas = Some(end_offset);
+            }
         }
         Self {
             catalog: catalog.version(),
@@ -276,7 +280,8 @@ async fn save(
     ) {
         return Ok(None);
     }
-    (shard.process().site.admit_sending()).map_err(TierError::Local)?;
+    let permit = exit::admit(shard, &Destination::RetainedBackup, Content::State);
+    let permit = permit.map_err(|hold| TierError::Local(hold.to_string()))?;
     let Some(owned) = site::verify(shard).await?.filter(|_| is_controller(shard)) else {
         return Ok(None);
     };
@@ -287,7 +292,7 @@ async fn save(
     };
     let (store, catalog) = (ShardStore::background(shard), shard.catalog());
     let verify = async || owned.ownership.verify(&store, &owned.site).await;
-    let state = (&*catalog, &Leaders(shard));
+    let state = (&*catalog, &Leaders(shard, permit));
     let saved = backup.run(
         (&store, writer),
         state,

@@ -14,7 +14,8 @@ use node::housekeeping::{check_interval, evictable_end, keep_from};
 use node::losses::{Cause, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
-use node::site::routes::{self, Destination};
+use node::site::exit::{self, Content};
+use node::site::routes::Destination;
 use runtime::task;
 use storage::disk::Clock;
 use tier::TierError;
@@ -309,10 +310,12 @@ impl Uploads {
         // The generation may have changed.
         let (began, settings) = (clock.now(), self.settings);
         let step = lane.uploader.poll(began, &log, &settings)?;
+        // An object has the stored bytes, so a topic that needs a redaction gets no permit.
+        let content = Content::Topic(led.partition.topic());
         if matches!(step, Step::Upload | Step::Repair)
-            && let Err(reason) = routes::admit(&shard, &Destination::Bucket, led.partition.topic())
+            && let Err(hold) = exit::admit(&shard, &Destination::Bucket, content)
         {
-            self.finish(lane, step, Err(TierError::Local(reason)));
+            self.finish(lane, step, Err(TierError::Local(hold.to_string())));
             return Some(false);
         }
         let reader = Reader {

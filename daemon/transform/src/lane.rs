@@ -79,7 +79,7 @@ pub(super) async fn read_pass(
     let read = partition.try_read_stable(offset..end, READ_BYTES).await;
     let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
     let pieces = pieces.ok_or("the input is being downloaded from the bucket")?;
-    let pieces = node::site::routes::redact_early(shard, partition.topic(), pieces)?;
+    let pieces = node::site::exit::redact_early(shard, partition.topic(), pieces)?;
     let mut pass = Pass::new(pieces, offset..end, pass_options(shard));
     pass.set_partition(partition.index());
     Ok(pass)

@@ -66,9 +66,7 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
             return transformed.await;
         }
         let bytes_max = bytes_max.unwrap_or(usize::MAX);
-        let stored = partition.read_stable(range, bytes_max).await;
-        let stored = stored.map_err(|error| error.to_string())?;
-        node::site::routes::redact_early(&shard, partition.topic(), stored)
+        node::site::exit::read_redacted(&shard, &partition, range, bytes_max).await
     })
 }
 

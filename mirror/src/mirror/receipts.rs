@@ -343,7 +343,17 @@ impl Mirror {
         }
     }
 
+    /// Whether the lane's receipts are of a centre that the site has left on purpose.
+    fn is_planned_move(&self, lane: &Lane) -> bool {
+        let known = lane.progress.target.as_ref();
+        lane.has_left(self.link.metadata.cluster_id())
+            && known.map(|target| &target.cluster_id) == self.options.former_centre.as_ref()
+    }
+
     pub(super) fn handle_truncation(&mut self, now: &Now, lane: &mut Lane, lost: Truncation) {
+        if self.is_planned_move(lane) {
+            lane.expire_receipts();
+        }
         let offsets = lane.handle_truncation(lost);
         lane.write_soon(now);
         if matches!(lane.phase, Phase::Checking(_)) {

@@ -116,6 +116,9 @@ pub struct Manifest {
     /// A fingerprint of each address and login at the centre that the site's bundles have had.
     #[serde(default)]
     pub logins: Vec<u32>,
+    /// The addresses of the nodes that were stolen with the previous cluster secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stolen: Vec<String>,
 }
 
 impl Manifest {

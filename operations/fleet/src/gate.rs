@@ -1,6 +1,7 @@
 //! Orders come before records: a destination that has connected waits until the orders were read.
 //!
 //! A start, a restore and an outage all end with a new connection, so that is the only trigger.
+//! A node that lacks the settings of its site sends to no destination, however long that takes.
 //!
 //! Invariants        1. only a read that began after the connection ends the wait.
 //!                   2. only the time in which the destination could send counts as waiting.
@@ -10,14 +11,29 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use thiserror::Error;
+
 use crate::limits::{ORDER_WAIT_MAX, ORDER_WAIT_PAUSE};
 
 /// A longer time between two polls means that the link was down in between.
 const POLL_GAP_MAX: Duration = Duration::from_secs(1);
 
+/// Why a destination gets no records now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum OrderHold {
+    /// The node is new or restored, and its files may lack a redaction that the centre has ordered.
+    #[error("records are held back until this new gateway has read and applied its orders")]
+    FirstOrders,
+    /// The orders have not been read since the destination connected.
+    #[error("the orders have not been read on this connection yet")]
+    NewConnection,
+}
+
 /// The waits of a node's destinations, which `D` names.
 #[derive(Debug)]
 pub struct Gate<D> {
+    /// Whether [`OrderHold::FirstOrders`] applies.
+    pub is_awaiting_first_orders: bool,
     waits: BTreeMap<D, Wait>,
 }
 
@@ -35,12 +51,22 @@ enum Wait {
 impl<D> Default for Gate<D> {
     fn default() -> Self {
         Self {
+            is_awaiting_first_orders: false,
             waits: BTreeMap::new(),
         }
     }
 }
 
 impl<D: Ord> Gate<D> {
+    /// Why a destination must not read records now. Unlike [`Self::poll`], it counts no waiting.
+    pub fn hold(&self, destination: &D) -> Option<OrderHold> {
+        if self.is_awaiting_first_orders {
+            return Some(OrderHold::FirstOrders);
+        }
+        let is_waiting = matches!(self.waits.get(destination), Some(Wait::Running { .. }));
+        is_waiting.then_some(OrderHold::NewConnection)
+    }
+
     /// A destination has a new connection. Returns whether it must wait.
     pub fn handle_connected(&mut self, now: Duration, destination: D) -> bool {
         let waited = match self.waits.get(&destination) {

@@ -212,6 +212,9 @@ impl Inbox {
         state.order = Some(signed);
         (state.backoff, state.retry_at) = (Backoff::default(), Duration::ZERO);
         self.last_rejection = None;
+        if slot == Slot::Settings {
+            self.restore.later_serial = Some(serial);
+        }
         // A forbidden order is kept, so that it gets a result.
         is_allowed.then_some(()).ok_or(Rejection::Forbidden)
     }

@@ -23,7 +23,7 @@ pub mod rollout;
 #[cfg(test)]
 mod tests;
 
-pub use self::gate::Gate;
+pub use self::gate::{Gate, OrderHold};
 pub use self::in_force::{LocalChanges, LocalState, MissingSettings, SettingsReport};
 pub use self::inbox::{Action, Inbox, Readiness};
 pub use self::key::{PublicKey, SigningKey};

@@ -34,6 +34,23 @@ fn is_due(retry_at: Option<Instant>) -> bool {
 }
 
 impl Task {
+    /// What a restored gateway has stored since its backup has missed the order, as on a new one.
+    pub(super) async fn hold_if_outdated(&self, ledger: &Ledger) {
+        let process = Arc::clone(&self.admin.process);
+        let is_clustered = process.config.cluster.is_some();
+        let must_hold = lock(&self.link)
+            .inbox
+            .must_hold_records(ledger, is_clustered);
+        if !must_hold || process.site.is_awaiting_orders() {
+            return;
+        }
+        let marked = spawn_blocking(move || process.site.set_awaiting_orders(true));
+        if let Err(error) = marked.await {
+            warn!(%error, "failed to hold the records back");
+        }
+        self.own_files.restart_bridges().await;
+    }
+
     /// Applies an order that the site has applied before. It gets no second result.
     pub(super) async fn restore(
         &mut self,
@@ -42,15 +59,6 @@ impl Task {
         claim: Claim,
         local: LocalChanges,
     ) {
-        // What a restored gateway has stored since has missed the order, as on a new one. A member
-        // of a cluster may only be late with its catalog.
-        let process = Arc::clone(&self.admin.process);
-        if process.config.cluster.is_none() && !process.site.is_awaiting_orders() {
-            let marked = spawn_blocking(move || process.site.begin_wait_for_orders());
-            if let Err(error) = marked.await {
-                warn!(%error, "failed to hold the records back");
-            }
-        }
         if local.has_own_connection
             && let Some(body) = self.with_own_connection(&order.body)
         {
@@ -151,6 +159,7 @@ impl Task {
             topic: OrderTopic::new(order_topic(site), running.clone(), meter),
             // It runs nothing, so it needs no node.
             inbox: Inbox::new(site, &files.fleet.keys, -1, files.fleet.interval),
+            is_on_fallback: false,
         };
         link.inbox.set_local_state(self.local.clone());
         let copying = spawn_blocking(move || {

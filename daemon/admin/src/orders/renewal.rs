@@ -3,12 +3,12 @@
 //! The rules are in [`fleet::renewal`], and the checks in [`config::bundle::renewal`]. The result
 //! of an order follows from the node's state, so a restart at any step only repeats that step.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::Config;
-use config::bundle::renewal::check;
-use config::bundle::{self, installed_files, overlay};
+use config::bundle::renewal::{check, omitted};
+use config::bundle::{self, installed_files, overlay, store};
 use config::redactor::cut_after_position;
 use config::site::edits::login_fingerprint;
 use fleet::renewal::{BundleOrder, Decision, Outcome, Phase, Renewals, Status, result_key};
@@ -16,15 +16,14 @@ use fleet::{Order, OrderResult, Rejection};
 use futures_util::future::BoxFuture;
 use health::Finding;
 use node::site::ledger;
-use runtime::data_directory::write_renewal;
 use runtime::lock::lock;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::Task;
-use super::login_trial::{Trial, needed_rights};
+use super::login_trial::{Failure, Trial, needed_rights, uses_login_files};
 use crate::access::Caller;
-use crate::{Admin, bundle_users};
+use crate::{Admin, bundle_users, cluster_secret};
 
 const CHECK: &str = "renewal";
 
@@ -32,8 +31,6 @@ const OUTDATED: &str = "the gateway has a newer bundle; run `sluice site init` i
                         current directory, and send its bundles";
 const SUPERSEDED: &str =
     "an older bundle has been installed at the site since; send this one again";
-const OWN_LOGIN: &str = "warning: the mirror keeps another address or login, which applied \
-                         settings gave it; change those with `sluice fleet apply`";
 
 /// The node's own configuration files.
 pub trait OwnFiles: Send + Sync {
@@ -43,8 +40,8 @@ pub trait OwnFiles: Send + Sync {
     /// Reloads them and the files that they name. After an error, nothing has changed.
     fn reload_renewed(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// The data directory.
-    fn root(&self) -> PathBuf;
+    /// Discards the messages that the bridges have read ahead under these settings.
+    fn restart_bridges(&self) -> BoxFuture<'_, ()>;
 }
 
 pub(super) struct Renewer {
@@ -57,7 +54,9 @@ pub(super) struct Renewer {
     /// Why the state is not on the disk.
     save_error: Option<String>,
     /// Why the next login has not replaced the proven one.
-    login_error: Option<String>,
+    login_error: Option<Failure>,
+    /// The serial of an order, and the parts of its bundle that a renewal cannot change.
+    omitted: (u64, BTreeSet<String>),
     /// The result of the last order that failed its checks.
     refusal: Option<OrderResult>,
 }
@@ -83,7 +82,7 @@ impl Renewer {
         let admin = Arc::clone(&task.admin);
         let status = lock(&admin.process.site.renewal).clone();
         lock(&task.link).inbox.bundles.node = Some(status.name.clone()?);
-        let stored = bundle::stored_renewals(&files.root());
+        let stored = bundle::stored_renewals(&admin.process.site.root);
         let empty = || Renewals::default().for_installation(bundle::installation().as_deref());
         let mut renewer = Self {
             admin,
@@ -93,6 +92,7 @@ impl Renewer {
             status,
             save_error: None,
             login_error: None,
+            omitted: (0, BTreeSet::new()),
             refusal: None,
         };
         renewer.save_and_report().await;
@@ -121,7 +121,7 @@ impl Renewer {
         self.refusal.take_if(|refusal| refusal.serial != serial);
         let bundle_serial = self.status.bundle.unwrap_or(0);
         match self.state.decide(&order.header, bundle_serial) {
-            Decision::Current => Some(self.outcome(serial).await),
+            Decision::Current => Some(self.outcome(order).await),
             Decision::Outdated => Some(OrderResult::new(serial, 409, OUTDATED)),
             Decision::Superseded => Some(OrderResult::new(serial, 409, SUPERSEDED)),
             Decision::Take if self.refusal.is_some() => self.refusal.clone(),
@@ -148,15 +148,22 @@ impl Renewer {
                 &Rejection::Retired.to_string(),
             ));
         }
-        let process = Arc::clone(&self.admin.process);
+        let own = self.files.loaded().await;
         let state = self.state.clone();
         let order = order.clone();
         let checked = blocking(move || {
             let installed = installed_files();
-            let bundle = check(&order, &installed, &process.settings(), &ledger)?;
-            Ok(state.with_bundle(&installed, bundle, serial))
+            let bundle = check(&order, &installed, &own, &ledger)?;
+            Ok((
+                state.with_bundle(&installed, bundle.clone(), serial),
+                bundle,
+            ))
         });
-        let next = (checked.await).map_err(|reason| OrderResult::new(serial, 400, &reason))?;
+        let (next, bundle) =
+            (checked.await).map_err(|reason| OrderResult::new(serial, 400, &reason))?;
+        let admin = Arc::clone(&self.admin);
+        let stored = blocking(move || cluster_secret::take_from(&admin, &bundle));
+        stored.await.map_err(|reason| retrying(serial, &reason))?;
         let switched = self.put_in_force(next).await;
         switched.map_err(|reason| retrying(serial, &reason))
     }
@@ -166,23 +173,41 @@ impl Renewer {
         if !self.state.has_next_login() {
             return false;
         }
-        let needed = self.admin.control.execute(0, |shard| needed_rights(shard));
+        let asked = self
+            .admin
+            .control
+            .execute(0, |shard| (needed_rights(shard), shard.catalog()));
+        let Ok((needed, catalog)) = asked.await else {
+            return false;
+        };
+        let proven = lock(&task.link).topic.mirror().clone();
+        let centre = lock(&task.link).topic.cluster_id().map(str::to_owned);
         let trial = Trial {
-            needed: needed.await.unwrap_or_default(),
+            process: Arc::clone(&self.admin.process),
+            catalog,
+            proven,
+            centre,
+            needed,
             own: self.files.loaded().await,
             state: self.state.clone(),
             status: self.status.clone(),
             meter: task.progress.meter.clone(),
         };
-        let switched = match blocking(move || trial.run()).await {
-            Ok(next) => self.put_in_force(next).await,
-            Err(reason) => Err(reason),
+        let switched = match spawn_blocking(move || trial.run()).await {
+            Ok(Ok(next)) => self.put_in_force(next).await.map_err(Failure::Other),
+            Ok(Err(failure)) => Err(failure),
+            Err(error) => Err(Failure::Other(error.to_string())),
         };
-        if let Err(reason) = switched {
-            if self.login_error.as_ref() != Some(&reason) {
+        if let Err(failure) = switched {
+            let (state, reason) = match &failure {
+                Failure::Password(reason) => (Phase::Stored, reason),
+                Failure::Other(reason) => (Phase::Refused, reason),
+            };
+            if self.login_error.as_ref() != Some(&failure) {
                 info!(reason, "the new login at the centre does not work yet");
             }
-            self.login_error = Some(reason);
+            self.status.state = state;
+            self.login_error = Some(failure);
             return false;
         }
         info!("the new login at the centre works, and replaces the previous one");
@@ -199,7 +224,7 @@ impl Renewer {
     }
 
     async fn put_in_force(&mut self, next: Renewals) -> Result<(), String> {
-        overlay::set(next.files().clone());
+        overlay::set(&next);
         let reloaded = self.files.reload_renewed().await;
         if reloaded.is_ok() {
             self.status = bundle::status(&self.admin.process.config, &next);
@@ -207,7 +232,7 @@ impl Renewer {
             self.login_error = None;
             self.is_lost = false;
         } else {
-            overlay::set(self.state.files().clone());
+            overlay::set(&self.state);
         }
         // The guard against a rollback waits for this.
         self.admin.process.site.routes_changed.notify_one();
@@ -218,24 +243,80 @@ impl Renewer {
     }
 
     /// The result of an order whose bundle the node has.
-    async fn outcome(&self, serial: u64) -> OrderResult {
+    async fn outcome(&mut self, order: &BundleOrder) -> OrderResult {
+        let serial = order.header.serial;
         let imported = bundle_users::import(&self.admin).await;
         if let Some(reason) = self.save_error.clone().or_else(|| imported.err()) {
             return retrying(serial, &reason);
         }
         let mut details = Vec::new();
-        if let Some(reason) = &self.login_error {
-            details.push(format!("the new login does not work yet: {reason}"));
+        match &self.login_error {
+            Some(Failure::Other(reason)) => {
+                let reason = format!(
+                    "the gateway still needs its old login, and keeps trying the new one: {reason}"
+                );
+                return OrderResult::new(serial, 424, &reason);
+            }
+            Some(Failure::Password(reason)) => {
+                details.push(format!("the new login does not work yet: {reason}"));
+            }
+            None => {}
         }
-        let own = self.files.loaded().await;
-        let mirror = own.fleet.mirror.as_deref().unwrap_or_default();
-        let in_force = login_fingerprint(&self.admin.process.settings().site_text, mirror);
-        if in_force.is_some() && in_force != login_fingerprint(&own.site_text, mirror) {
-            details.push(OWN_LOGIN.to_owned());
+        details.extend(self.omissions(order).await);
+        details.extend(self.other_logins().await);
+        if let Some(finding) = &*lock(&self.admin.bundle_problems.cluster_secret) {
+            details.push(format!("warning: {}", finding.detail));
         }
         let state = self.status.state;
         let body = serde_json::to_string(&Outcome { state, details }).unwrap_or_default();
         OrderResult::new(serial, 200, &body)
+    }
+
+    /// A line with the parts of the order's bundle that the node has not taken.
+    async fn omissions(&mut self, order: &BundleOrder) -> Option<String> {
+        let serial = order.header.serial;
+        if self.omitted.0 != serial || !self.omitted.1.is_empty() {
+            let order = order.clone();
+            let running = self.admin.process.settings();
+            match blocking(move || omitted(&order, &installed_files(), &running)).await {
+                Ok(names) => self.omitted = (serial, names),
+                Err(reason) => return Some(format!("warning: {reason}")),
+            }
+        }
+        let names = Vec::from_iter(self.omitted.1.iter().map(String::as_str)).join(", ");
+        (!names.is_empty()).then(|| {
+            format!(
+                "not renewed: {names}; site settings need `sluice fleet apply`, and the rest \
+                 `sluice site join`"
+            )
+        })
+    }
+
+    /// A line for each mirror that depends on the bundle, and does not have its address and login.
+    async fn other_logins(&self) -> Vec<String> {
+        let own = self.files.loaded().await;
+        let running = self.admin.process.settings();
+        let fleet_mirror = own.fleet.mirror.as_deref().unwrap_or_default();
+        let of_bundle = login_fingerprint(&own.site_text, fleet_mirror);
+        let mut lines = Vec::new();
+        for mirror in &running.mirrors {
+            let name = &mirror.name;
+            if login_fingerprint(&running.site_text, name) == of_bundle {
+                continue;
+            }
+            if uses_login_files(mirror) {
+                lines.push(format!(
+                    "warning: mirror {name} keeps another address or login, where the bundle's \
+                     passwords and certificates must work too"
+                ));
+            } else if name == fleet_mirror {
+                lines.push(format!(
+                    "warning: mirror {name} keeps another address or login, which applied \
+                     settings gave it; change those with `sluice fleet apply`"
+                ));
+            }
+        }
+        lines
     }
 
     /// After a failure, the next fetch finds that the topic lacks the result.
@@ -259,22 +340,22 @@ impl Renewer {
         Caller::of_order(&self.admin.control, &signer, &call).report_order(&call, status);
     }
 
-    /// Writes only a copy that differs, so it also repairs a damaged one.
     async fn save_and_report(&mut self) {
-        let root = self.files.root();
+        let root = self.admin.process.site.root.clone();
         let state = self.state.clone();
         let saved = blocking(move || {
-            let Some(entries) = state.encode() else {
-                return Ok(false);
-            };
-            write_renewal(&root, &entries)
+            store::save(&root, state.clone())
                 .map_err(|error| format!("a renewal is in force, but is not stored: {error}"))?;
-            Ok(state.hides_edit(&installed_files()))
+            Ok(!state.files().0.is_empty() && state.hides_edit(&installed_files()))
         });
         let saved = saved.await;
         let hides_edit = saved == Ok(true);
         self.save_error = saved.err();
         *lock(&self.admin.bundle_problems.renewal) = self.problem(hides_edit);
+        if self.state.has_next_login() && self.login_error.is_none() {
+            // The attempt that follows decides what is reported.
+            return;
+        }
         let mut status = self.status.clone();
         if self.refusal.is_some() && status.state != Phase::NoSecret {
             status.state = Phase::Refused;

@@ -385,14 +385,19 @@ pub(super) fn create(cluster: &mut Cluster, rules: &[Acl]) -> Result<(), ClientE
     Ok(())
 }
 
-pub(super) fn describe(cluster: &mut Cluster) -> Result<Vec<Acl>, ClientError> {
-    let answer = cluster.any()?.call(&DescribeAclsRequest {
+/// Asks for all rules.
+pub(super) fn describe_request() -> DescribeAclsRequest<'static> {
+    DescribeAclsRequest {
         resource_type_filter: ANY,
         pattern_type_filter: ANY,
         operation: ANY,
         permission_type: ANY,
         ..DescribeAclsRequest::default()
-    })?;
+    }
+}
+
+pub(super) fn describe(cluster: &mut Cluster) -> Result<Vec<Acl>, ClientError> {
+    let answer = cluster.any()?.call(&describe_request())?;
     let response: DescribeAclsResponse<'_> = answer.read()?;
     check_result(response.error_code, response.error_message.as_deref())?;
     let all = response

@@ -18,6 +18,7 @@ use kafka_lite::api::describe_user_scram_credentials::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
+use kafka_lite::sasl::Mechanism;
 use security::imported;
 use security::limits::ITERATIONS;
 use security::user::{DISCONNECT_CODE, Hash, IMPORTED_CODE, UNKNOWN_CODE};
@@ -27,7 +28,8 @@ use super::client::{CommandError, TableOptions, finish};
 use super::output::Table;
 use super::{complain, secret};
 use crate::client::error::check;
-use crate::client::{ClientError, Cluster};
+use crate::client::login::Login;
+use crate::client::{ClientError, Cluster, Connection};
 
 const COLUMNS: &[&str; 2] = &["USER", "STATUS"];
 
@@ -150,7 +152,9 @@ impl CreateArguments {
         }
         let mut cluster = self.options.connect()?;
         let existed = exists(&mut cluster, name);
-        let result = set_password(&mut cluster, name, &password, self.iterations);
+        let own = Login::current().credentials.as_ref();
+        let mechanism = own.map(|credentials| credentials.mechanism);
+        let result = set_password(&mut cluster, name, &password, self.iterations, mechanism);
         let status = match (&result, existed) {
             (Err(_), _) => "failed",
             (Ok(()), false) => "created",
@@ -168,15 +172,21 @@ impl CreateArguments {
     }
 }
 
-/// Creates the user, or replaces its password.
+/// Creates the user, or replaces its password. Redpanda keeps only the last credential of a user,
+/// so that is the one for `mechanism`, or else for the default of a site.
 pub(super) fn set_password(
     cluster: &mut Cluster,
     name: &str,
     password: &str,
     iterations: u32,
+    mechanism: Option<Mechanism>,
 ) -> Result<(), ClientError> {
     let mut request = AlterUserScramCredentialsRequest::default();
-    for hash in Hash::ALL {
+    let hashes = match mechanism == Some(Mechanism::ScramSha512) {
+        true => [Hash::Sha256, Hash::Sha512],
+        false => [Hash::Sha512, Hash::Sha256],
+    };
+    for hash in hashes {
         let salt = random_bytes().map_err(ClientError::Other)?;
         let salted = hash.salt_password(password.as_bytes(), &salt, iterations);
         request.upsertions.push(ScramCredentialUpsertion {
@@ -264,7 +274,21 @@ fn alter(
     cluster: &mut Cluster,
     request: &AlterUserScramCredentialsRequest<'_>,
 ) -> Result<Vec<Failure>, ClientError> {
-    let answer = cluster.any()?.call(request)?;
+    // With ZooKeeper, only the controller changes passwords. Its address may not be reachable
+    // from here, so any other broker is asked first.
+    match alter_at(cluster.any()?, request) {
+        Err(error) if error.code() == Some(ErrorCode::NotController) => {
+            cluster.at_controller(|controller| alter_at(controller, request))
+        }
+        result => result,
+    }
+}
+
+fn alter_at(
+    broker: &mut Connection,
+    request: &AlterUserScramCredentialsRequest<'_>,
+) -> Result<Vec<Failure>, ClientError> {
+    let answer = broker.call(request)?;
     let response: AlterUserScramCredentialsResponse<'_> = answer.read()?;
     let failures = response.results.iter().filter_map(|one| {
         let (user, code) = (one.user.to_string(), one.error_code);
@@ -275,7 +299,11 @@ fn alter(
         let error = check(code, message, || format!("user {user}")).err()?;
         Some(Failure { user, code, error })
     });
-    Ok(failures.collect())
+    let mut failures = Vec::from_iter(failures);
+    match failures.pop_if(|failure| failure.code == ErrorCode::NotController) {
+        Some(failure) => Err(failure.error),
+        None => Ok(failures),
+    }
 }
 
 /// Changes all mechanisms of one user at once, or one by one on Kafka, which demands that.
@@ -334,7 +362,7 @@ fn list(options: &TableOptions) -> Result<(), CommandError> {
     Ok(options.output().table(&table)?)
 }
 
-fn delete(cluster: &mut Cluster, name: &str) -> Result<(), ClientError> {
+pub(super) fn delete(cluster: &mut Cluster, name: &str) -> Result<(), ClientError> {
     let found = describe(cluster, Some(name))?.into_iter();
     let codes = found.flat_map(|(_, codes)| codes).map(|code| match code {
         UNKNOWN_CODE => IMPORTED_CODE,

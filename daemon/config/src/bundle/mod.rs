@@ -1,11 +1,16 @@
 //! The bundle that this machine was installed from, and its renewals.
 //!
-//! Reading order     this file, [`overlay`], [`fit`], [`renewal`].
+//! Reading order     this file, [`overlay`], [`fit`], [`renewable`], [`renewal`], [`store`].
+//!                   [`plan`] and [`theft`] are for the operator's directory.
 //! Layout            docs/formats/site.md
 
 pub mod fit;
 pub mod overlay;
+pub mod plan;
+pub mod renewable;
 pub mod renewal;
+pub mod store;
+pub mod theft;
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -62,8 +67,8 @@ pub fn installed_files() -> Bundle {
 /// The file cannot be read.
 pub fn text_in_force(name: &str) -> Result<String, String> {
     let path = installed(name);
-    match overlay::text_of(Path::new(&path)) {
-        Some(text) => Ok(text),
+    match text_file::renewed(Path::new(&path)) {
+        Some(bytes) => text_file::decode(&bytes),
         None if matches!(Path::new(&path).try_exists(), Ok(false)) => Ok(String::new()),
         None => read_installed(name),
     }
@@ -99,7 +104,8 @@ pub fn status(config: &Config, renewals: &Renewals) -> Status {
     } else if manifest.is_none() || order_secret().is_none() {
         Phase::NoSecret
     } else if renewals.has_next_login() {
-        Phase::Stored
+        // Only an attempt with that login can show that it is `Stored`.
+        Phase::Refused
     } else {
         Phase::Proven
     };

@@ -1,19 +1,24 @@
 //! The renewed files, which take the place of those in `/etc/sluice` for this process.
 //!
 //! The service cannot write there, and the paths must stay, because applied settings name them. So
-//! each reader of a configuration file, a secret or a certificate asks [`text_of`] first.
+//! [`crate::text_file`] gives each reader the renewed text in place of the file.
 
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Mutex;
 
-use fleet::bundle::{Bundle, DIRECTORY};
+use fleet::bundle::{Bundle, DIRECTORY, SECRET};
+use fleet::renewal::Renewals;
+use fleet::renewal::cluster_secret::Rotation;
 use runtime::lock::lock;
 
 use crate::Config;
 
 /// `None` until a renewal has been found or set.
-static IN_FORCE: Mutex<Option<Bundle>> = Mutex::new(None);
+static IN_FORCE: Mutex<Option<Renewals>> = Mutex::new(None);
+
+/// The cluster's secrets change apart from the other files, also on a witness.
+static ROTATION: Mutex<Option<Rotation>> = Mutex::new(None);
 
 /// The `logins` of the manifest in force. Shards need them, and must not read files.
 static LOGINS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
@@ -24,23 +29,43 @@ thread_local! {
 }
 
 /// The renewed text of a file.
-pub fn text_of(path: &Path) -> Option<String> {
+pub(crate) fn text_of(path: &Path) -> Option<String> {
     let name = path.strip_prefix(DIRECTORY).ok()?.to_str()?;
+    if name == SECRET {
+        return rotation().map(|rotation| rotation.own);
+    }
     ON_TRIAL.with_borrow(|on_trial| {
         let in_force = lock(&IN_FORCE);
-        let files = on_trial.as_ref().or_else(|| in_force.as_ref())?;
+        let files = on_trial
+            .as_ref()
+            .or_else(|| in_force.as_ref().map(Renewals::files))?;
         files.get(name).map(str::to_owned)
     })
 }
 
 /// Whether any file is renewed.
 pub fn is_active() -> bool {
-    (lock(&IN_FORCE).as_ref()).is_some_and(|files| !files.0.is_empty())
+    rotation().is_some()
+        || (lock(&IN_FORCE).as_ref()).is_some_and(|renewals| !renewals.files().0.is_empty())
 }
 
-/// Puts these files in force. What has read the previous ones needs a reload.
-pub fn set(files: Bundle) {
-    *lock(&IN_FORCE) = Some(files);
+/// See [`Renewals::former_centre`].
+pub fn former_centre() -> Option<String> {
+    lock(&IN_FORCE).as_ref()?.former_centre.clone()
+}
+
+/// See [`Renewals::rotation`].
+pub(crate) fn rotation() -> Option<Rotation> {
+    lock(&ROTATION).clone()
+}
+
+pub(super) fn set_rotation(rotation: Rotation) {
+    *lock(&ROTATION) = Some(rotation);
+}
+
+/// Puts their files in force. What has read the previous ones needs a reload.
+pub fn set(renewals: &Renewals) {
+    *lock(&IN_FORCE) = Some(renewals.clone());
     read_logins();
 }
 
@@ -64,8 +89,11 @@ pub(crate) fn restore(config: &Config) {
     }
     // The running broker reports a renewal that cannot be read.
     let stored = super::stored_renewals(&config.data_dir).unwrap_or_default();
+    if let Some(rotation) = &stored.rotation {
+        lock(&ROTATION).get_or_insert_with(|| rotation.clone());
+    }
     if !stored.files().0.is_empty() {
-        lock(&IN_FORCE).get_or_insert_with(|| stored.files().clone());
+        lock(&IN_FORCE).get_or_insert(stored);
     }
     read_logins();
 }

@@ -142,8 +142,8 @@ pub(crate) fn load_contents(
         return Ok(installed);
     }
     for (file, bytes) in &mut files {
-        if let Some(text) = overlay::text_of(file) {
-            *bytes = text.into_bytes();
+        if let Some(renewed) = text_file::renewed(file) {
+            *bytes = renewed;
         }
     }
     parse_contents(flags, &files, &variables)

@@ -205,6 +205,7 @@ impl Base {
             bases().any(|base| state(base) == state(&of_applied))
         };
         let (mut text, mut ignored) = (applied.clone(), BTreeSet::new());
+        use_current_login(&mut text, own, fleet_mirror);
         for (part, _) in keys(own).chain(keys(applied)) {
             if of_files.get(part) == of_applied.get(part) || !is_edited(part) {
                 continue;
@@ -219,7 +220,6 @@ impl Base {
                 ignored.insert(part.describe());
             }
         }
-        use_current_login(&mut text, own, fleet_mirror);
         text.sections.stable_sort_by_key(|section| section.table);
         if is_edited(ORDER) && !has_same_order(own, &text) {
             ignored.insert(ORDER.describe());
@@ -261,18 +261,26 @@ pub fn use_current_login(text: &mut SiteText, own: &SiteText, fleet_mirror: Opti
     let both = of_bundle(text).zip(of_bundle(own));
     let is_outdated = both.is_some_and(|(written, current)| written != current);
     if is_outdated {
-        take(login_of(mirror), own, text);
+        *text = text.with_connection_of(own, mirror);
     }
     is_outdated
 }
 
 impl SiteText {
     /// These settings with the address and login that `other` has for a mirror, if both have it.
+    /// Mirrors that share its address and login here go on sharing them.
     #[must_use]
     pub fn with_connection_of(&self, other: &Self, mirror: &str) -> Self {
         let mut text = self.clone();
-        if self.section(MIRROR, mirror).is_some() && other.section(MIRROR, mirror).is_some() {
-            take(login_of(mirror), other, &mut text);
+        let Some(source) = other.section(MIRROR, mirror) else {
+            return text;
+        };
+        let before = Fingerprint::of(self);
+        let shared = before.get(login_of(mirror));
+        for target in &mut text.sections {
+            if target.table == MIRROR && before.get(login_of(target.name())) == shared {
+                copy_part(login_of(mirror), source, target);
+            }
         }
         text
     }
@@ -305,6 +313,11 @@ fn take(part: Part<'_>, own: &SiteText, text: &mut SiteText) {
         text.sections.push(source.clone());
         return;
     };
+    copy_part(part, source, target);
+}
+
+/// Gives `target` the keys that `source` has in one of its parts.
+fn copy_part(part: Part<'_>, source: &Section, target: &mut Section) {
     let is_in_part = |entry: &Entry| Part::of(source, entry) == part;
     (target.entries).retain(|entry| !is_in_part(entry) || source.entry(&entry.key).is_some());
     for entry in source.entries.iter().filter(|entry| is_in_part(entry)) {

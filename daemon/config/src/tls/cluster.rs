@@ -56,7 +56,7 @@ impl Tls {
         let provider = ciphers::provider();
         let own = Arc::new(derive_key(&provider, &secrets.own)?);
         let mut public_keys = own.cert.clone();
-        if let Some(accepted) = &secrets.accepted {
+        for accepted in &secrets.accepted {
             public_keys.extend(derive_key(&provider, accepted)?.cert);
         }
         let verifier = Arc::new(SameKey {
@@ -219,7 +219,7 @@ mod tests {
     fn tls(secret: &str) -> Tls {
         let secrets = ClusterSecrets {
             own: secret.to_owned(),
-            accepted: None,
+            accepted: Vec::new(),
         };
         Tls::from_secrets(&secrets).unwrap()
     }

@@ -5,7 +5,7 @@
 
 pub mod apply;
 pub mod edits;
-pub mod first_orders;
+pub mod exit;
 pub mod ledger;
 pub mod order;
 pub mod order_copy;
@@ -77,9 +77,7 @@ pub struct SiteState {
     /// The topic id and index of each open partition that has never had a record.
     empty_partitions: Mutex<BTreeSet<([u8; 16], i32)>>,
     /// The data directory.
-    root: PathBuf,
-    /// See [`first_orders`].
-    is_awaiting_orders: AtomicBool,
+    pub root: PathBuf,
     /// The node cannot take the settings that were in force, and needs a new order.
     pub lacks_settings: AtomicBool,
     order_gate: order_gate::OrderGate,
@@ -177,7 +175,7 @@ impl Process {
 pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
     let (process, version) = (shard.process(), catalog.entries_changed_at(SITE_SPACE));
     shard.site.loaded_at.set(shard.clock().now());
-    first_orders::load(process, catalog);
+    order_gate::load(process, catalog);
     if version == 0 {
         return routes::load(shard, catalog, &shard.settings());
     }

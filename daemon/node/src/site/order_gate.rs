@@ -1,13 +1,18 @@
-//! The node's [`Gate`], at which mirrors and bridges wait for the task that takes orders.
+//! The node's [`Gate`], at which records wait for the task that takes orders. A file marks the wait
+//! for the first orders, so that it outlasts a restart.
 
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use fleet::Gate;
+use fleet::{Gate, OrderHold};
+use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC};
+use runtime::data_directory::{is_marked_awaiting_orders, mark_awaiting_orders};
 use runtime::lock::lock;
+use tracing::{info, warn};
 
 use super::SiteState;
 use super::routes::Destination;
+use crate::shard::Process;
 
 /// How often a destination that waits asks again.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -20,9 +25,30 @@ pub(super) struct OrderGate {
     polled: tokio::sync::Notify,
 }
 
+/// Decides whether this run waits. `catalog` is the stored one, and no service has started, so the
+/// mark is durable before this run's mirrors make the site look as if it had been forwarding.
+pub(super) fn load(process: &Process, catalog: &CatalogSnapshot) {
+    let site = &process.site;
+    let has_had_destination =
+        catalog.topic(MIRROR_TOPIC).is_some() || catalog.entries_changed_at(routes::SPACE) > 0;
+    let is_marked = is_marked_awaiting_orders(&site.root);
+    let is_awaiting = process.config.takes_orders() && (is_marked || !has_had_destination);
+    lock(&site.order_gate.gate).is_awaiting_first_orders = is_awaiting;
+    if process.config.takes_orders() {
+        site.order_gate.started.get_or_init(Instant::now);
+    }
+    if is_awaiting {
+        info!("{}", OrderHold::FirstOrders);
+    }
+    if is_awaiting != is_marked {
+        site.set_awaiting_orders(is_awaiting);
+    }
+}
+
 impl OrderGate {
-    pub(super) fn enable(&self) {
-        self.started.get_or_init(Instant::now);
+    pub(super) fn hold(&self, destination: &Destination) -> Option<OrderHold> {
+        self.started.get()?;
+        lock(&self.gate).hold(destination)
     }
 
     fn now(&self) -> Option<Duration> {
@@ -31,6 +57,20 @@ impl OrderGate {
 }
 
 impl SiteState {
+    /// Whether the node waits for its first orders.
+    pub fn is_awaiting_orders(&self) -> bool {
+        let orders = &self.order_gate;
+        orders.started.get().is_some() && lock(&orders.gate).is_awaiting_first_orders
+    }
+
+    /// Begins or ends that wait, also for later starts. Blocks.
+    pub fn set_awaiting_orders(&self, is_awaiting: bool) {
+        lock(&self.order_gate.gate).is_awaiting_first_orders = is_awaiting;
+        if let Err(error) = mark_awaiting_orders(&self.root, is_awaiting) {
+            warn!(%error, is_awaiting, "failed to store whether the node waits for its orders");
+        }
+    }
+
     /// A destination has a new connection. Returns whether the orders must be read first.
     pub fn handle_connected(&self, destination: Destination) -> bool {
         let orders = &self.order_gate;

@@ -9,21 +9,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use config::Config;
 use health::Finding;
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::DecompressLimits;
 use routes::{Baseline, SPACE, Settings, Site, Subscription, Uplink};
 pub use routes::{Destination, Review, Route, Routes, TransformList};
 use runtime::lock::lock;
 use runtime::notify::Notify;
 use runtime::task;
 use storage::LogKey;
-use tracing::{debug, error, warn};
+use tracing::{debug, warn};
 
 use super::apply::{Refusal, members};
+use super::exit::Hold;
 use crate::controller::{self, CONTROLLER_SHARD};
 use crate::shard::Shard;
 use crate::shared_settings;
@@ -39,6 +38,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct ShardRoutes {
     /// The last routes, with the settings that they are for.
     cached: RefCell<Option<(Arc<Config>, Arc<Routes>)>>,
+    /// Why the stored baseline of those routes could not be read.
+    pub(super) unreadable: RefCell<Option<String>>,
     /// The catalog or the settings have changed.
     pub(super) changed: Notify,
 }
@@ -155,64 +156,17 @@ pub fn current(shard: &Shard) -> Arc<Routes> {
     {
         return Arc::clone(routes);
     }
-    let previous = Baseline::stored(&catalog).unwrap_or_else(|reason| {
-        error!(
-            reason,
-            "cannot read the stored routes; earlier redactions are not enforced"
-        );
-        None
-    });
-    let previous = previous
+    let stored = Baseline::stored(&catalog);
+    let unreadable = stored.as_ref().err().cloned();
+    shard.site.routes.unreadable.replace(unreadable);
+    let previous = stored
+        .unwrap_or_default()
         .or_else(|| cached.map(|(_, routes)| routes.baseline().clone()))
         .or_else(|| shard.process().site.assumed_routes.get().cloned());
     let site = site_of(shard, &settings, catalog);
     let routes = Arc::new(Routes::new(&previous.unwrap_or_default(), site));
     (shard.site.routes.cached).replace(Some((settings, Arc::clone(&routes))));
     routes
-}
-
-/// The gate that a destination passes before each read of a topic.
-///
-/// # Errors
-/// Why the topic is held back.
-pub fn admit(shard: &Shard, destination: &Destination, topic: &str) -> Result<(), String> {
-    shard.process().site.admit_sending()?;
-    current(shard).admit(destination, topic)
-}
-
-/// Stored batches of a topic as they may be passed on: what a new gateway has stored before its
-/// ordered redactions is redacted.
-///
-/// # Errors
-/// Such a topic has a batch that cannot be read.
-pub fn redact_early(
-    shard: &Shard,
-    topic: &str,
-    mut pieces: Vec<Bytes>,
-) -> Result<Vec<Bytes>, String> {
-    let routes = current(shard);
-    let Some(mut redaction) = routes.early_redaction(topic) else {
-        return Ok(pieces);
-    };
-    let limits = DecompressLimits {
-        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
-    };
-    for piece in &mut pieces {
-        let redacted = redaction.redact(piece, &limits);
-        if let Some(batches) = redacted.map_err(|error| format!("failed to redact: {error}"))? {
-            *piece = batches.into();
-        }
-    }
-    if let Some(first_offset) = redaction.emptied_offsets.first() {
-        let count = redaction.emptied_offsets.len();
-        warn!(
-            topic,
-            first_offset,
-            count,
-            "records from before a redaction are not JSON; they are passed on with empty values"
-        );
-    }
-    Ok(pieces)
 }
 
 /// Returns a function that judges a change of the site settings. It may compute for a long time,
@@ -271,6 +225,10 @@ pub(crate) fn findings(shard: &Shard) -> Vec<Finding> {
         return Vec::new();
     }
     let warnings = current(shard).warnings().into_iter();
+    if let Some(reason) = shard.site.routes.unreadable.borrow().clone() {
+        let finding = Finding::warning("routes", Hold::UnreadableRoutes(reason).to_string());
+        return vec![finding.advise("install the release that has last run on this site")];
+    }
     Vec::from_iter(
         warnings
             .map(|warning| Finding::warning(&warning.name, warning.detail).advise(warning.advice)),

@@ -591,6 +591,13 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["connector.tar.xz"],
     },
     Feature {
+        version: "1.55",
+        change: "The cluster secret and the former centre in [`sluice.renewal`](site.md#renewals)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.5.0 uses the renewed secret and accepts no other, so let its change finish",
+        fixtures: &["renewed-secret.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",

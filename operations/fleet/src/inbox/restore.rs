@@ -27,6 +27,8 @@ pub enum Readiness {
 #[derive(Debug, Default)]
 pub(super) struct Restore {
     evidence: Evidence,
+    /// The serial of an order for settings that follows the last final result.
+    pub(super) later_serial: Option<u64>,
     /// The topic has lost its first records.
     is_truncated: bool,
     backoff: Backoff,
@@ -54,6 +56,9 @@ impl Inbox {
     }
 
     pub(super) fn take_evidence(&mut self, result: &OrderResult) {
+        if !result.retrying {
+            self.restore.later_serial = None;
+        }
         let copy = self.copy_in(result);
         let newest = self.settings.order.as_ref();
         let evidence = &mut self.restore.evidence;
@@ -87,6 +92,9 @@ impl Inbox {
         let (signed, local) = match &self.restore.evidence {
             Evidence::Order(signed, local) => (&**signed, *local),
             Evidence::Unusable(cause, _) if is_new => return Err(cause.clone()),
+            Evidence::Unusable(cause, Some(report)) if self.has_missed(report, ledger) => {
+                return Err(cause.clone());
+            }
             Evidence::None if is_new && self.may_have_expired() => {
                 return Err(MissingSettings::NoOrder);
             }
@@ -102,6 +110,29 @@ impl Inbox {
             Standing::Old | Standing::AcceptedBy(_) => Err(MissingSettings::Refused(
                 "it has also refused the order that followed".to_owned(),
             )),
+        }
+    }
+
+    /// Whether a report names a later order than the ledger, as after the restore of a backup.
+    /// Reports are not signed, so an order that follows one overrules it, whatever their serials.
+    fn has_missed(&self, report: &SettingsReport, ledger: &Ledger) -> bool {
+        ledger.in_force().is_none_or(|order| {
+            order.serial < report.serial && self.restore.later_serial != Some(order.serial)
+        })
+    }
+
+    /// Whether the site has had an order in force that the ledger lacks.
+    pub fn lacks_order_in_force(&self, ledger: &Ledger) -> bool {
+        !matches!(self.lost_order(ledger), Ok(None))
+    }
+
+    /// Whether the node must hold its records like a new one. A member of a cluster may only be
+    /// late with its catalog, so it holds them only if it cannot restore the order.
+    pub fn must_hold_records(&self, ledger: &Ledger, is_clustered: bool) -> bool {
+        match self.lost_order(ledger) {
+            Ok(None) => false,
+            Ok(Some(_)) => !is_clustered || self.restore.refusal.is_some(),
+            Err(_) => true,
         }
     }
 
@@ -153,7 +184,7 @@ impl Inbox {
 
     /// `None` if the topic knows more than this node.
     fn own_report(&self, ledger: &Ledger) -> Option<SettingsReport> {
-        if !matches!(self.lost_order(ledger), Ok(None)) {
+        if self.lacks_order_in_force(ledger) {
             return None;
         }
         Some(SettingsReport::new(

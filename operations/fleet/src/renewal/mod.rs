@@ -4,7 +4,9 @@
 //! [`Renewals`] says which files are in force and which login is yet to be proven. At the centre,
 //! a [`Delivery`] follows the orders of one site, and a [`Target`] makes them part of a rollout.
 
+pub mod cluster_secret;
 mod delivery;
+pub mod keys;
 mod mailbox;
 mod order;
 mod state;
@@ -26,9 +28,9 @@ pub use self::target::Target;
 pub enum Phase {
     /// The node uses the login of the bundle.
     Proven,
-    /// That login has not worked yet, so the node still uses an earlier one.
+    /// The centre refuses only the password of that login, so the node still uses an earlier one.
     Stored,
-    /// The node has refused the last bundle that it was sent.
+    /// The node has refused the last bundle that it was sent, or its login.
     Refused,
     /// The node takes no orders.
     NoOrders,

@@ -7,18 +7,25 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use super::cluster_secret::Rotation;
 use super::order::Header;
-use crate::bundle::{ACLS, Bundle, FILES, LOGIN_FILES, USERS};
+use crate::bundle::{ACLS, Bundle, FILES, LOGIN_FILES, SECRET, USERS};
 
 const INSTALLATION: &str = "installation";
 const ORDER: &str = "order";
 const REPLACED: &str = "replaced";
 const FILE: &str = "file";
 const NEXT: &str = "next";
+const ROTATION: &str = "rotation";
+const FORMER_CENTRE: &str = "former-centre";
 
 /// The renewals of one installation. Both sets hold only files that differ from the installed ones.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Renewals {
+    /// The cluster's secrets, once a renewal has changed them.
+    pub rotation: Option<Rotation>,
+    /// The cluster id of the centre that a renewal has moved the site away from.
+    pub former_centre: Option<String>,
     /// Identifies the run of `sluice site join` whose files they replace.
     installation: String,
     /// The serial of the last order that was taken, also by an earlier installation.
@@ -91,7 +98,8 @@ impl Renewals {
                 bundle.0.entry(name).or_default();
             }
         }
-        let changed = bundle.select(|name| bundle.get(name) != installed.get(name));
+        let changed =
+            bundle.select(|name| name != SECRET && bundle.get(name) != installed.get(name));
         let proven_login = self.files.select(is_of_login);
         let new_login = changed.select(is_of_login);
         let mut next = self.with_files(installed, &changed, &proven_login);
@@ -109,6 +117,8 @@ impl Renewals {
         let mut files = others.select(|name| !is_of_login(name));
         files.0.extend(login.0.clone());
         Self {
+            rotation: self.rotation.clone(),
+            former_centre: self.former_centre.clone(),
             installation: self.installation.clone(),
             order_serial: self.order_serial,
             replaced: replaced_checksum(installed, &files),
@@ -138,7 +148,15 @@ impl Renewals {
                 add(&format!("{NEXT} {name}"), text);
             }
         }
-        (self.order_serial > 0).then_some(entries)
+        if let Some(cluster_id) = &self.former_centre {
+            add(FORMER_CENTRE, cluster_id);
+        }
+        if let Some(rotation) = &self.rotation {
+            add(ROTATION, &serde_json::to_string(rotation).ok()?);
+            // Release 0.5.0 reads and keeps only this entry.
+            add(&format!("{FILE} {SECRET}"), &rotation.own);
+        }
+        (self.order_serial > 0 || self.rotation.is_some()).then_some(entries)
     }
 
     /// `None` if an entry is missing.
@@ -153,11 +171,19 @@ impl Renewals {
             }
             files
         };
+        let mut in_force = files(FILE);
+        let own_secret = in_force.0.remove(SECRET);
+        let rotation = match text(ROTATION) {
+            Some(json) => Some(serde_json::from_str(&json).ok()?),
+            None => own_secret.as_deref().map(Rotation::new),
+        };
         Some(Self {
+            rotation,
+            former_centre: text(FORMER_CENTRE),
             installation: text(INSTALLATION)?,
             order_serial: text(ORDER)?.parse().ok()?,
             replaced: text(REPLACED)?,
-            files: files(FILE),
+            files: in_force,
             next_login: entries.contains_key(NEXT).then(|| files(NEXT)),
         })
     }

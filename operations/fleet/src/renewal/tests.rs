@@ -25,6 +25,7 @@ fn bundle(serial: u64, password: &str) -> Bundle {
         node: "gw1=10.0.0.1".to_owned(),
         serial,
         logins: Vec::new(),
+        stolen: Vec::new(),
     };
     let files = [
         (MANIFEST, manifest.encode()),

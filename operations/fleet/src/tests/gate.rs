@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::Gate;
 use crate::limits::{ORDER_WAIT_MAX, ORDER_WAIT_PAUSE};
+use crate::{Gate, OrderHold};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -44,4 +44,17 @@ fn a_broken_topic_takes_a_bounded_share_of_an_unsteady_link() {
         }
     }
     assert!((ORDER_WAIT_MAX * 2..ORDER_WAIT_MAX * 3).contains(&waited));
+}
+
+#[test]
+fn the_first_orders_hold_every_destination_and_a_connection_only_its_own() {
+    let mut gate = Gate::default();
+    gate.handle_connected(Duration::ZERO, "mirror");
+    assert_eq!(gate.hold(&"mirror"), Some(OrderHold::NewConnection));
+    assert_eq!(gate.hold(&"bucket"), None);
+    gate.is_awaiting_first_orders = true;
+    gate.handle_orders_read(SECOND);
+    for destination in ["mirror", "bucket"] {
+        assert_eq!(gate.hold(&destination), Some(OrderHold::FirstOrders));
+    }
 }

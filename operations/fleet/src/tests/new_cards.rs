@@ -184,3 +184,19 @@ fn a_new_card_acts_only_on_evidence() {
         );
     }
 }
+
+#[test]
+fn a_backup_waits_for_a_later_order_that_it_cannot_verify() {
+    let missing = Readiness::Missing(MissingSettings::NoOrder);
+    for (serial, expected) in [(4, Readiness::Ready), (5, Readiness::Ready), (90, missing)] {
+        let mut card = Card::default();
+        let mut topic = vec![record(&settings(5), 1)];
+        card.serve(&mut topic, 0);
+        topic.push(reported(serial, 3, false));
+        assert_eq!(card.serve(&mut topic, 0), expected);
+        assert_eq!(card.serve(&mut topic, 0), expected, "the evidence stays");
+        topic.push(record(&settings(6), 1));
+        assert_eq!(card.serve(&mut topic, 0), Readiness::Ready);
+        assert_eq!(card.serve(&mut topic, 0), Readiness::Ready);
+    }
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use config::value::printable;
-use fleet::renewal::{Outcome, Phase, Target};
+use fleet::renewal::{Outcome, Phase, Target, keys};
 use fleet::rollout::{Rollout, Site, Stop};
 use fleet::{Order, OrderResult, Rejection, Slot};
 use serde_json::json;
@@ -22,8 +22,9 @@ use crate::command::{complain, login, show};
 
 const HELP: &str = "\
 Run `sluice site init` first. A gateway takes the address and login of the centre, its certificate,
-the fleet's keys, and the users and ACLs. It reports `stored` and keeps its old login until the new
-one has worked, and then reports `proven`. Run the command again to see how far the gateways are.
+the fleet's keys, the cluster secret, and the users and ACLs. It lists any other change. It keeps
+its old login until the new one has worked, and then reports `proven`. `stored` means that the
+centre refuses only the new password. Run the command again to see how far the gateways are.
 
 Examples:
   sluice fleet join plant-7 --key fleet.key
@@ -245,6 +246,13 @@ impl Renewal<'_> {
                 "{name}: fleet.keys of its bundles must list the key of --key"
             ));
         }
+        // Even a refused order retires the keys that precede its own.
+        keys::check_change(
+            &site.previous_keys,
+            &site.keys,
+            self.centre.key.public_key(),
+        )
+        .map_err(|error| format!("{name}: {error}"))?;
         let known = self.centre.sites.get(index);
         let settings = known.and_then(|known| known.bundles.settings.get(Slot::Settings.key()));
         let verified = settings.map(|value| Order::verify(value, &site.keys, name, Slot::Settings));

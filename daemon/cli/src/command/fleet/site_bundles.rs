@@ -12,13 +12,15 @@ use fleet::renewal::{Header, Secret, Target, record_key};
 use fleet::rollout::Stage;
 use fleet::{PublicKey, SigningKey};
 
-use crate::command::site::{check_current, gateway_bundles};
+use crate::command::site::{check_current, read_plan};
 
 /// The files are read again when they are sent, so that a large fleet takes little memory.
 pub(super) struct SiteBundles {
     pub(super) target: Target,
     /// `fleet.keys` of the bundles; empty if the gateways' own files have them.
     pub(super) keys: Vec<PublicKey>,
+    /// The list before its last change.
+    pub(super) previous_keys: Vec<PublicKey>,
     files: Vec<PathBuf>,
 }
 
@@ -49,7 +51,10 @@ fn load(file: &Path) -> Result<Loaded, String> {
 
 impl SiteBundles {
     pub(super) fn read(directory: &Path) -> Result<Self, String> {
-        let files = gateway_bundles(directory)?;
+        let plan = read_plan(directory)?;
+        let gateways = plan.gateways.iter();
+        let files =
+            Vec::from_iter(gateways.map(|node| directory.join(format!("{}.tar", node.name))));
         let all = files.iter().map(|file| load(file));
         let mut all = all.collect::<Result<Vec<_>, _>>()?;
         let names = all
@@ -72,6 +77,7 @@ impl SiteBundles {
         Ok(Self {
             target,
             keys: fleet.keys,
+            previous_keys: plan.previous_fleet_keys,
             files,
         })
     }

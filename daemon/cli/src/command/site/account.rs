@@ -5,9 +5,12 @@
 //!                   2. every step can be repeated, so a second run completes an interrupted one.
 //!                   3. the administrator's password is not stored.
 //!                   4. no site gets rights on topics that belong to someone else.
+//!                   5. success is reported only after a login as the site.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use config::bundle::plan::Plan;
 use config::mirror::MirrorConfig;
 use config::value::printable;
 use kafka_lite::api::create_topics::{
@@ -18,6 +21,7 @@ use kafka_lite::sasl::{Credentials, Mechanism};
 use mirror::downlink::ORDER_TOPIC;
 use mirror::limits::STATUS_PARTITIONS;
 use mirror::{STATUS_CONFIGS, SiteSpelling};
+use outbound::excess_rights;
 use rustls::ClientConfig;
 use security::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD};
 use security::limits::ITERATIONS;
@@ -30,6 +34,10 @@ use crate::client::login::Login;
 use crate::client::{ClientError, Cluster};
 use crate::command::client::CommandError;
 use crate::command::{acl, complain, secret, show, user};
+
+/// How long a new user or ACL may take to reach a broker, and the pause between attempts.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
+const PROPAGATION_PAUSE: Duration = Duration::from_millis(500);
 
 /// What a site's mirror needs at the centre.
 pub(super) struct Account {
@@ -47,6 +55,9 @@ pub(super) struct Creation {
     account: Account,
     cluster: Cluster,
     has_user: bool,
+    has_authorizer: bool,
+    /// The ACLs of the site's previous user, such as those for its commands.
+    inherited: Vec<Acl>,
 }
 
 impl Account {
@@ -84,7 +95,7 @@ impl Account {
     }
 
     /// Asks for the administrator's password, and logs in. It changes nothing.
-    pub(super) fn log_in(self, administrator: &str) -> Result<Creation, CommandError> {
+    pub(super) fn log_in(self, administrator: &str, plan: &Plan) -> Result<Creation, CommandError> {
         let password =
             secret::read_existing(&format!("Password of {administrator} at the centre: "))
                 .map_err(|error| CommandError::Usage(error.to_string()))?;
@@ -104,7 +115,15 @@ impl Account {
                 self.username
             )));
         }
-        if let Some(overlap) = self.find_overlap(&mut cluster).map_err(unchanged)? {
+        let granted = match acl::describe(&mut cluster) {
+            Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => None,
+            result => Some(result.map_err(unchanged)?),
+        };
+        if let Some(granted) = &granted
+            && let Some(overlap) = self
+                .find_overlap(&mut cluster, granted, plan)
+                .map_err(unchanged)?
+        {
             return Err(failed(format!(
                 "the site would get rights on {}*, but {}; choose another name for the site, or \
                  grant the rights yourself with `sluice acl create`; nothing was changed",
@@ -113,19 +132,35 @@ impl Account {
             )));
         }
         Ok(Creation {
+            has_authorizer: granted.is_some(),
+            inherited: self.of_previous_user(&granted.unwrap_or_default(), plan),
             account: self,
             cluster,
             has_user,
         })
     }
 
-    /// Says who else uses names with the site's prefix. A user who may create the topics of a
-    /// prefix owns it; others, such as analysts, are meant to reach the topics of sites.
-    fn find_overlap(&self, cluster: &mut Cluster) -> Result<Option<String>, ClientError> {
-        let granted = match acl::describe(cluster) {
-            Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => return Ok(None),
-            result => result?,
-        };
+    /// The ACLs of the site's previous user, if that owns the topics of this site and no others.
+    fn of_previous_user(&self, granted: &[Acl], plan: &Plan) -> Vec<Acl> {
+        let mut rules = granted.to_vec();
+        rules.retain(|rule| Some(&*rule.user) == plan.previous_user.as_deref());
+        let owned = rules.iter().filter(|rule| is_ownership(rule));
+        if !owned.map(|rule| &*rule.name).eq([self.prefix.as_str()]) {
+            rules.clear();
+        }
+        rules
+    }
+
+    /// Says who else uses names with the site's prefix.
+    fn find_overlap(
+        &self,
+        cluster: &mut Cluster,
+        granted: &[Acl],
+        plan: &Plan,
+    ) -> Result<Option<String>, ClientError> {
+        if !self.of_previous_user(granted, plan).is_empty() {
+            return Ok(None);
+        }
         let mut on_prefix = self
             .rules()
             .into_iter()
@@ -133,17 +168,17 @@ impl Account {
         if on_prefix.all(|rule| granted.contains(&rule)) {
             return Ok(None);
         }
-        for rule in &granted {
-            let is_owner = rule.resource_type == ResourceType::Topic
-                && rule.pattern_type == PatternType::Prefixed
-                && rule.permission == Permission::Allow
-                && rule.operation == Operation::Create;
+        for rule in granted.iter().filter(|rule| is_ownership(rule)) {
             let is_inside = rule.name.starts_with(&self.prefix);
             let is_enclosing_site =
                 rule.name.ends_with('.') && self.prefix.starts_with(&*rule.name);
-            if is_owner && *rule.user != *self.username && (is_inside || is_enclosing_site) {
+            if *rule.user != *self.username && (is_inside || is_enclosing_site) {
                 return Ok(Some(format!("the user {} owns {}*", rule.user, rule.name)));
             }
+        }
+        // After a theft, the previous user may have been deleted first.
+        if !plan.stolen.is_empty() {
+            return Ok(None);
         }
         // Orders may be sent before their site is set up.
         let orders = format!("{}{ORDER_TOPIC}", self.prefix);
@@ -204,8 +239,48 @@ impl Creation {
 
     fn create_all(&mut self) -> Result<(), ClientError> {
         self.create_user()?;
+        let account = &self.account;
+        let logged_in = once_propagated(|| account.connect(&account.username, &account.password));
+        let mut site = logged_in.map_err(|error| {
+            ClientError::Other(format!(
+                "the site cannot log in as {}: {error}",
+                account.username
+            ))
+        })?;
+        if self.has_authorizer {
+            self.check_excess_rights(&mut site)?;
+        }
         self.create_rules()?;
-        self.create_status_topic()
+        self.create_status_topic()?;
+        once_propagated(|| site.topic(&self.account.mirror.status_topic, false))?;
+        show(format_args!(
+            "checked  the login of {}\n",
+            self.account.username
+        ));
+        Ok(())
+    }
+
+    /// Precedes the ACLs: where everything without an ACL is allowed, they would lock the
+    /// administrator out of the site's topics.
+    fn check_excess_rights(&mut self, site: &mut Cluster) -> Result<(), ClientError> {
+        let excess = site.at_controller(|controller| {
+            let version = excess_rights::METADATA_VERSION;
+            let request = excess_rights::cluster_request();
+            let cluster = controller.call_up_to(version, REQUEST_TIMEOUT, &request)?;
+            let topic = controller.call(&excess_rights::topic_request())?;
+            Ok(excess_rights::describe(&cluster.read()?, &topic.read()?))
+        })?;
+        let Some(excess) = excess else {
+            return Ok(());
+        };
+        let line = format!("the site's login could {excess}; {}", excess_rights::REMEDY);
+        if self.has_user {
+            complain(line);
+            return Ok(());
+        }
+        user::delete(&mut self.cluster, &self.account.username)?;
+        show(format_args!("removed  user {}\n", self.account.username));
+        Err(ClientError::Other(line))
     }
 
     fn create_user(&mut self) -> Result<(), ClientError> {
@@ -216,7 +291,13 @@ impl Creation {
             show(format_args!("exists   user {username}\n"));
             return Ok(());
         }
-        user::set_password(&mut self.cluster, username, password, *ITERATIONS.start())?;
+        user::set_password(
+            &mut self.cluster,
+            username,
+            password,
+            *ITERATIONS.start(),
+            Some(self.account.mechanism),
+        )?;
         show(format_args!("created  user {username}\n"));
         Ok(())
     }
@@ -232,6 +313,13 @@ impl Creation {
                 complain("the centre has no authorizer, so the site's user has all rights there");
             }
             Err(error) => return Err(error),
+        }
+        for rule in &mut self.inherited {
+            rule.user = account.username.as_str().into();
+        }
+        if !self.inherited.is_empty() {
+            acl::create(&mut self.cluster, &self.inherited)?;
+            show("copied   the ACLs of the site's previous user\n");
         }
         Ok(())
     }
@@ -254,6 +342,29 @@ impl Creation {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+}
+
+/// A user who may create the topics of a prefix owns it. Others, such as analysts, are meant to
+/// reach the topics of sites.
+fn is_ownership(rule: &Acl) -> bool {
+    rule.resource_type == ResourceType::Topic
+        && rule.pattern_type == PatternType::Prefixed
+        && rule.permission == Permission::Allow
+        && rule.operation == Operation::Create
+}
+
+fn once_propagated<T>(
+    mut attempt: impl FnMut() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if began.elapsed() < PROPAGATION_TIMEOUT => {
+                std::thread::sleep(PROPAGATION_PAUSE)
+            }
+            result => return result,
+        }
     }
 }
 

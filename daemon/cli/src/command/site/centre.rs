@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use config::bundle::plan::Plan;
+use config::bundle::theft;
 use config::load::check_contents;
 use config::mirror_text::MirrorText;
 use config::new_mirror::{Centre, NAME};
@@ -115,8 +117,14 @@ fn new_mirror(site: &str) -> String {
 }
 
 impl CentreArguments {
-    /// Applies the flags to the stored files of the centre. What they do not name stays.
-    pub(super) fn apply(&self, site: &str, files: &mut Bundle) -> Result<(), String> {
+    /// Applies the flags to the stored files of the centre. What they do not name stays. `last` has
+    /// the files of the last bundles.
+    pub(super) fn apply(
+        &self,
+        site: &str,
+        last: &Bundle,
+        files: &mut Bundle,
+    ) -> Result<(), String> {
         if *self == Self::default() {
             return Ok(());
         }
@@ -139,7 +147,12 @@ impl CentreArguments {
         self.set_protocol(&mut mirror, !named.0.is_empty());
         let mechanism = default_mechanism(self.centre.as_deref().unwrap_or(&text));
         self.set_login(&mut mirror, site, mechanism)?;
-        if let Some(password) = self.new_password(files)? {
+        // Whoever has the password of the previous user must not get the new one too.
+        let is_of_other_user = theft::username(last) != mirror.get("sasl.username")
+            && theft::username(last).is_some()
+            && files.get(CENTRE_PASSWORD) == last.get(CENTRE_PASSWORD);
+        let has_password = files.get(CENTRE_PASSWORD).is_some() && !is_of_other_user;
+        if let Some(password) = self.new_password(has_password)? {
             named.0.insert(CENTRE_PASSWORD, password);
         }
         for (key, name) in FILE_KEYS {
@@ -204,12 +217,9 @@ impl CentreArguments {
     }
 
     /// The text of the site's password file, unless the stored one stays.
-    fn new_password(&self, stored: &Bundle) -> Result<Option<String>, String> {
+    fn new_password(&self, has_password: bool) -> Result<Option<String>, String> {
         if self.centre_admin.is_some() && self.centre_password_file.is_none() {
-            return match stored.get(CENTRE_PASSWORD) {
-                Some(_) => Ok(None),
-                None => random_secret().map(Some),
-            };
+            return (!has_password).then(random_secret).transpose();
         }
         if self.centre_username.is_none() && self.centre_password_file.is_none() {
             return Ok(None);
@@ -221,6 +231,7 @@ impl CentreArguments {
     /// the site's directory keeps a file.
     pub(super) fn log_in(
         &self,
+        plan: &Plan,
         files: &Bundle,
         stored: impl Fn(&str) -> PathBuf,
     ) -> Result<Option<Creation>, CommandError> {
@@ -230,7 +241,7 @@ impl CentreArguments {
         let account = self
             .account(files, stored)
             .map_err(|reason| CommandError::Usage(format!("--centre-admin: {reason}")))?;
-        account.log_in(administrator).map(Some)
+        account.log_in(administrator, plan).map(Some)
     }
 
     fn account(&self, files: &Bundle, stored: impl Fn(&str) -> PathBuf) -> Result<Account, String> {

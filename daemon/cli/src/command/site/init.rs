@@ -1,7 +1,8 @@
 //! `sluice site init`: keeps a site's directory, and writes a bundle for each of its machines.
 //!
-//! Invariants        1. the secrets and the authority are made once and never replaced.
+//! Invariants        1. the authority is never replaced, and a secret only after a theft.
 //!                   2. nothing is written before the configuration of every node has loaded.
+//!                   3. a login at the centre is kept before another takes its place.
 
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
@@ -10,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use config::bundle::fit::sets_disk_limit;
+use config::bundle::plan::{self, Node, Plan};
+use config::bundle::theft;
 use config::fleet::public_keys;
 use config::load::check_contents;
 use config::site::edits::login_fingerprint;
@@ -22,8 +25,7 @@ use fleet::renewal::Secret;
 use security::kafka::management::bundle::Import;
 
 use super::centre::{CENTRE_FILES, CentreArguments, random_secret, read_text};
-use super::failed;
-use super::plan::{self, Node, Plan};
+use super::{failed, previous};
 use crate::command::client::CommandError;
 use crate::command::time::now_ms;
 use crate::command::{path_parser, show, tls};
@@ -43,7 +45,8 @@ Examples:
   sluice site init plant-7 --nodes gw1,gw2,gw3 --centre kafka.example.com:9093
   sluice site init plant-8 --nodes gw1=10.0.0.1,gw2=10.0.0.2 --witness panel=10.0.0.9
   sluice site init plant-7 --nodes gw4
-  sluice site init plant-7 --centre-password-file new-password";
+  sluice site init plant-7 --centre-password-file new-password
+  sluice site init plant-7 --stolen gw2 --centre-username plant-7-b --centre-admin admin";
 
 /// Arguments of `sluice site init`.
 #[derive(Debug, Args)]
@@ -61,6 +64,9 @@ pub struct InitArguments {
     /// Leave out these nodes from now on
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = plan::host)]
     remove: Vec<String>,
+    /// Replace the secrets that these nodes had. They keep their names and addresses
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = plan::host)]
+    stolen: Vec<String>,
     /// Obey orders that this public key verifies; repeat it for a spare key, or write `off`
     #[arg(long, value_name = "KEY")]
     fleet_key: Vec<String>,
@@ -72,30 +78,122 @@ impl InitArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let mut plan = self.stored_plan().map_err(CommandError::Usage)?;
         let is_new = plan.gateways.is_empty();
+        let mut shared = self.shared_files().map_err(CommandError::Usage)?;
+        // The files of the directory may have been edited since the last bundles.
+        let last = plan.gateways.iter().find_map(|node| self.last_bundle(node));
+        let last = last.map_or_else(|| shared.clone(), |(bundle, _)| bundle);
+        self.note_theft(&mut plan, &last)
+            .map_err(CommandError::Usage)?;
         let changed = plan.change(&self.remove, &self.nodes, self.witness.as_ref());
         changed.map_err(CommandError::Usage)?;
         if !self.fleet_key.is_empty() {
             let keys = unless("off", &self.fleet_key.join(","), public_keys);
             let keys =
                 keys.map_err(|reason| CommandError::Usage(format!("--fleet-key: {reason}")))?;
-            plan.fleet_keys = keys.unwrap_or_default();
+            let keys = keys.unwrap_or_default();
+            if keys != plan.fleet_keys {
+                plan.previous_fleet_keys = std::mem::replace(&mut plan.fleet_keys, keys);
+            }
         }
-        let mut shared = self.shared_files().map_err(CommandError::Usage)?;
         self.centre
-            .apply(&plan.name, &mut shared)
+            .apply(&plan.name, &last, &mut shared)
             .map_err(CommandError::Usage)?;
+        if self.is_gateway_stolen(&plan) {
+            self.check_stolen_logins(&last, &shared)
+                .map_err(CommandError::Usage)?;
+        }
+        if theft::username(&last) != theft::username(&shared) {
+            plan.previous_user = theft::username(&last);
+        }
         let has_disk_limit = self
             .check(&mut plan, &shared)
             .map_err(CommandError::Usage)?;
-        let account = self.centre.log_in(&shared, |name| self.stored(name))?;
+        let account = self
+            .centre
+            .log_in(&plan, &shared, |name| self.stored(name))?;
+        if !is_new {
+            previous::keep(&self.directory, plan.serial, &last, &shared).map_err(failed)?;
+            self.replace_stolen_secrets(&plan).map_err(failed)?;
+        }
         plan.serial = now_ms().unsigned_abs().max(plan.serial.saturating_add(1));
         self.write(&plan, &shared, has_disk_limit).map_err(failed)?;
         if let Some(account) = account {
             account.run()?;
         }
         show(self.summary(&plan, &shared, is_new));
-        show(self.next_steps(&plan));
+        match self.stolen.is_empty() {
+            true => show(self.next_steps(&plan)),
+            false => show(self.steps_after_theft(&plan, &last, &shared)),
+        }
         Ok(())
+    }
+
+    /// The list of stolen nodes belongs to one change of the cluster secret.
+    fn note_theft(&self, plan: &mut Plan, last: &Bundle) -> Result<(), String> {
+        let secret = read_if_present(&self.stored(SECRET))?;
+        let is_edited = last
+            .get(SECRET)
+            .is_some_and(|old| Some(old) != secret.as_deref());
+        if is_edited || !self.stolen.is_empty() {
+            plan.stolen.clear();
+        }
+        for name in &self.stolen {
+            let node = plan.nodes().find(|node| node.name == *name);
+            let node = node.ok_or_else(|| format!("--stolen: the site has no node {name}"))?;
+            plan.stolen.push(node.address().to_owned());
+        }
+        Ok(())
+    }
+
+    /// A witness has no secret but that of the cluster.
+    fn is_gateway_stolen(&self, plan: &Plan) -> bool {
+        let witness = plan.witness.as_ref().map(|node| &node.name);
+        self.stolen.iter().any(|name| Some(name) != witness)
+    }
+
+    /// A card has the login of its installation, and that of its last renewal.
+    fn check_stolen_logins(&self, last: &Bundle, shared: &Bundle) -> Result<(), String> {
+        for login in previous::read_all(&self.directory)?.iter().chain([last]) {
+            theft::check_login(login, shared).map_err(|reason| format!("--stolen: {reason}"))?;
+        }
+        Ok(())
+    }
+
+    /// The earlier secrets are kept, because the flag may have named the wrong node.
+    fn replace_stolen_secrets(&self, plan: &Plan) -> Result<(), String> {
+        for name in &self.stolen {
+            previous::keep_file(&self.directory, plan.serial, &order_secret_name(name))?;
+            remove_if_present(&self.order_secret_file(name))?;
+        }
+        if plan.is_cluster && !self.stolen.is_empty() {
+            previous::keep_file(&self.directory, plan.serial, SECRET)?;
+            tls::write(&self.stored(SECRET), &random_secret()?, 0o600)?;
+        }
+        Ok(())
+    }
+
+    fn steps_after_theft(&self, plan: &Plan, last: &Bundle, shared: &Bundle) -> String {
+        let mut steps = Vec::new();
+        if plan.is_cluster {
+            steps.push(match plan.fleet_keys.is_empty() {
+                true => "install the other nodes' bundles with `sluice site join --force`".into(),
+                false => "run `sluice fleet join` until the other gateways are `proven`".into(),
+            });
+        }
+        if self.is_gateway_stolen(plan) {
+            steps.extend(theft::remaining_steps(last, shared));
+        }
+        for name in self
+            .stolen
+            .iter()
+            .filter(|name| !self.remove.contains(name))
+        {
+            steps.push(format!("install {name}.tar on the replacement"));
+        }
+        format!(
+            "\nThe bundles have new secrets. Now:\n  {}\n",
+            steps.join("\n  ")
+        )
     }
 
     /// Says which site this is, because a run in the wrong directory makes a second one.
@@ -221,6 +319,7 @@ impl InitArguments {
                 node: node.to_string(),
                 serial: plan.serial,
                 logins: plan.logins.clone(),
+                stolen: plan.stolen.clone(),
             };
             bundle.0.insert(MANIFEST, manifest.encode());
             bundle
@@ -256,16 +355,23 @@ impl InitArguments {
         Ok(bundle)
     }
 
+    fn last_bundle(&self, node: &Node) -> Option<(Bundle, Manifest)> {
+        Bundle::decode(&fs::read(self.bundle_file(&node.name)).ok()?).ok()
+    }
+
     /// The certificate and key of the node's last bundle, unless they are to be renewed.
     fn kept_certificate(&self, node: &Node) -> Option<(String, String)> {
-        let names_nodes =
-            !self.nodes.is_empty() || !self.remove.is_empty() || self.witness.is_some();
+        let names_nodes = !self.nodes.is_empty()
+            || !self.remove.is_empty()
+            || !self.stolen.is_empty()
+            || self.witness.is_some();
         let has_flags =
             names_nodes || !self.fleet_key.is_empty() || self.centre != CentreArguments::default();
-        let is_named = self.nodes.iter().any(|one| one.name == node.name);
-        let (Bundle(mut files), manifest) =
-            Bundle::decode(&fs::read(self.bundle_file(&node.name)).ok()?).ok()?;
+        let is_named = self.nodes.iter().any(|named| named.name == node.name)
+            || self.stolen.contains(&node.name);
+        let (Bundle(mut files), manifest) = self.last_bundle(node)?;
         let is_current = manifest.node == node.to_string()
+            && files.remove(ORDER_SECRET) == read_text(&self.order_secret_file(&node.name)).ok()
             && files.remove(AUTHORITY) == read_text(&self.stored(AUTHORITY)).ok();
         let kept = files.remove(CERTIFICATE).zip(files.remove(KEY));
         kept.filter(|_| has_flags && !is_named && is_current)
@@ -291,7 +397,7 @@ impl InitArguments {
     }
 
     fn order_secret_file(&self, node: &str) -> PathBuf {
-        self.directory.join(format!("{node}.order.secret"))
+        self.directory.join(order_secret_name(node))
     }
 
     fn order_secret(&self, node: &Node) -> Result<String, String> {
@@ -330,6 +436,10 @@ impl InitArguments {
     }
 }
 
+fn order_secret_name(node: &str) -> String {
+    format!("{node}.order.secret")
+}
+
 /// The files that all gateways get as they are in the site's directory.
 fn shared_names() -> impl Iterator<Item = &'static str> {
     let others = [SETTINGS, PROXY_PASSWORD, USERS, ACLS];
@@ -337,7 +447,7 @@ fn shared_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Where the site's directory keeps a file of the bundles.
-fn stored_in(directory: &Path, name: &str) -> PathBuf {
+pub(super) fn stored_in(directory: &Path, name: &str) -> PathBuf {
     let name = name.trim_start_matches("site/");
     directory.join(name.trim_start_matches("conf.d/10-site-"))
 }
@@ -357,15 +467,13 @@ pub(in crate::command) fn check_current(directory: &Path, bundle: &Bundle) -> Re
     Ok(())
 }
 
-/// The files with the bundles of the gateways in a site's directory.
-pub(in crate::command) fn gateway_bundles(directory: &Path) -> Result<Vec<PathBuf>, String> {
+/// The plan in a site's directory.
+pub(in crate::command) fn read_plan(directory: &Path) -> Result<Plan, String> {
     let file = directory.join(PLAN);
     let text = read_text(&file)
         .map_err(|reason| format!("{reason}; expected a directory of `sluice site init`"))?;
-    let plan = Plan::decode(&text)
-        .ok_or_else(|| format!("{} is corrupt or of a newer release", file.display()))?;
-    let bundle_file = |node: &Node| directory.join(format!("{}.tar", node.name));
-    Ok(plan.gateways.iter().map(bundle_file).collect())
+    Plan::decode(&text)
+        .ok_or_else(|| format!("{} is corrupt or of a newer release", file.display()))
 }
 
 /// The text of a file, which gets 32 random bytes if it does not exist.
@@ -377,7 +485,7 @@ fn kept_secret(file: &Path) -> Result<String, String> {
     tls::write(file, &secret, 0o600).map(|()| secret)
 }
 
-fn read_if_present(file: &Path) -> Result<Option<String>, String> {
+pub(super) fn read_if_present(file: &Path) -> Result<Option<String>, String> {
     match file.try_exists() {
         Ok(false) => Ok(None),
         Ok(true) | Err(_) => read_text(file).map(Some),

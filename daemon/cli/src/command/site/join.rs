@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use config::bundle::fit::{adapt, files_with, load_with, overridden};
+use config::bundle::plan::Node;
 use config::bundle::{INSTALLATION, new_installation};
 use config::load::check_contents;
 use config::value::printable;
@@ -19,10 +20,10 @@ use config::{Config, machine_name, text_file};
 use fleet::bundle::{
     ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MANIFEST, Manifest, SECRET, is_secret,
 };
-use runtime::data_directory::{DataDirectoryError, inspect};
+use fleet::renewal::Renewals;
+use runtime::data_directory::{DataDirectoryError, inspect, read_renewal};
 
 use super::init::remove_if_present;
-use super::plan::Node;
 use super::used_image::Machine;
 use super::{failed, service};
 use crate::command::client::CommandError;
@@ -124,7 +125,7 @@ impl JoinArguments {
             let new = bundle.0.get(name).map(|text| text.trim());
             installed.is_some_and(|old| Some(old.trim()) != new)
         };
-        if replaces(SECRET) {
+        if replaces(SECRET) && !has_renewed_secret(&self.path(&config.data_dir), bundle) {
             return Err(
                 "this machine has the secret of another site, and would lose its cluster; \
                         to replace the secret, add --force"
@@ -190,6 +191,13 @@ impl JoinArguments {
         stale.try_for_each(|name| remove_if_present(&directory.join(name)))?;
         tls::write(&directory.join(INSTALLATION), &new_installation(), 0o644)
     }
+}
+
+/// Whether a renewal has already given the machine the cluster secret of this bundle.
+fn has_renewed_secret(data_directory: &Path, bundle: &Bundle) -> bool {
+    let entries = read_renewal(data_directory).unwrap_or_default();
+    let rotation = entries.and_then(|entries| Renewals::decode(&entries)?.rotation);
+    rotation.is_some_and(|rotation| bundle.get(SECRET).map(str::trim) == Some(&rotation.own))
 }
 
 /// The site of the installed bundle, or without one the names under which the machine mirrors.

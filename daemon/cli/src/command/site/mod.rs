@@ -1,13 +1,13 @@
 //! `sluice site`: the files of a secured site, made once and installed on each of its machines.
 //!
-//! Reading order     `plan` (the nodes and their configuration), `centre`, `account`, `init`,
-//!                   `join`, `service`.
+//! Reading order     [`config::bundle::plan`], `centre`, `account`, `init`, `previous`, `join`,
+//!                   `service`.
 
 mod account;
 mod centre;
 mod init;
 mod join;
-mod plan;
+mod previous;
 mod routes;
 mod service;
 mod settings;
@@ -16,7 +16,7 @@ mod used_image;
 use clap::Subcommand;
 
 use self::init::InitArguments;
-pub(super) use self::init::{check_current, gateway_bundles};
+pub(super) use self::init::{check_current, read_plan};
 use self::join::JoinArguments;
 pub(super) use self::routes::{routes_path, show_accepted, show_routes};
 pub(super) use self::settings::describe_outcome;

@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
+use config::bundle::plan::host_without_port;
 use config::security::{certificates, private_key};
-use config::value::{KAFKA, number, url};
+use config::value::number;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
@@ -79,10 +80,11 @@ pub struct InitArguments {
     directory: PathBuf,
     /// A name or address under which clients reach the gateway; this machine's name and localhost
     /// are always included
-    #[arg(long = "host", value_name = "HOST", value_parser = host)]
+    #[arg(long = "host", value_name = "HOST", value_parser = host_without_port)]
     hosts: Vec<String>,
     /// With --renew, leave out this name, which the gateway's certificate has had
-    #[arg(long = "remove-host", value_name = "HOST", requires = "renew", value_parser = host)]
+    #[arg(long = "remove-host", value_name = "HOST", requires = "renew")]
+    #[arg(value_parser = host_without_port)]
     removed_hosts: Vec<String>,
     /// Make a client certificate for this user
     #[arg(long = "client", value_name = "USER", value_parser = client_name)]
@@ -98,14 +100,6 @@ pub struct InitArguments {
     /// Write a configuration with a Kafka and an MQTT listener to this new file
     #[arg(long, value_name = "FILE", value_parser = super::path_parser())]
     listeners: Option<PathBuf>,
-}
-
-pub(super) fn host(text: &str) -> Result<String, String> {
-    let address = url(text, &[])?;
-    match address.port {
-        None => address.remote(KAFKA.port).map(|address| address.host),
-        Some(_) => Err("expected a name or an address without a port".to_owned()),
-    }
 }
 
 fn client_name(text: &str) -> Result<String, String> {

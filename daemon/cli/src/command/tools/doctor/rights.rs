@@ -12,6 +12,7 @@ use config::limits::TRIAL_PARTITION;
 use config::mirror::MirrorConfig;
 use health::Finding;
 use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
+use kafka_lite::api::describe_acls::DescribeAclsResponse;
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use kafka_lite::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_lite::api::metadata::MetadataResponse;
@@ -20,7 +21,10 @@ use kafka_lite::api::produce::{
 };
 use kafka_lite::error_code::ErrorCode;
 use mirror::SiteSpelling;
+use outbound::excess_rights;
 use outbound::kafka::{Connection, NAMED_TOPICS_VERSION, Problem};
+
+use crate::command::acl;
 
 /// Stands for the `*` of a pattern, in the name of a topic that a sensor may create later.
 const SAMPLE_NAME: &str = "new-topic";
@@ -112,7 +116,31 @@ pub(super) fn examine(subject: &Subject<'_>, connection: &mut Connection) -> Vec
         let detail = format!("not all rights could be tried: {}", problem.detail);
         findings.push(Finding::skipped(&name, detail));
     }
+    let mirror = subject.mirror;
+    let has_login = mirror.sasl_mechanism.is_some() || mirror.tls_files.key.is_some();
+    // A service that lacks these requests has no Kafka ACLs either.
+    if has_login && let Ok(Some(excess)) = find_excess_rights(connection) {
+        let detail = format!("whoever has this gateway's login can {excess} at the centre");
+        findings.push(Finding::warning(&name, detail).advise(excess_rights::REMEDY));
+    }
     findings
+}
+
+/// A centre without an authorizer does not claim to restrict anybody.
+fn find_excess_rights(connection: &mut Connection) -> Result<Option<&'static str>, Problem> {
+    let mut request = acl::describe_request();
+    request.resource_name_filter = Some(SAMPLE_NAME.into());
+    let acls = connection.call(&request)?;
+    if acls.decode::<DescribeAclsResponse<'_>>()?.error_code == ErrorCode::SecurityDisabled {
+        return Ok(None);
+    }
+    let version = excess_rights::METADATA_VERSION;
+    let cluster = connection.call_up_to(version, &excess_rights::cluster_request())?;
+    let topic = connection.call(&excess_rights::topic_request())?;
+    Ok(excess_rights::describe(
+        &cluster.decode()?,
+        &topic.decode()?,
+    ))
 }
 
 fn try_all(

@@ -2,15 +2,15 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::str::FromStr;
 
-use config::HostPort;
-use config::bundle::fit::DISK_LIMIT;
-use config::value::RPC;
 use fleet::PublicKey;
 use fleet::bundle::{CERTIFICATE, KEY, SECRET, installed};
 use serde_json::{Value, json};
 
-use crate::command::tls;
+use super::fit::DISK_LIMIT;
+use crate::HostPort;
+use crate::value::{KAFKA, RPC, url};
 
 /// Nodes that a cluster admits.
 const NODES_MAX: usize = 14;
@@ -20,14 +20,19 @@ const MQTT_TLS_PORT: u16 = 8883;
 
 /// One machine: `NAME[=ADDRESS[+OTHER...]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Node {
-    pub(super) name: String,
+pub struct Node {
+    /// It also names its bundle.
+    pub name: String,
     /// The first is where nodes and clients connect; all are in the certificate.
     hosts: Vec<String>,
 }
 
 impl Node {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    /// Reads that form.
+    ///
+    /// # Errors
+    /// As [`host`].
+    pub fn parse(text: &str) -> Result<Self, String> {
         let (name, hosts) = match text.split_once('=') {
             Some((name, hosts)) => (name, hosts.split('+').map(host).collect()),
             None => (text, Ok(Vec::new())),
@@ -38,12 +43,13 @@ impl Node {
         })
     }
 
-    pub(super) fn address(&self) -> &str {
+    /// Where nodes and clients connect.
+    pub fn address(&self) -> &str {
         self.hosts.first().unwrap_or(&self.name)
     }
 
     /// What its certificate is valid for, beginning with its name.
-    pub(super) fn certificate_hosts(&self) -> Vec<String> {
+    pub fn certificate_hosts(&self) -> Vec<String> {
         let mut hosts = vec![self.name.clone()];
         // Raspberry Pi OS announces this name.
         let local = (!self.name.contains(['.', ':'])).then(|| format!("{}.local", self.name));
@@ -85,9 +91,24 @@ impl fmt::Display for Node {
     }
 }
 
+/// A name or an address for a certificate.
+///
+/// # Errors
+/// It is neither, or has a port.
+pub fn host_without_port(text: &str) -> Result<String, String> {
+    let address = url(text, &[])?;
+    match address.port {
+        None => address.remote(KAFKA.port).map(|address| address.host),
+        Some(_) => Err("expected a name or an address without a port".to_owned()),
+    }
+}
+
 /// A name or an address in lower case. It also names a file.
-pub(super) fn host(text: &str) -> Result<String, String> {
-    let host = tls::host(text)?.to_ascii_lowercase();
+///
+/// # Errors
+/// Other machines cannot connect to it.
+pub fn host(text: &str) -> Result<String, String> {
+    let host = host_without_port(text)?.to_ascii_lowercase();
     let is_any = host == "0" || host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
     match is_any || host.starts_with(['.', '-']) || host.contains('%') {
         true => Err(format!("other machines cannot connect to `{host}`")),
@@ -97,25 +118,45 @@ pub(super) fn host(text: &str) -> Result<String, String> {
 
 /// A site, as `site.json` stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Plan {
+pub struct Plan {
     /// The prefix of its topics at the centre.
-    pub(super) name: String,
-    pub(super) gateways: Vec<Node>,
-    pub(super) witness: Option<Node>,
+    pub name: String,
+    /// The nodes that store records, in the order of the seeds.
+    pub gateways: Vec<Node>,
+    /// The third voter of two gateways.
+    pub witness: Option<Node>,
     /// It has had more than one node. A member's data directory never runs as a single node again.
-    pub(super) is_cluster: bool,
+    pub is_cluster: bool,
     /// Its gateways get [`DISK_LIMIT`]. A site of release 0.2.0 does not begin to delete records.
-    pub(super) limits_disk: bool,
+    pub limits_disk: bool,
     /// The public keys whose orders its gateways obey.
-    pub(super) fleet_keys: Vec<PublicKey>,
+    pub fleet_keys: Vec<PublicKey>,
     /// The serial of its bundles.
-    pub(super) serial: u64,
+    pub serial: u64,
     /// A fingerprint of each address and login at the centre that its bundles have had.
-    pub(super) logins: Vec<u32>,
+    pub logins: Vec<u32>,
+    /// `fleet_keys` before their last change.
+    pub previous_fleet_keys: Vec<PublicKey>,
+    /// Its user at the centre before the present one.
+    pub previous_user: Option<String>,
+    /// The addresses of the nodes of its last theft.
+    pub stolen: Vec<String>,
+}
+
+fn key_texts(keys: &[PublicKey]) -> Vec<String> {
+    keys.iter().map(PublicKey::to_string).collect()
+}
+
+/// A list of strings in `site.json`, which earlier releases may have left out.
+fn list<T: FromStr>(document: &Value, field: &str) -> Option<Vec<T>> {
+    let items = document.get(field).and_then(Value::as_array);
+    let parse = |item: &Value| item.as_str()?.parse::<T>().ok();
+    items.into_iter().flatten().map(parse).collect()
 }
 
 impl Plan {
-    pub(super) fn encode(&self) -> String {
+    /// The text of `site.json`.
+    pub fn encode(&self) -> String {
         let gateways: Vec<String> = self.gateways.iter().map(Node::to_string).collect();
         let document = json!({
             "format": 1,
@@ -124,28 +165,31 @@ impl Plan {
             "witness": self.witness.as_ref().map(Node::to_string),
             "cluster": self.is_cluster,
             "limits_disk": self.limits_disk,
-            "fleet_keys": self.fleet_key_texts(),
+            "fleet_keys": key_texts(&self.fleet_keys),
             "serial": self.serial,
             "logins": self.logins,
+            "previous_fleet_keys": key_texts(&self.previous_fleet_keys),
+            "previous_user": self.previous_user,
+            "stolen": self.stolen,
         });
         format!("{document:#}\n")
     }
 
-    pub(super) fn decode(text: &str) -> Option<Self> {
+    /// `None` if the text is corrupt or of a newer release.
+    pub fn decode(text: &str) -> Option<Self> {
         let document: Value = serde_json::from_str(text).ok()?;
         let node = |value: &Value| Node::parse(value.as_str()?).ok();
         let gateways = document.get("gateways")?.as_array()?.iter().map(node);
         let witness = document.get("witness")?;
-        let keys = document.get("fleet_keys").and_then(Value::as_array);
-        let keys = keys
-            .into_iter()
-            .flatten()
-            .map(|key| key.as_str()?.parse::<PublicKey>().ok());
+        let previous_user = document.get("previous_user").and_then(Value::as_str);
         let logins = document.get("logins").cloned().map(serde_json::from_value);
         let plan = Self {
             serial: document.get("serial").and_then(Value::as_u64).unwrap_or(0),
             logins: logins.transpose().ok()?.unwrap_or_default(),
-            fleet_keys: keys.collect::<Option<_>>()?,
+            fleet_keys: list(&document, "fleet_keys")?,
+            previous_fleet_keys: list(&document, "previous_fleet_keys")?,
+            previous_user: previous_user.map(str::to_owned),
+            stolen: list(&document, "stolen")?,
             name: document.get("name")?.as_str()?.to_owned(),
             gateways: gateways.collect::<Option<_>>()?,
             witness: match witness.is_null() {
@@ -158,21 +202,21 @@ impl Plan {
         (document.get("format")?.as_u64() == Some(1)).then_some(plan)
     }
 
-    fn fleet_key_texts(&self) -> Vec<String> {
-        self.fleet_keys.iter().map(PublicKey::to_string).collect()
-    }
-
     /// The gateways, then the witness, which must not be the first seed.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.gateways.iter().chain(&self.witness)
     }
 
-    pub(super) fn is_witness(&self, node: &Node) -> bool {
+    /// Whether this node is the witness.
+    pub fn is_witness(&self, node: &Node) -> bool {
         self.witness.as_ref() == Some(node)
     }
 
     /// Removes, adds and updates nodes. The others stay, in their order.
-    pub(super) fn change(
+    ///
+    /// # Errors
+    /// The result is not a valid site.
+    pub fn change(
         &mut self,
         removed: &[String],
         gateways: &[Node],
@@ -231,13 +275,13 @@ impl Plan {
     }
 
     /// The node's own file in `conf.d`. Names and addresses hold nothing that TOML would escape.
-    pub(super) fn configuration(&self, node: &Node, has_disk_limit: bool) -> String {
+    pub fn configuration(&self, node: &Node, has_disk_limit: bool) -> String {
         let mut lines = vec![format!(
             "# {}, from `sluice site init`. Every `sluice site join` replaces this file.",
             node.name
         )];
         if self.is_cluster {
-            let seeds: Vec<String> = self.nodes().map(|one| one.at(RPC.port)).collect();
+            let seeds: Vec<String> = self.nodes().map(|member| member.at(RPC.port)).collect();
             lines.extend([
                 format!("cluster.seeds = \"{}\"", seeds.join(",")),
                 format!("cluster.secret.file = \"{}\"", installed(SECRET)),
@@ -252,7 +296,10 @@ impl Plan {
                 lines.push(DISK_LIMIT.trim_end().to_owned());
             }
             if !self.fleet_keys.is_empty() {
-                lines.push(format!("fleet.keys = {}", json!(self.fleet_key_texts())));
+                lines.push(format!(
+                    "fleet.keys = {}",
+                    json!(key_texts(&self.fleet_keys))
+                ));
             }
             lines.extend(listener(node, "kafka", KAFKA_TLS_PORT));
             lines.push(format!("advertise = \"{}\"", node.at(KAFKA_TLS_PORT)));
