@@ -47,7 +47,7 @@ mod waking;
 
 use inlet::Inlet;
 pub use options::{DownlinkOptions, DownlinkTopics, ORDER_TOPIC, Start, TopicPatterns, matches};
-pub use policies::CleanupPolicy;
+pub use policies::{CleanupPolicy, Compaction};
 pub use returned::{Returned, fingerprints};
 pub use status::{DownlinkCounters, DownlinkStatus, InletStatus};
 

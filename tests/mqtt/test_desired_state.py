@@ -8,10 +8,11 @@ from support import Broker, cluster_mqtt, wait_until
 from support.cluster import Cluster
 from support.device_commands import back_up, held_count, mirror_table, restore
 from support.producers import deliver, produce, publish
-from support.rules import findings, receive, session
+from support.rules import change, findings, receive, session
 
 TOPIC = "settings"
 SETTINGS = {"mqtt.publish.rules": f"{TOPIC} -> set/{{key}} retain=true"}
+LAG_MS = "7654321"
 COMPACT = ("-c", "cleanup.policy=compact")
 
 
@@ -54,7 +55,7 @@ def broker(tmp_path):
 @pytest.fixture
 def centre(tmp_path):
     with Broker(tmp_path / "centre") as started:
-        started.cli("topic", "create", TOPIC, *COMPACT)
+        started.cli("topic", "create", TOPIC, *COMPACT, "-c", f"min.compaction.lag.ms={LAG_MS}")
         write(started, "boiler", "60", "45")
         yield started
 
@@ -200,5 +201,52 @@ def test_the_remedy_for_an_expiring_copy_brings_the_entries_back(tmp_path, centr
         gateway.start()
         gateway.cli("topic", "delete", TOPIC)
         wait_until(lambda: values() == ["60", "45"], "the second copy")
-        assert "compact" in gateway.cli("topic", "describe", TOPIC).stdout
+        assert LAG_MS in gateway.cli("topic", "describe", TOPIC).stdout
         assert not findings(gateway, f"table {TOPIC}")
+
+
+def test_a_new_centre_replays_nothing(tmp_path, gateway):
+    with Broker(tmp_path / "new") as new_centre:
+        new_centre.cli("topic", "create", TOPIC, *COMPACT)
+        for _ in range(30):
+            write(new_centre, "boiler", *["old" * 300] * 200)
+        write(new_centre, "boiler", "55")
+        new_centre.stop()
+        gateway.stop()
+        gateway.tables = downlink(new_centre)
+        gateway.start()
+        device = subscriber(gateway)
+        assert values_of(device) == [("set/boiler", "45")]
+        new_centre.start()
+        assert receive(device, 1) == [("set/boiler", b"55")]
+
+
+def test_a_restored_centre_is_reported(centre, gateway):
+    centre.stop()
+    backup = back_up(centre)
+    centre.start()
+    write(centre, "boiler", "90")
+    wait_for_value(gateway, "90")
+    centre.stop()
+    restore(centre, backup)
+    centre.start()
+    wait_until(lambda: findings(gateway, f"table {TOPIC}"), "the warning", 30)
+    gateway.cli("topic", "delete", TOPIC)
+    wait_for_value(gateway, "45")
+    assert not findings(gateway, f"table {TOPIC}")
+
+
+def test_held_commands_need_no_decision_once_they_are_desired_values(tmp_path, centre):
+    rules = {"mqtt.publish.rules": f"{TOPIC} -> set/{{key}}"}
+    with Broker(tmp_path / "gateway", rules, downlink(centre)) as gateway:
+        wait_until(lambda: held_count(gateway) == 2, "the held commands")
+        change(gateway, SETTINGS, "restart")
+        wait_for_value(gateway, "45")
+        assert held_count(gateway) == 0
+
+
+def test_a_removed_rule_replays_nothing(broker):
+    session(broker, "sleeper", "set/#").disconnect()
+    write(broker, "boiler", "60", "45")
+    change(broker, {"mqtt.publish.rules": "other -> x"}, "restart")
+    assert values_of(session(broker, "sleeper")) == []

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::mirror::MirrorConfig;
 use kafka_lite::error_code::ErrorCode;
-use mirror::downlink::{CleanupPolicy, DownlinkStatus, InletStart, LocalRead};
+use mirror::downlink::{CleanupPolicy, Compaction, DownlinkStatus, InletStart, LocalRead};
 use mirror::{
     CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now,
     Output, SourceKey, StateRequest, StateResponse,
@@ -238,7 +238,7 @@ impl DownlinkRunner {
         if policy == CleanupPolicy::Unknown
             && self.shard().settings().mqtt_publish_rules.retains(&topic)
         {
-            policy = CleanupPolicy::Compact;
+            policy = CleanupPolicy::Compact(Compaction::default());
         }
         let message_bytes = mirror::limits::RESPONSE_BYTES_MAX;
         let made = controller::ensure_partitions(

@@ -10,6 +10,15 @@ use super::connection::Host;
 
 pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Tables) {
     for downlink in service.downlinks.borrow().iter() {
+        for lane in downlink.status().lanes {
+            let policy = downlink.cleanup_policy(&lane.local_topic);
+            let is_table = matches!(policy, Some(CleanupPolicy::Compact(times)) if times.retention_ms.is_none());
+            if is_table && lane.gaps > 0 {
+                facts.add(&lane.local_topic, Problem::Diverged);
+            } else if is_table && lane.recreations > 0 {
+                facts.add(&lane.local_topic, Problem::Recreated);
+            }
+        }
         for partition in shard.state().partitions().all() {
             let topic = partition.topic();
             let Some(policy) = downlink.cleanup_policy(topic) else {
@@ -31,9 +40,9 @@ fn difference(centre: CleanupPolicy, copy: &Partition) -> Option<Problem> {
     let config = copy.config();
     let local = &config.cleanup_policy;
     match centre {
-        CleanupPolicy::Compact => local.is_delete.then_some(Problem::CopyExpires),
-        CleanupPolicy::CompactAndDelete { .. } => {
-            (!local.is_compact).then_some(Problem::CopyExpires)
+        CleanupPolicy::Compact(times) => {
+            let expires = !local.is_compact || (local.is_delete && times.retention_ms.is_none());
+            expires.then_some(Problem::CopyExpires)
         }
         CleanupPolicy::Delete => local.is_compact.then_some(Problem::CentreExpires),
         CleanupPolicy::Unknown => (!local.is_compact).then_some(Problem::UnknownPolicy),

@@ -16,6 +16,8 @@ use crate::time::Now;
 
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const RETENTION_MS: &str = "retention.ms";
+const TOMBSTONE_MS: &str = "delete.retention.ms";
+const LAG_MS: &str = "min.compaction.lag.ms";
 
 /// After so many requests without a result, a topic is copied without its policy.
 const ATTEMPTS_MAX: u8 = 5;
@@ -30,26 +32,35 @@ pub enum CleanupPolicy {
     /// By age or size.
     Delete,
     /// The last record of each key stays.
-    Compact,
-    /// The last record of each key stays for a time.
-    CompactAndDelete {
-        /// That time; -1 is unlimited.
-        retention_ms: i64,
-    },
+    Compact(Compaction),
+}
+
+/// The times of a compacted topic. The default has those of the local broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Compaction {
+    /// With `compact,delete`, the age at which the last record of a key is deleted too.
+    pub retention_ms: Option<i64>,
+    tombstone_ms: Option<i64>,
+    lag_ms: Option<i64>,
 }
 
 impl CleanupPolicy {
-    /// The configs with which a local topic keeps every key that the centre keeps.
+    /// The configs with which a local topic keeps what the centre's compacted topic keeps.
     #[must_use]
     pub fn local_configs(self) -> Vec<(&'static str, String)> {
-        match self {
-            Self::Unknown | Self::Delete => Vec::new(),
-            Self::Compact => vec![(CLEANUP_POLICY, "compact".to_owned())],
-            Self::CompactAndDelete { retention_ms } => vec![
-                (CLEANUP_POLICY, "compact,delete".to_owned()),
-                (RETENTION_MS, retention_ms.to_string()),
-            ],
+        let Self::Compact(times) = self else {
+            return Vec::new();
+        };
+        let policy = times.retention_ms.map_or("compact", |_| "compact,delete");
+        let mut configs = vec![(CLEANUP_POLICY, policy.to_owned())];
+        for (name, time_ms) in [
+            (RETENTION_MS, times.retention_ms),
+            (TOMBSTONE_MS, times.tombstone_ms),
+            (LAG_MS, times.lag_ms),
+        ] {
+            configs.extend(time_ms.map(|time_ms| (name, time_ms.to_string())));
         }
+        configs
     }
 
     fn of(result: &DescribeConfigsResult<'_>) -> Self {
@@ -57,14 +68,22 @@ impl CleanupPolicy {
             let config = result.configs.iter().find(|config| config.name == name)?;
             config.value.as_deref()
         };
-        let retention_ms = value(RETENTION_MS).and_then(|text| text.parse().ok());
+        let time_ms = |name: &str| {
+            value(name)?
+                .parse()
+                .ok()
+                .filter(|time_ms: &i64| *time_ms >= 0)
+        };
         match value(CLEANUP_POLICY) {
             None => Self::Unknown,
             Some(policy) if !policy.contains("compact") => Self::Delete,
-            Some(policy) if !policy.contains("delete") => Self::Compact,
-            Some(_) => Self::CompactAndDelete {
-                retention_ms: retention_ms.unwrap_or(-1),
-            },
+            Some(policy) => Self::Compact(Compaction {
+                retention_ms: policy
+                    .contains("delete")
+                    .then(|| time_ms(RETENTION_MS).unwrap_or(-1)),
+                tombstone_ms: time_ms(TOMBSTONE_MS),
+                lag_ms: time_ms(LAG_MS),
+            }),
         }
     }
 }
@@ -168,7 +187,9 @@ impl Downlink {
         }
         let mut request = DescribeConfigsRequest::default();
         for topic in &topics {
-            let resources = configs_request(topic, &[CLEANUP_POLICY, RETENTION_MS]).resources;
+            let resources =
+                configs_request(topic, &[CLEANUP_POLICY, RETENTION_MS, TOMBSTONE_MS, LAG_MS])
+                    .resources;
             request.resources.extend(resources);
         }
         match self

@@ -148,7 +148,7 @@ impl World {
                     // It is unknown after several lost requests.
                     assert!(matches!(
                         policy,
-                        CleanupPolicy::Compact | CleanupPolicy::Unknown
+                        CleanupPolicy::Compact(_) | CleanupPolicy::Unknown
                     ));
                     Task::Created(topic, partitions)
                 }

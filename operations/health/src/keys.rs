@@ -45,10 +45,11 @@ fn finding(keys: &MisplacedKeys) -> Finding {
     let advice = match keys.used_count {
         1 if keys.is_rekey_off => REKEY_ADVICE.to_owned(),
         1 => "raise `memory`, so that rekey can take effect".to_owned(),
-        _ => "a source keeps the number with which it began; if the centre joins by key, raise \
-              `memory` and write the readings to a new local topic with one partition; otherwise \
-              remove the key `partitions`"
-            .to_owned(),
+        _ => format!(
+            "a source keeps the number with which it began; if the centre joins by key, raise \
+             `memory`, give the mirror a new name and run `sluice mirror forget {mirror}`, which \
+             sends all stored records again; otherwise remove the key `partitions`"
+        ),
     };
     Finding::warning(&format!("key placement {mirror}"), detail).advise(advice)
 }

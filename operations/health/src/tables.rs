@@ -15,6 +15,10 @@ pub enum Problem {
     StartsAtLatest,
     /// It has desired state that may be outdated.
     Withheld,
+    /// The centre has lost or deleted records.
+    Diverged,
+    /// It has records of an earlier topic or centre, which is normal after a move.
+    Recreated,
     /// Only the local copy is compacted.
     CentreExpires,
     /// The centre does not disclose its policy, and the local copy is not compacted.
@@ -46,59 +50,66 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
+impl Problem {
+    /// What follows the name of the topic.
+    const fn description(self) -> &'static str {
+        match self {
+            Self::CopyExpires => {
+                "is compacted at the centre, but retention deletes the entries of the local copy"
+            }
+            Self::NotCompacted => {
+                "has a publish rule with retain=true but is not compacted, so retention deletes \
+                 its desired values"
+            }
+            Self::StartsAtLatest => {
+                "has a publish rule with retain=true, but downlink.start = \"latest\" leaves out \
+                 the values from before the first start"
+            }
+            Self::Withheld => {
+                "is a new or restored copy and may be outdated, so devices get its desired values \
+                 when the downlink has caught up"
+            }
+            Self::Diverged => "may differ from the centre's, which has lost or deleted records",
+            Self::Recreated => "may still have keys of the centre's earlier topic",
+            Self::CentreExpires => {
+                "is compacted here but not at the centre, so a new gateway would lack its older \
+                 entries"
+            }
+            Self::UnknownPolicy => {
+                "is not compacted here, and the mirror may not read its cleanup.policy at the \
+                 centre"
+            }
+        }
+    }
+}
+
 fn finding(topic: &str, problem: Problem) -> Finding {
-    let name = format!("table {topic}");
     let copy_again = format!(
         "run `sluice topic delete {topic}` at this site; with downlink.start = \"earliest\", the \
          downlink then copies the topic again, with its cleanup.policy and all its entries"
     );
-    match problem {
-        Problem::CopyExpires => {
-            let detail = format!(
-                "topic {topic} is compacted at the centre, but retention deletes the entries of \
-                 the local copy"
-            );
-            Finding::warning(&name, detail).advise(copy_again)
-        }
-        Problem::NotCompacted => {
-            let detail = format!(
-                "topic {topic} has a publish rule with retain=true but is not compacted, so \
-                 retention deletes its desired values"
-            );
-            let advice = format!(
-                "run `sluice topic alter {topic} -c cleanup.policy=compact`; if the topic comes \
-                 from the centre, set that policy there too"
-            );
-            Finding::warning(&name, detail).advise(advice)
-        }
-        Problem::StartsAtLatest => {
-            let detail = format!(
-                "topic {topic} has a publish rule with retain=true, but downlink.start = \
-                 \"latest\" leaves out the values from before the first start"
-            );
-            Finding::warning(&name, detail).advise(format!("remove that key, and {copy_again}"))
-        }
-        Problem::Withheld => {
-            let detail = format!(
-                "devices get the desired values of topic {topic} when the downlink has caught \
-                 up: this copy is new or restored, and may be outdated"
-            );
-            Finding::warning(&name, detail).advise("check the link to the centre")
-        }
-        Problem::CentreExpires => {
-            let detail = format!(
-                "topic {topic} is compacted here but not at the centre, so a new gateway would \
-                 lack its older entries; set cleanup.policy=compact there"
-            );
-            Finding::skipped(&name, detail)
-        }
-        Problem::UnknownPolicy => {
-            let detail = format!(
-                "the mirror may not read the centre's cleanup.policy for topic {topic}. If that \
-                 topic is compacted, grant the mirror's user describe-configs on it, and \
-                 {copy_again}"
-            );
-            Finding::skipped(&name, detail)
-        }
+    let advice = match problem {
+        Problem::CopyExpires | Problem::Diverged | Problem::Recreated => copy_again,
+        Problem::NotCompacted => format!(
+            "if it comes from the centre, set cleanup.policy=compact there and {copy_again}. For a \
+             local topic, run `sluice topic alter {topic} -c cleanup.policy=compact`"
+        ),
+        Problem::StartsAtLatest => format!("remove that key, and {copy_again}"),
+        Problem::Withheld => format!("check the uplink; if it works and this lasts, {copy_again}"),
+        Problem::CentreExpires => "set cleanup.policy=compact there".to_owned(),
+        Problem::UnknownPolicy => format!(
+            "if it is compacted there, grant the mirror's user describe-configs on it, and \
+             {copy_again}"
+        ),
+    };
+    let name = format!("table {topic}");
+    let detail = format!("topic {topic} {}", problem.description());
+    // A healthy site can have these.
+    if matches!(
+        problem,
+        Problem::Recreated | Problem::CentreExpires | Problem::UnknownPolicy
+    ) {
+        return Finding::skipped(&name, format!("{detail}; {advice}"));
     }
+    Finding::warning(&name, detail).advise(advice)
 }

@@ -97,11 +97,8 @@ impl Exposure<'_> {
             Redacted::Field(_) | Redacted::AllExcept(_) => "has redacted so far",
         };
         let cause = match &self.protection.origin {
-            _ if redacted.is_in_key() && self.protection.has_originals => {
-                "mqtt.rules takes a key or a header from the payload, so ".to_owned()
-            }
             _ if redacted.is_in_key() => {
-                "stored records have a key or a header from their payload, so ".to_owned()
+                "mqtt.rules takes or has taken a key or a header from the payload, so ".to_owned()
             }
             _ if self.protection.is_about_earlier_records(destination) => {
                 format!("topic {source} had records before its redaction on ingest began, so ")

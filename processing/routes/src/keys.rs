@@ -57,17 +57,22 @@ pub(crate) fn protections(
     for field in after(previous, site) {
         let carriers = carriers(site, &field.topic);
         let has_field = |topic: &str| carriers.iter().any(|carrier| overlaps(carrier, topic));
-        let mut protect = |topic: &str, transform: &str| {
+        // Only a redaction on ingest lets the earlier records leave as they are.
+        let mut protect = |topic: &str, transform: &str, covers_stored: bool| {
             all.push(Protection::of_key(
                 topic,
                 &field.path,
                 transform,
-                present.contains(&field),
+                covers_stored || present.contains(&field),
             ));
         };
         for protection in of_values {
             if has_field(&protection.topic) && protection.redacted.includes(&field.path) {
-                protect(&protection.topic, &protection.transform);
+                protect(
+                    &protection.topic,
+                    &protection.transform,
+                    protection.has_originals,
+                );
             }
         }
         // A redaction between topics protects no input, but its output is meant to leave.
@@ -77,7 +82,7 @@ pub(crate) fn protections(
                 .any(|redacted| redacted.includes(&field.path));
             if transform.on == Place::Topic && redacts && has_field(&transform.input_topic) {
                 for output in &transform.output_topics {
-                    protect(output, &transform.name);
+                    protect(output, &transform.name, true);
                 }
             }
         }

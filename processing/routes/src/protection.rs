@@ -137,8 +137,8 @@ type Key = (String, Redacted, String);
 type Protections = BTreeMap<Key, Protection>;
 
 impl Protection {
-    /// For a field in keys or headers. Unless a rule still copies it, only stored records have it.
-    pub(crate) fn of_key(topic: &str, path: &str, transform: &str, is_copied: bool) -> Self {
+    /// For a field in keys or headers. Without `has_originals`, only earlier records have it.
+    pub(crate) fn of_key(topic: &str, path: &str, transform: &str, has_originals: bool) -> Self {
         Self {
             topic: topic.to_owned(),
             redacted: Redacted::InKey(path.to_owned()),
@@ -146,8 +146,8 @@ impl Protection {
             transform: transform.to_owned(),
             source: topic.to_owned(),
             mirror: None,
-            has_originals: is_copied,
-            has_earlier_records: !is_copied,
+            has_originals,
+            has_earlier_records: !has_originals,
             has_retained_originals: false,
         }
     }

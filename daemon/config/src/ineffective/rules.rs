@@ -10,6 +10,18 @@ pub(super) fn examine(config: &Config) -> Vec<String> {
     let incoming = config.mqtt_rules.rules();
     let outgoing = config.mqtt_publish_rules.rules();
     let mut lines = [of_incoming(incoming), of_outgoing(outgoing)].concat();
+    if outgoing.iter().any(OutgoingRule::retains) {
+        let targets = config.mqtt_rules.targets("#");
+        for topic in targets.iter().map(|target| &target.topic) {
+            if config.mqtt_publish_rules.retains(topic) {
+                lines.push(format!(
+                    "mqtt.rules stores messages in topic {topic}, whose publish rule has \
+                     retain=true: they are no desired values, and erase those with their keys; \
+                     use another topic"
+                ));
+            }
+        }
+    }
     for (key, count) in [
         ("mqtt.rules", incoming.len()),
         ("mqtt.publish.rules", outgoing.len()),

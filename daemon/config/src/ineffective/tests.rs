@@ -27,6 +27,7 @@ const MISTAKES: &[[&str; 3]] = &[
     ["mqtt.rules='a/%u -> x'", "`%u`", "mqtt.rules='a/+ -> x key={user}'"],
     ["mqtt.rules='a/+ -> x key=$1'", "{1}", "mqtt.rules='$1/+ -> x key={1} header.unit=US$'"],
     ["mqtt.rules='a -> x key=$.b.id'", "{json:b.id}", "mqtt.rules='a -> x key={json:$.b.id}'"],
+    ["mqtt.publish.rules='mqtt -> x retain=true'", "erase", "mqtt.publish.rules='mqtt -> x'"],
     ["log.retention.ms=30", "30 milliseconds", "log.retention.ms='30s'"],
     ["tier.prefix='a'", "tier.endpoint", "tier.prefix='off'"],
     ["fleet.interval='1m'", "fleet.keys", ""],

@@ -84,7 +84,8 @@ pub(super) fn serve(shard: &Shard) {
 }
 
 /// The partitions with held commands, each with the name of its mirror.
-pub(crate) fn all(catalog: &CatalogSnapshot) -> Vec<(String, LogKey, HeldPartition)> {
+pub(crate) fn all(shard: &Shard) -> Vec<(String, LogKey, HeldPartition)> {
+    let catalog = shard.catalog();
     let held = |(key, value): (&str, &[u8])| {
         let name = partition_of(key)?;
         let entry = Entry::decode(Some(value));
@@ -98,7 +99,9 @@ pub(crate) fn all(catalog: &CatalogSnapshot) -> Vec<(String, LogKey, HeldPartiti
             topic_id: name.topic_id,
             partition: name.partition,
         };
-        Some((entry.mirror, key, held))
+        // In a topic that has become desired state, a delivered command would be the last value.
+        let is_desired = shard.settings().mqtt_publish_rules.retains(&held.topic);
+        (!is_desired).then_some((entry.mirror, key, held))
     };
     catalog.entries(SPACE).filter_map(held).collect()
 }
@@ -113,7 +116,7 @@ pub async fn decide(
     decision: Option<Decision>,
 ) -> Result<Vec<HeldPartition>, String> {
     let mut partitions = Vec::new();
-    for (owner, key, mut held) in all(&shard.catalog()) {
+    for (owner, key, mut held) in all(shard) {
         if owner != mirror {
             continue;
         }

@@ -86,7 +86,7 @@ pub(super) fn report(
         downlink.commands.report(facts);
     }
     if shard.id() == 0 {
-        for (mirror, _, held) in held::all(&shard.catalog()) {
+        for (mirror, _, held) in held::all(shard) {
             facts.held.push((mirror, held.commands));
         }
     }
@@ -293,7 +293,7 @@ impl Commands {
         let has_rule = routes::current(self.shard()).is_published(local);
         let mut commands = batch::commands(&batch, has_rule)?;
         if rule.is_some_and(OutgoingRule::retains) {
-            self.mark_desired(&guard, &mut commands);
+            self.mark_desired(source, &guard, &mut commands).await?;
             return batch::with_headers(batch, &commands);
         }
         if let Some(rule) = rule.filter(|rule| rule.topic_source().is_none()) {
@@ -308,19 +308,35 @@ impl Commands {
         batch::with_headers(batch, &commands)
     }
 
-    /// Desired values are never held. Only bridges skip the marked ones.
-    fn mark_desired(&self, guard: &Guard, values: &mut [Command]) {
+    /// Desired values are never held for the owner. Bridges skip the marked ones. If the site may
+    /// have had them, as at a new centre, subscribers wait until the downlink has caught up.
+    async fn mark_desired(
+        &self,
+        source: &Source,
+        guard: &Guard,
+        values: &mut [Command],
+    ) -> Result<(), String> {
         let run_ms = self.run_ms();
-        let repeats = guard.repeats.borrow();
+        let mut has_repeats = false;
         for value in values {
-            if repeats.judge(value.centre_offset, value.timestamp_ms, &run_ms)
-                == Some(Repeat::Certain)
-            {
+            let repeat =
+                guard
+                    .repeats
+                    .borrow()
+                    .judge(value.centre_offset, value.timestamp_ms, &run_ms);
+            has_repeats |= repeat.is_some();
+            if repeat == Some(Repeat::Certain) {
                 value
                     .added_headers
                     .push((REPEAT_HEADER, Repeat::Certain.header_value()));
             }
         }
+        let is_withheld = lineage(self.shard(), source.key).may_have_predecessor;
+        if !has_repeats || is_withheld || guard.repeats.borrow().has_caught_up() {
+            return Ok(());
+        }
+        let change = |entry: &mut Entry| entry.lineage.may_have_predecessor = true;
+        update_entry(self.shard(), source.key, change).await
     }
 
     async fn wait_for_position(&self, source: &Source, guard: &Guard, position: Position) {

@@ -64,11 +64,12 @@ fn a_start_holds_the_topic_until_the_stored_keys_are_allowed() {
 }
 
 #[test]
-fn keys_from_before_a_redaction_do_not_stop_the_mirror() {
+fn stored_keys_leave_only_where_a_new_redaction_spares_the_stored_values() {
     for place in PLACES {
         let before = site("key={json:ssn}", "redact name", place);
         let mut gateway = Gateway::new(before, "gate clean");
-        gateway.apply(site("", "redact name, ssn", place)).unwrap();
+        let result = gateway.apply(site("", "redact name, ssn", place));
+        assert_eq!(result.is_ok(), place == "ingest", "{place}");
         assert_eq!(gateway.warnings(), [""; 0], "{place}");
         gateway
             .apply(site("key={json:ssn}", "redact name, ssn", place))

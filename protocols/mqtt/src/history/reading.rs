@@ -130,9 +130,9 @@ impl Decoder<'_> {
         let rule = span.map_or(self.present_rule, |one| one.meaning.publish_rule.as_ref());
         let is_unnamed = span.is_some_and(|one| one.basis == Basis::Unnamed);
         let rule = rule.filter(|_| self.is_for_bridge || !is_unnamed);
-        // A desired value may be older than its rule.
+        // A desired value may be older than its rule, and is no message after that rule.
         let retaining_rule = self.present_rule.filter(|rule| rule.retains());
-        let rule = retaining_rule.or(rule);
+        let rule = retaining_rule.or_else(|| rule.filter(|rule| !rule.retains()));
         let is_derived = self.is_derived(batch, record);
         let may_name_itself = !is_derived && (self.has_publishers || rule.is_some());
         let named = may_name_itself
