@@ -341,6 +341,16 @@ def test_the_directory_keeps_every_login_and_a_theft_reuses_none(operator):
     assert kept_secret.read_text() == stolen != (site.directory / "gw1.order.secret").read_text()
 
 
+def test_a_second_theft_names_every_earlier_user_and_the_first_node(operator):
+    site = new_site(operator)
+    site.init("--nodes", "gw2=127.0.0.2,gw3=127.0.0.3")
+    site.init("--stolen", "gw2", "--centre-username", "b", *password_flags(operator, "for b"))
+    flags = ("--stolen", "gw3", "--centre-username", "c", *password_flags(operator, "for c"))
+    result = run_sluice("site", "init", site.directory, *flags)
+    assert all(f"the ACLs of {user} " in result.stdout for user in (SITE, "b"))
+    assert "gw2 was stolen before" in result.stderr
+
+
 def test_a_password_arrives_beside_a_listener_for_future_cards(site):
     [gateway] = site.gateways
     keys = {"name": "plain", "protocol": "mqtt", "listen": f"{gateway.host}:1884"}

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::bundle::overlay;
 use config::bundle::store::change_rotation;
 use config::cluster::ClusterConfig;
 use fleet::bundle::{Bundle, MANIFEST, Manifest, SECRET, installed};
@@ -29,8 +30,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Rounds after which a change counts as stuck. It takes about four if all members are up.
 const ROUNDS_REPORTED: u32 = 10;
 
-const ADVICE: &str = "all members must be up, and run 0.6.0 or later from a bundle; name one that \
-                      is gone for good with --stolen too, and send the new bundles";
+const ADVICE: &str = "all members must be up, and run 0.6.0 or later from a bundle; name all that \
+                      are gone for good in one --stolen, and send the new bundles";
 
 /// What the task shares with the shards and with the task of orders.
 #[derive(Default)]
@@ -81,6 +82,21 @@ pub(crate) fn take_from(admin: &Admin, bundle: &Bundle) -> Result<(), String> {
         admin.cluster_secret.changed.notify_one();
     }
     Ok(())
+}
+
+/// Waits briefly for a change of the secret. The error says why it is not complete.
+pub(crate) async fn wait_until_complete(admin: &Admin) -> Result<(), String> {
+    for _ in 0..2 * ROUNDS_REPORTED {
+        let rotation = bundled_cluster(admin).and_then(|_| overlay::rotation());
+        if rotation.is_none_or(|rotation| rotation.stage() == Stage::Complete) {
+            return Ok(());
+        }
+        if let Some(finding) = &*lock(&admin.bundle_problems.cluster_secret) {
+            return Err(format!("{}; {ADVICE}", finding.detail));
+        }
+        sleep(ROUND_PAUSE).await;
+    }
+    Err(format!("the previous cluster secret still works; {ADVICE}"))
 }
 
 /// Follows the changes of the secret until it is dropped.

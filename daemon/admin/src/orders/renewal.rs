@@ -264,8 +264,8 @@ impl Renewer {
         }
         details.extend(self.omissions(order).await);
         details.extend(self.other_logins().await);
-        if let Some(finding) = &*lock(&self.admin.bundle_problems.cluster_secret) {
-            details.push(format!("warning: {}", finding.detail));
+        if let Err(reason) = cluster_secret::wait_until_complete(&self.admin).await {
+            return retrying(serial, &reason);
         }
         let state = self.status.state;
         let body = serde_json::to_string(&Outcome { state, details }).unwrap_or_default();

@@ -55,7 +55,7 @@ pub fn former_centre() -> Option<String> {
 }
 
 /// See [`Renewals::rotation`].
-pub(crate) fn rotation() -> Option<Rotation> {
+pub fn rotation() -> Option<Rotation> {
     lock(&ROTATION).clone()
 }
 

@@ -137,8 +137,8 @@ pub struct Plan {
     pub logins: Vec<u32>,
     /// `fleet_keys` before their last change.
     pub previous_fleet_keys: Vec<PublicKey>,
-    /// Its user at the centre before the present one.
-    pub previous_user: Option<String>,
+    /// The site's earlier users at the centre, the newest first.
+    pub previous_users: Vec<String>,
     /// The addresses of the nodes of its last theft.
     pub stolen: Vec<String>,
 }
@@ -169,7 +169,7 @@ impl Plan {
             "serial": self.serial,
             "logins": self.logins,
             "previous_fleet_keys": key_texts(&self.previous_fleet_keys),
-            "previous_user": self.previous_user,
+            "previous_users": self.previous_users,
             "stolen": self.stolen,
         });
         format!("{document:#}\n")
@@ -181,14 +181,13 @@ impl Plan {
         let node = |value: &Value| Node::parse(value.as_str()?).ok();
         let gateways = document.get("gateways")?.as_array()?.iter().map(node);
         let witness = document.get("witness")?;
-        let previous_user = document.get("previous_user").and_then(Value::as_str);
         let logins = document.get("logins").cloned().map(serde_json::from_value);
         let plan = Self {
             serial: document.get("serial").and_then(Value::as_u64).unwrap_or(0),
             logins: logins.transpose().ok()?.unwrap_or_default(),
             fleet_keys: list(&document, "fleet_keys")?,
             previous_fleet_keys: list(&document, "previous_fleet_keys")?,
-            previous_user: previous_user.map(str::to_owned),
+            previous_users: list(&document, "previous_users")?,
             stolen: list(&document, "stolen")?,
             name: document.get("name")?.as_str()?.to_owned(),
             gateways: gateways.collect::<Option<_>>()?,

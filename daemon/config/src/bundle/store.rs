@@ -42,9 +42,9 @@ pub fn change_rotation(
     change: impl FnOnce(&mut Rotation),
 ) -> Result<Rotation, String> {
     let _writer = lock(&WRITER);
-    let stored = overlay::rotation();
-    let unchanged = Rotation::new(&cluster.read_secret()?.own);
-    let mut rotation = stored.unwrap_or_else(|| unchanged.clone());
+    let installed = Rotation::new(&cluster.read_secret()?.own);
+    let unchanged = overlay::rotation().unwrap_or(installed);
+    let mut rotation = unchanged.clone();
     change(&mut rotation);
     if rotation != unchanged {
         let empty = |_| Renewals::default().for_installation(installation().as_deref());

@@ -51,14 +51,16 @@ pub fn check_login(stolen: &Bundle, new: &Bundle) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// What only the operator can withdraw, once the other gateways have their new bundles.
-pub fn remaining_steps(stolen: &Bundle, new: &Bundle) -> Vec<String> {
+/// What only the operator can withdraw, once the other gateways have their new bundles. A card
+/// that has missed a renewal has an older one of the `previous_users`.
+pub fn remaining_steps(stolen: &Bundle, new: &Bundle, previous_users: &[String]) -> Vec<String> {
     let mut steps = Vec::new();
-    if let Some(user) = username(stolen).filter(|user| Some(user) != username(new).as_ref()) {
+    for user in previous_users {
         steps.push(format!(
-            "delete the ACLs of {user} at the centre, and then that user"
+            "delete the ACLs of {user} at the centre, and then that user, if it exists"
         ));
-    } else if stolen.get(CENTRE_PASSWORD).is_some() {
+    }
+    if username(stolen) == username(new) && stolen.get(CENTRE_PASSWORD).is_some() {
         steps.push("withdraw the previous password at the centre".to_owned());
     }
     if stolen.get(CENTRE_KEY).is_some() {

@@ -140,15 +140,17 @@ impl Account {
         })
     }
 
-    /// The ACLs of the site's previous user, if that owns the topics of this site and no others.
+    /// The ACLs of the newest previous user that owns the topics of this site and no others.
     fn of_previous_user(&self, granted: &[Acl], plan: &Plan) -> Vec<Acl> {
-        let mut rules = granted.to_vec();
-        rules.retain(|rule| Some(&*rule.user) == plan.previous_user.as_deref());
-        let owned = rules.iter().filter(|rule| is_ownership(rule));
-        if !owned.map(|rule| &*rule.name).eq([self.prefix.as_str()]) {
-            rules.clear();
+        for user in &plan.previous_users {
+            let mut rules = granted.to_vec();
+            rules.retain(|rule| *rule.user == **user);
+            let owned = rules.iter().filter(|rule| is_ownership(rule));
+            if owned.map(|rule| &*rule.name).eq([self.prefix.as_str()]) {
+                return rules;
+            }
         }
-        rules
+        Vec::new()
     }
 
     /// Says who else uses names with the site's prefix.
@@ -232,7 +234,7 @@ impl Creation {
         self.create_all().map_err(|error| {
             failed(format!(
                 "the bundles are made, but the centre is not ready for them: {error}; correct \
-                 that, and run this command again"
+                 that, and run this command again (after a theft, without --stolen)"
             ))
         })
     }

@@ -24,11 +24,12 @@ use fleet::bundle::{
 use fleet::renewal::Secret;
 use security::kafka::management::bundle::Import;
 
+use super::account::Creation;
 use super::centre::{CENTRE_FILES, CentreArguments, random_secret, read_text};
 use super::{failed, previous};
 use crate::command::client::CommandError;
 use crate::command::time::now_ms;
-use crate::command::{path_parser, show, tls};
+use crate::command::{complain, path_parser, show, tls};
 
 /// The stored [`Plan`].
 const PLAN: &str = "site.json";
@@ -102,9 +103,9 @@ impl InitArguments {
             self.check_stolen_logins(&last, &shared)
                 .map_err(CommandError::Usage)?;
         }
-        if theft::username(&last) != theft::username(&shared) {
-            plan.previous_user = theft::username(&last);
-        }
+        plan.previous_users.splice(..0, theft::username(&last));
+        plan.previous_users
+            .retain(|user| Some(user) != theft::username(&shared).as_ref());
         let has_disk_limit = self
             .check(&mut plan, &shared)
             .map_err(CommandError::Usage)?;
@@ -117,15 +118,17 @@ impl InitArguments {
         }
         plan.serial = now_ms().unsigned_abs().max(plan.serial.saturating_add(1));
         self.write(&plan, &shared, has_disk_limit).map_err(failed)?;
-        if let Some(account) = account {
-            account.run()?;
+        let created = account.map_or(Ok(()), Creation::run);
+        // The steps after a theft are shown in any case, because a repetition has no --stolen.
+        if created.is_err() && self.stolen.is_empty() {
+            return created;
         }
         show(self.summary(&plan, &shared, is_new));
         match self.stolen.is_empty() {
             true => show(self.next_steps(&plan)),
             false => show(self.steps_after_theft(&plan, &last, &shared)),
         }
-        Ok(())
+        created
     }
 
     /// The list of stolen nodes belongs to one change of the cluster secret.
@@ -135,6 +138,18 @@ impl InitArguments {
             .get(SECRET)
             .is_some_and(|old| Some(old) != secret.as_deref());
         if is_edited || !self.stolen.is_empty() {
+            for node in plan
+                .nodes()
+                .filter(|node| !self.stolen.contains(&node.name))
+            {
+                if plan.stolen.iter().any(|address| address == node.address()) {
+                    complain(format_args!(
+                        "{} was stolen before. If it has not been replaced yet, do not send these \
+                         bundles: repeat this command with all stolen nodes, as in --stolen A,B",
+                        node.name
+                    ));
+                }
+            }
             plan.stolen.clear();
         }
         for name in &self.stolen {
@@ -181,7 +196,7 @@ impl InitArguments {
             });
         }
         if self.is_gateway_stolen(plan) {
-            steps.extend(theft::remaining_steps(last, shared));
+            steps.extend(theft::remaining_steps(last, shared, &plan.previous_users));
         }
         for name in self
             .stolen
@@ -249,8 +264,8 @@ impl InitArguments {
         {
             if !self.stored(name).exists() {
                 return Err(format!(
-                    "{} is missing, and a new one would not match the site's; restore it, or copy \
-                     /etc/sluice/{name} from a gateway",
+                    "{} is missing, and a new one would not match the site's; restore it, or take \
+                     {name} from the newest bundle; a gateway's /etc/sluice may have an older one",
                     self.stored(name).display()
                 ));
             }
