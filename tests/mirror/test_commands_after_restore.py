@@ -1,5 +1,6 @@
 """A restored or replaced gateway does not publish the commands that its site has had."""
 
+import re
 import shutil
 import time
 
@@ -145,6 +146,38 @@ def test_a_new_card_holds_a_command_that_has_reached_nobody(tmp_path, centre):
         valve = session(gateway, "valve", "cmd/valve")
         assert held_count(gateway, "--deliver") == 1
         assert commands_until(valve, "close") == ["close"]
+
+
+def test_a_held_command_that_also_waits_in_a_session_arrives_once(tmp_path, centre):
+    with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
+        send(centre, "open")
+        wait_for_position(centre, 1)
+        gateway.kill()
+        shutil.rmtree(gateway.data_dir)
+        send(centre, "close")
+        centre.stop()
+        gateway.start()
+        session(gateway, "valve", "cmd/valve").disconnect()
+        centre.start()
+        wait_for_position(centre, 2)
+        assert held_count(gateway, "--deliver") == 1
+        send(centre, "last")
+        assert commands_until(session(gateway, "valve"), "last") == ["close", "last"]
+
+
+def test_the_first_topic_of_a_pattern_may_be_created_during_a_restart(tmp_path):
+    settings = {"mqtt.publish.rules": "to.* -> cmd/{key} topic=rule"}
+    with Broker(tmp_path / "centre") as centre:
+        tables = mirror_table(centre.bootstrap, **{"downlink.topics": ["to.*"]})
+        with Broker(tmp_path / "gateway", settings, tables) as gateway:
+            wait_until(lambda: re.search("downlink hq +up", gateway.status_text()), "the link")
+            session(gateway, "valve", "cmd/valve").disconnect()
+            gateway.stop()
+            centre.cli("topic", "create", TOPIC)
+            send(centre, "open")
+            gateway.start()
+            send(centre, "last")
+            assert commands_until(session(gateway, "valve"), "last") == ["open", "last"]
 
 
 @pytest.mark.parametrize("is_running", [False, True])

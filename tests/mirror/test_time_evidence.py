@@ -194,6 +194,13 @@ class CertifiedCentre(Broker):
         extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
         self._issue("centre", first_day, days, f"-CA ca.pem -CAkey ca.key {extensions}")
 
+    def renew_below_expired_intermediate(self):
+        self._issue("middle", -5, 2, "-CA ca.pem -CAkey ca.key")
+        extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+        self._issue("centre", -4, 90, f"-CA middle.pem -CAkey middle.key {extensions}")
+        with (self.files / "centre.pem").open("a") as chain:
+            chain.write((self.files / "middle.pem").read_text())
+
     def _issue(self, name, first_day, days, flags):
         self.issuer_clock.set(first_day * DAY)
         command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
@@ -249,3 +256,27 @@ def test_a_slow_clock_takes_a_renewed_certificate_unless_it_is_known_to_have_exp
         assert not centre.has(b"second")
     else:
         wait_until(lambda: centre.has(b"second"), "the second reading")
+
+
+@pytest.mark.parametrize("expired", ["leaf", "intermediate"])
+def test_an_expired_chain_gets_no_backlog_after_a_restart(stack, tmp_path, expired):
+    centre = CertifiedCentre(tmp_path / "centre")
+    if expired == "leaf":
+        centre.renew(-5, 2)
+    else:
+        centre.renew_below_expired_intermediate()
+    stack.enter_context(centre)
+    keys = {"name": "hq", "bootstrap": centre.secure_address, "security.protocol": "SSL"}
+    keys |= {"ssl.ca.location": centre.files / "ca.pem", "status.interval": "5m"}
+    gateway = Broker(tmp_path / "gateway", {}, table("mirror", keys))
+    clock = WallClock(tmp_path)
+    clock.boot(-10 * DAY)
+    gateway.environment |= clock.environment
+    stack.enter_context(gateway)
+    publish(gateway.mqtt_port, [("boiler", b"backlog")])
+    wait_until(lambda: "has expired" in gateway.log(), "the refusal", 30)
+    gateway.stop()
+    gateway.log_file.write_text("")
+    gateway.start()
+    wait_until(lambda: "has expired" in gateway.log(), "the second refusal")
+    assert not centre.has(b"backlog")

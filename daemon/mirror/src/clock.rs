@@ -26,6 +26,7 @@ static RESTAMPED: Limit = Limit::new(
 pub(super) struct ClockState {
     /// The generation of the status that the mirror has.
     generation: Cell<u64>,
+    has_started: Cell<bool>,
     untimed: RefCell<Option<Untimed>>,
     /// This shard has requested a status record for the records that wait.
     has_requested_status: Cell<bool>,
@@ -44,6 +45,12 @@ struct Untimed {
 impl Runner {
     /// Gives the mirror the node's corrections if they have changed.
     pub(super) fn follow_clock(&self, mirror: &mut mirror::Mirror) {
+        let config = self.config();
+        let is_start = !self.clock.has_started.replace(true);
+        // The response to the first status record may show that the certificate has expired.
+        if is_start && config.security_protocol.has_tls() && config.status_interval.is_some() {
+            self.shard().require_centre_time();
+        }
         let generation = self.shard().clock_generation();
         if self.clock.generation.replace(generation) != generation || mirror.awaits_evidence() {
             let sends_status = self.config().status_interval.is_some();

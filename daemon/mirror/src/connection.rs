@@ -345,12 +345,8 @@ async fn serve<H: Host>(
         return error.into();
     }
     link.descriptor.set(Some(stream.descriptor()));
-    link.expiry.set(
-        stream
-            .peer_certificates()
-            .first()
-            .and_then(|leaf| Expiry::of(leaf)),
-    );
+    link.expiry
+        .set(Expiry::of_chain(&stream.peer_certificates()));
     let (mut reader, writer) = stream.split();
     let token = host.transport().and_then(|transport| transport.token);
     let writing = task::spawn_joinable(write(Rc::clone(link), writer));

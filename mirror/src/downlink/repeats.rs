@@ -61,6 +61,13 @@ impl Downlink {
     #[must_use]
     pub fn awaited_topics(&self) -> Vec<String> {
         let metadata = &self.link.metadata;
+        if metadata.is_current() && metadata.topics().next().is_none() {
+            // A pattern without a match stands for its topics.
+            let topics = &self.options.topics;
+            if let Some(pattern) = topics.patterns().iter().find(|name| name.contains('*')) {
+                return vec![topics.local_of(&pattern.replace('*', "-"))];
+            }
+        }
         let absent = metadata
             .absent_names()
             .filter(|name| metadata.is_missing(name));

@@ -37,6 +37,9 @@ const PRECISE_READ_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// The same while the clocks disagree, or after the request was lost several times.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// A reading that took longer may be wrong by more than a second, and is repeated once.
+const PRECISE_ROUND_TRIP: Duration = Duration::from_secs(2);
+
 /// Lost requests in a row after which records no longer wait for the centre's clock.
 const LOST_REQUESTS_MAX: u32 = 3;
 
@@ -69,6 +72,7 @@ pub(super) struct Clocks {
     /// When the request was sent whose response is outstanding.
     sent_at: Option<Duration>,
     lost_count: u32,
+    last_round_trip: Duration,
     /// The centre's time, until the caller takes it.
     centre_ms: Option<i64>,
     /// Lanes with batches that were built before the last change of the corrections.
@@ -130,6 +134,11 @@ impl Clocks {
             false if self.is_always_read => now.monotonic + PRECISE_READ_INTERVAL,
             false => now.monotonic + READ_INTERVAL,
         };
+        let previous = std::mem::replace(&mut self.last_round_trip, round_trip);
+        if self.is_always_read && round_trip > PRECISE_ROUND_TRIP && previous <= PRECISE_ROUND_TRIP
+        {
+            self.next_read_at = now.monotonic;
+        }
     }
 }
 

@@ -33,12 +33,26 @@ pub fn set_time(time: CertificateTime) {
 pub struct Expiry(i64);
 
 impl Expiry {
-    /// `None` if the certificate is unreadable.
+    /// The first in a chain that has just been verified. A server may also send certificates that
+    /// had expired before, which the verification has not needed.
     #[must_use]
-    pub fn of(leaf: &[u8]) -> Option<Self> {
+    pub fn of_chain(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let (leaf, intermediates) = chain.split_first()?;
+        let verified_ms = milliseconds(time_for(UnixTime::now(), leaf, intermediates).as_secs());
+        let expiries = intermediates
+            .iter()
+            .filter_map(|certificate| Self::of(certificate));
+        expiries
+            .filter(|expiry| expiry.0 > verified_ms)
+            .chain(Self::of(leaf))
+            .min()
+    }
+
+    /// `None` if the certificate is unreadable.
+    fn of(certificate: &[u8]) -> Option<Self> {
         // The last second is still valid.
         Some(Self(milliseconds(
-            Certificate::parse(leaf)?.expiry_seconds()? + 1,
+            Certificate::parse(certificate)?.expiry_seconds()? + 1,
         )))
     }
 
@@ -72,12 +86,16 @@ fn time_for(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
 ) -> UnixTime {
-    let starts = once(&**leaf)
-        .chain(intermediates.iter().map(|certificate| &**certificate))
+    let chain = once(&**leaf).chain(intermediates.iter().map(|certificate| &**certificate));
+    let starts = chain
+        .clone()
         .filter_map(|certificate| Certificate::parse(certificate)?.start_seconds());
     let start_ms = milliseconds(starts.max().unwrap_or(0));
     let mut time_ms = lock(&TIME).for_chain(milliseconds(now.as_secs()), boot_ms(), start_ms);
-    if let Some(expiry) = Expiry::of(leaf).filter(|expiry| expiry.has_passed()) {
+    for expiry in chain
+        .filter_map(Expiry::of)
+        .filter(|expiry| expiry.has_passed())
+    {
         time_ms = time_ms.max(expiry.0);
     }
     UnixTime::since_unix_epoch(Duration::from_millis(time_ms.unsigned_abs()))

@@ -409,6 +409,10 @@ impl Commands {
         if !uplink.awaits_centre_time() && self.clock_deadline.take().is_some() {
             node::clock::share(shard).await;
         }
+        // A slow response is still evidence. Only shard 0 learns that status records show no time.
+        if shard.id() == 0 && uplink.awaits_centre_time() {
+            return Ok(());
+        }
         match commands.iter().map(|command| command.timestamp_ms).max() {
             Some(newest_ms) if shard.expiry_clock().remote_now_ms().is_none() => {
                 node::clock::plausible::handle_command(shard, newest_ms).await

@@ -83,6 +83,9 @@ pub fn withhold_restored(
         return false;
     }
     let entry = Entry::decode(shard.catalog().entry(SPACE, &entry_key(name)));
+    if entry.is_decided(offset) {
+        return true;
+    }
     let is_restored = !shard.is_clustered()
         && entry
             .lineage

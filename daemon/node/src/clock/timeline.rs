@@ -66,6 +66,14 @@ impl Shard {
         due_seconds.fetch_min(DUE_AT_ONCE, SeqCst);
     }
 
+    /// The same before the first reading of this process.
+    pub fn require_centre_time(&self) {
+        self.process()
+            .clock
+            .centre_due_seconds
+            .store(DUE_AT_ONCE, SeqCst);
+    }
+
     /// Whether a status record should have shown a centre's clock again by now.
     pub fn is_centre_time_overdue(&self) -> bool {
         let due_seconds = self.process().clock.centre_due_seconds.load(SeqCst);

@@ -227,6 +227,12 @@ impl Entry {
         self.lineage.may_have_predecessor || self.is_held(offset, false)
     }
 
+    /// Whether the owner has discarded a waiting command, or has had a copy of it delivered.
+    #[must_use]
+    pub fn is_decided(&self, offset: i64) -> bool {
+        self.waiting.get(&offset) == Some(&false)
+    }
+
     /// A command that a new card has published has reached a subscriber.
     pub fn handle_delivered(&mut self, offset: i64) {
         self.waiting.remove(&offset);
