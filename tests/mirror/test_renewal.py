@@ -414,12 +414,14 @@ def test_the_cluster_secret_waits_for_a_witness_that_is_off(operator):
         site.forwards()
         witness.kill()
         (site.directory / "cluster.secret").write_text("another secret for this cluster" * 2)
-        assert site.renew() == {"proven"}
+        site.init()
+        assert site.send("--timeout", "40s")[0] == {"retrying"}
         wait_until(lambda: witness.host in "".join(findings(first, "renewal")), "the warning")
         restart(second)
         witness.spawn()
         for node in (first, second, witness):
             wait_until(lambda node=node: "stage=Complete" in node.log(), "the new secret")
+        assert site.send()[0] == {"proven"}
         witness.kill()
         witness.spawn()
         in_image = second.root / second.data_dir.relative_to("/")

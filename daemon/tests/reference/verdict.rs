@@ -23,6 +23,10 @@ const HARMLESS: &[(&str, &str)] = &[
         "orders_rejected_total",
         "the check `orders` warns until a valid order follows",
     ),
+    (
+        "mqtt_payload_field_missing_total",
+        "the message is stored whole, and a will such as `offline` has no fields",
+    ),
     ("shard_messages_waiting", "the messages are only delayed"),
     ("cluster_repairs_total", "the repair has restored the data"),
     ("storage_repairs_total", "the repair has restored the data"),

@@ -52,6 +52,7 @@ pub const COMMANDS: &[(&str, Remote)] = &[
     ("tls init", Visit),
     ("topic alter", Visit),
     ("topic create", Visit),
+    ("topic delete", Visit),
     ("topic trim", Visit),
     ("transform forget", Order("forget --kind transform SITE")),
     ("transform list", Order("get transforms SITE")),

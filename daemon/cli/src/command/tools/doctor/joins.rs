@@ -191,8 +191,7 @@ fn broken_joins(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Fi
 fn grown_targets(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Finding> {
     let site = mirror.site_name();
     let has_grown = |placement: &&Placement<'_>| match mirror.mapping {
-        // `status` reports a single lane, which has a better remedy.
-        PartitionMapping::Key => placement.is_by_key() && placement.has_too_few_lanes(),
+        PartitionMapping::Key => placement.has_too_few_lanes(),
         PartitionMapping::Sticky => {
             !mirror.target.has_site() && !placement.is_by_key() && placement.is_outgrown(&site)
         }
