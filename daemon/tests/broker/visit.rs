@@ -24,7 +24,7 @@ fn endpoint(secret: &str) -> Endpoint {
     };
     let secrets = ClusterSecrets {
         own: secret.to_owned(),
-        accepted: None,
+        accepted: Vec::new(),
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     Endpoint::new(&config, &secrets, listener, Arc::default()).unwrap()
