@@ -12,7 +12,10 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Tables)
     for downlink in service.downlinks.borrow().iter() {
         for lane in downlink.status().lanes {
             let policy = downlink.cleanup_policy(&lane.local_topic);
-            let is_table = matches!(policy, Some(CleanupPolicy::Compact(times)) if times.retention_ms.is_none());
+            let Some(CleanupPolicy::Compact(times)) = policy else {
+                continue;
+            };
+            let is_table = times.retention_ms.is_none();
             if is_table && lane.gaps > 0 {
                 facts.add(&lane.local_topic, Problem::Diverged);
             } else if is_table && lane.recreations > 0 {
