@@ -73,7 +73,6 @@ def start_plain_kafka(machine, *further_settings):
 
 
 def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine):
-    guide = "from-an-mqtt-connector"
     centre = start_plain_kafka(machine)
     java = (
         f"java -cp '{TESTS}/.cache/kafka/libs/*' org.apache.kafka.tools.ConsoleProducer"
@@ -87,7 +86,7 @@ def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine
     """)
     gateway = machine("gw1")
     gateway.run("systemctl start sluice")
-    gateway.follow(guide, "Set it up")
+    gateway.follow("from-an-mqtt-connector", "Set it up")
     gateway.run(r"""
         printf '{"device":{"id":"m-%d"}}\n' $(seq 200) | mosquitto_pub -q 1 -t plant/a/energy -l
     """)
@@ -95,7 +94,7 @@ def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine
     centre.wait_for(f"{places} | wc -l", "401")
     assert len(set(centre.run(places).splitlines())) == 200
     assert "compact" in gateway.run("sluice topic describe settings")
-    gateway.follow(guide, "Undo it")
+    gateway.follow("from-an-mqtt-connector", "Undo it")
 
 
 def test_a_new_target_keeps_the_times_where_kafka_would_replace_them(machine):

@@ -80,6 +80,10 @@ def variants(files):
         "site": Variant(OF_MIRROR, {"site": "annex", "target": "annex.{topic}"}, True),
         "partitions": Variant(OF_MIRROR, {"partitions": "key", "target": "keyed.{topic}"}, True),
         "mirror name": Variant(OF_MIRROR, {"name": "renamed", "target": "new.{topic}"}, True),
+        # A rekey that has reached the centre cannot be changed back.
+        "rekey": Variant(
+            OF_MIRROR, {"bootstrap": closed, "partitions": "key", "rekey": True}, True
+        ),
         "centre": Variant(
             OF_MIRROR, secured | proxy | prefixed("sasl", login | {"mechanism": "PLAIN"}), True
         ),

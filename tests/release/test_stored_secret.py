@@ -17,6 +17,8 @@ from support.orders import Operator
 
 ARCHIVE = Path(__file__).parent / "renewed-secret.tar.xz"
 RELEASE_0_5_0 = "beb1c876"
+# An old release takes minutes to build, so the short suites leave it out.
+RELEASES = [None] if os.environ.get("TEST_SUITE") == "default" else [None, RELEASE_0_5_0]
 
 
 def record(directory):
@@ -47,7 +49,7 @@ def record(directory):
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
-@pytest.mark.parametrize("release", [None, RELEASE_0_5_0])
+@pytest.mark.parametrize("release", RELEASES)
 def test_the_renewed_secret_is_in_force(tmp_path, request, release):
     with tarfile.open(ARCHIVE) as archive:
         hosts = sorted({name.split("/")[0] for name in archive.getnames()})
