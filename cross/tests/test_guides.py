@@ -196,7 +196,7 @@ def test_three_gateways_then_a_replacement_and_a_fourth(gateway, centre):
     gw1.type(PUBLISH.replace("21.5", "22.5"))
     expect_at_centre(centre, "plant-7", "22.5")
 
-    gw1.type(guide("guides/replace-a-gateway.md", "Add one")[0])
+    gw1.type(guide("features/cluster/replace-a-gateway.md", "Add one")[0])
     gw4 = gateway("gw4")
     assert "The node is running" in gw4.join(gw1, "plant-7")
     expect_members(gw1, 4)
@@ -254,7 +254,7 @@ def test_a_single_gateway_grows_and_keeps_its_records_and_users(gateway, centre)
 
 
 def test_the_cluster_guide(machine):
-    secret, service, flags, *others = guide("reference/cluster.md")
+    secret, service, flags, *others = guide("features/cluster/cluster.md")
     gateways = [machine(name) for name in ("gw1", "gw2", "gw3")]
     gateways[0].type(secret)
     text = (gateways[0].root / "etc/sluice/cluster.secret").read_text().strip()

@@ -1,4 +1,4 @@
-# A sensor, a gateway and a centre. See docs/guides/run-in-a-container.md.
+# A sensor, a gateway and a centre. See docs/features/packages/run-in-a-container.md.
 # Nothing here has a login, so all ports are published on the host's loopback only.
 
 x-sluice: &sluice

@@ -1,4 +1,5 @@
-# Prometheus alert rules for Sluice. Add this file to `rule_files`; see docs/reference/fleet.md.
+# Prometheus alert rules for Sluice. Add this file to `rule_files`.
+# See docs/features/fleet/fleet.md.
 groups:
   # From `sluice fleet status --serve`.
   - name: sluice-fleet

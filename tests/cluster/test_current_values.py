@@ -11,7 +11,7 @@ from support.cluster_mirror import mirror_table, single_centre
 from support.guide import blocks
 from support.kafka import Record, batch
 
-GUIDE = "docs/guides/current-values.md"
+GUIDE = "docs/features/slow-links/current-values.md"
 SENSORS, ROUNDS = 20, 600
 REDACTION = """
 [[transform]]

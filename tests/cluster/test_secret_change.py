@@ -1,4 +1,4 @@
-"""The steps of "Changing the cluster secret" in docs/reference/cluster-operations.md."""
+"""The steps of "Changing the cluster secret" in docs/features/cluster/cluster-operations.md."""
 
 import secrets
 

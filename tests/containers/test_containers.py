@@ -1,4 +1,4 @@
-"""The image in real engines, the compose example, and docs/guides/run-in-a-container.md."""
+"""The image in real engines, the compose example, and the guide to containers."""
 
 import contextlib
 import json
@@ -16,7 +16,7 @@ from support import wait_until
 from support.command import binary
 from support.guide import ROOT, blocks
 
-GUIDE = "docs/guides/run-in-a-container.md"
+GUIDE = "docs/features/packages/run-in-a-container.md"
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="container engines need root")
 
 

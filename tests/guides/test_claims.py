@@ -24,7 +24,8 @@ def test_the_check_after_installing(gateway):
     ("has_mirror", "claim"), [(False, r"Partitions \| ([\d,]+)"), (True, r"([\d,]+) with a mirror")]
 )
 def test_as_many_partitions_fit_as_the_reference_says(machine, has_mirror, claim):
-    count = re.search(claim, (ROOT / "docs/reference/memory.md").read_text())[1].replace(",", "")
+    page = (ROOT / "docs/features/hardware/memory.md").read_text()
+    count = re.search(claim, page)[1].replace(",", "")
     gateway = machine("gw1")
     if has_mirror:
         [example] = blocks("docs/reference/configuration.md", "toml")

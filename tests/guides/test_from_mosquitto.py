@@ -8,7 +8,7 @@ from pathlib import Path
 from support.guide import ROOT, blocks
 from support.guide_mosquitto import AT_CLOUD, start_mosquitto
 
-GUIDE = "docs/guides/from-mosquitto.md"
+GUIDE = "docs/features/mqtt-brokers/from-mosquitto.md"
 PROBE = f"{sys.executable} {Path(__file__).with_name('mqtt_probe.py')}"
 
 

@@ -83,7 +83,7 @@ def maintain(site):
 
 def add_a_gateway(site, added):
     """The owner copies the files that the bridges need, as the guide says."""
-    init, join = blocks("docs/guides/replace-a-gateway.md", "sh", "Add one")
+    init, join = blocks("docs/features/cluster/replace-a-gateway.md", "sh", "Add one")
     site.step(init)
     site.run("sluice site join plant-7/gw1.tar")
     (added.home / "plant-7").symlink_to(site.home / "plant-7")

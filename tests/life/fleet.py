@@ -16,7 +16,7 @@ from support.relay import Relay
 from support.timeline import Timeline
 
 SITE = "plant-7"
-GUIDE = "docs/guides/renew-a-site.md"
+GUIDE = "docs/features/fleet/renew-a-site.md"
 ADMIN_PASSWORD = "password of admin"
 GATEWAY_COUNTS = {ONE: 1, WITNESSED: 2, THREE: 3}
 # This life skips no time, so other checks still show the recent stops of nodes.

@@ -1,4 +1,4 @@
-"""A reading's time is confirmed by evidence, or marked (docs/reference/time.md)."""
+"""A reading's time is confirmed by evidence, or marked (docs/features/readings/time.md)."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""A reading reaches the centre with its true time (docs/reference/time.md)."""
+"""A reading reaches the centre with its true time (docs/features/readings/time.md)."""
 
 import contextlib
 import csv

@@ -1,7 +1,7 @@
 """Sluice and Mosquitto get the same scripts, and each client must see the same, in the same order.
 
-What `normalised` and the scripts leave out is listed in docs/reference/compatibility.md, under
-"Compared with Mosquitto".
+What `normalised` and the scripts leave out is listed in
+docs/features/kafka-clients/compatibility.md, under "Compared with Mosquitto".
 """
 
 import contextlib

@@ -119,7 +119,9 @@ def test_the_modbus_and_opc_ua_guide(centre, start, tmp_path):
         gateway.path("/etc/sluice/conf.d/mirror.toml").write_text(mirror_table(centre))
         gateway.run("systemctl start sluice")
         gateway.follow("modbus-and-opc-ua")
-        tables = [block.text for block in blocks("docs/guides/modbus-and-opc-ua.md", "toml")]
+        tables = [
+            block.text for block in blocks("docs/features/devices/modbus-and-opc-ua.md", "toml")
+        ]
         tables.append('[[outputs.file]]\nfiles = ["polled"]')
         (gateway.home / "telegraf.conf").write_text("\n".join(tables))
         gateway.run(f"touch polled; {TELEGRAF} --config telegraf.conf > telegraf.log 2>&1 <&- &")

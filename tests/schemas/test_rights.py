@@ -1,4 +1,4 @@
-"""Rights on topics give no more than docs/reference/schemas.md#access lists."""
+"""Rights on topics give no more than docs/features/schemas/schemas.md#access lists."""
 
 import pytest
 

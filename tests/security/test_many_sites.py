@@ -1,4 +1,4 @@
-"""A centre with the user and the rules of docs/guides/prepare-the-centre.md for each site."""
+"""A centre with each site's user and rules of docs/features/centre/prepare-the-centre.md."""
 
 import hashlib
 

@@ -38,6 +38,16 @@ class Block:
         return Block(self.heading, self.language, text, output)
 
 
+def guides() -> dict[str, str]:
+    """The path of each guide by its name. Those of features are in a column of their index."""
+    first_page = (ROOT / "docs/README.md").read_text(encoding="utf-8")
+    pages = [f"docs/{link}" for link in re.findall(r"\]\((guides/.*?)\)", first_page)]
+    index = (ROOT / "docs/features/README.md").read_text(encoding="utf-8")
+    for cell in re.findall(r"^\|.*?\|(.*?)\|", index, re.MULTILINE):
+        pages += [f"docs/features/{link}" for link in re.findall(r"\]\((.*?)\)", cell)]
+    return {Path(page).stem: page for page in pages}
+
+
 def blocks(page: str, language: str | None = None, heading: str | None = None) -> list[Block]:
     """The blocks of a page such as `docs/start/site.md`, in order. Finding none fails the test."""
     found, current = [], ""

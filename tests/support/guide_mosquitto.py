@@ -59,7 +59,7 @@ def start_mosquitto(gateway: Machine, cloud: Machine) -> None:
     for machine in (gateway, cloud):
         machine.run(_PACKAGE)
     cloud.run(_CLOUD)
-    [settings] = blocks("docs/guides/from-mosquitto.md", "conf")
+    [settings] = blocks("docs/features/mqtt-brokers/from-mosquitto.md", "conf")
     gateway.path("/etc/mosquitto/acl").write_text(_ACLS)
     gateway.path("/etc/mosquitto/mosquitto.conf").write_text(settings.text)
     gateway.run(_SITE)

@@ -49,7 +49,7 @@ def move_to_a_card(gateway: Machine) -> None:
         "/dev/mapper/sluice": str(gateway.home / "opened"),
         "cryptsetup open": "cryptsetup open --test-passphrase",
     }
-    for block in blocks("docs/guides/choose-a-card.md", "sh"):
+    for block in blocks("docs/features/hardware/choose-a-card.md", "sh"):
         devices = set(re.findall(r"/dev/(\w+)", block.replaced(words).text))
         assert devices <= {"urandom", "stdin"}, "the guide must not touch a real device"
     gateway.follow("choose-a-card", replace=words)

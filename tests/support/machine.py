@@ -14,7 +14,7 @@ from pathlib import Path
 from support.loop_disk import UNSHARE_MOUNTS
 
 from .command import binary
-from .guide import ROOT, Block, blocks
+from .guide import ROOT, Block, blocks, guides
 from .guide_edit import INSTRUCTION, edited
 from .guide_output import compare, matches
 from .installed import UNPACKED_PROGRAMS
@@ -162,12 +162,12 @@ class Machine:
         answer: str = "PASSWORD",
         replace: Mapping[str, str] | None = None,
     ) -> str:
-        """Follows one section of a page in docs/guides, or all but "Undo it". Returns the output.
+        """Follows one section of a guide, or all but "Undo it". Returns the output.
 
         `replace` exchanges words of the example for those of this test, such as a gateway's name.
         """
         output = ""
-        for block in blocks(f"docs/guides/{guide}.md", heading=heading):
+        for block in blocks(guides()[guide], heading=heading):
             if heading is None and block.heading == "Undo it":
                 continue
             if block.language == "sh":

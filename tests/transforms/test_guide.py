@@ -1,4 +1,4 @@
-"""The commands of docs/reference/transforms.md work as they are written, and keep no secret."""
+"""The commands of docs/features/transforms/transforms.md work as written, and keep no secret."""
 
 import os
 import shutil
@@ -11,7 +11,7 @@ from support.mqtt_client import PUBACK, Client
 from support.producers import produce
 from support.transforms import is_stored, read_until
 
-PAGE, MODULES = "docs/reference/transforms.md", "Writing a module"
+PAGE, MODULES = "docs/features/transforms/transforms.md", "Writing a module"
 SSN = "078-05-1120"
 PERSON = f'{{"celsius":81,"ssn":"{SSN}","who":{{"email":"ada@example.com"}}}}'
 BUILD_SECONDS = 900

@@ -5,7 +5,7 @@
 //!                   journal and staging buffers, batch cache, indexes, producers.
 //!                   2. the journals of all shards take at most a sixteenth of the disk, or
 //!                   [`RING_FILE_BYTES_MIN`] per file.
-//! Source            docs/reference/memory.md.
+//! Source            docs/features/hardware/memory.md.
 
 use storage::Options;
 

@@ -9,7 +9,7 @@
 //!                      served one by one, and small ones that are held for long do not keep them
 //!                      waiting. 4. nobody waits for bytes that only make something faster:
 //!                      who holds such bytes gives them back first.
-//! Source            docs/reference/memory.md.
+//! Source            docs/features/hardware/memory.md.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;

@@ -112,7 +112,11 @@ fn the_table_of_kafka_apis_is_current() {
         };
         lines.push(row(&[&key.code().to_string(), key.name(), &versions]));
     }
-    keep_current("docs/reference/compatibility.md", "apis", &lines);
+    keep_current(
+        "docs/features/kafka-clients/compatibility.md",
+        "apis",
+        &lines,
+    );
 }
 
 #[test]
@@ -152,7 +156,7 @@ fn the_table_of_cards_is_current() {
         }));
         lines.push(row(&Vec::from_iter(cells.iter().map(String::as_str))));
     }
-    keep_current("docs/reference/flash-wear.md", "cards", &lines);
+    keep_current("docs/features/hardware/flash-wear.md", "cards", &lines);
 }
 
 fn section_of(metric: &str) -> Option<&'static str> {

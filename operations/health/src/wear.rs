@@ -1,7 +1,8 @@
 //! How long the flash below the data directory lasts.
 //!
-//! The estimate is a model, described in `docs/reference/flash-wear.md`. It is a warning only if
-//! the wear is sustained and still goes on, so neither a burst nor a solved problem raises one.
+//! The estimate is a model, described in `docs/features/hardware/flash-wear.md`. It is a warning
+//! only if the wear is sustained and still goes on, so neither a burst nor a solved problem raises
+//! one.
 
 use std::collections::VecDeque;
 use std::time::Duration;

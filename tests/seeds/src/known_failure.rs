@@ -23,23 +23,23 @@ impl KnownFailure {
     fn reference(self) -> (&'static str, &'static str) {
         match self {
             Self::OnlyCopyDamaged => (
-                "damage.md",
+                "internals/behaviour/damage.md",
                 "The only copy of the checkpoint or the layout is damaged",
             ),
             Self::SegmentUnreadableAgain => (
-                "damage.md",
+                "internals/behaviour/damage.md",
                 "A segment becomes wholly unreadable for the second time",
             ),
             Self::DeletedKeyReturned => (
-                "repair.md",
+                "internals/behaviour/repair.md",
                 "A patch of a compacted log can bring a deleted key back",
             ),
             Self::RebuildWhileGrowing => (
-                "repair.md",
+                "internals/behaviour/repair.md",
                 "Just after a third node has joined, its replicas cannot vote yet",
             ),
             Self::FencedByLateClaim => (
-                "tiered-storage.md",
+                "features/tiered-storage/tiered-storage.md",
                 "A copy's claim has timed out, and reaches the bucket after the owner's",
             ),
         }
@@ -70,7 +70,7 @@ impl KnownFailures {
         self.run_count += 1;
         if let Some(failure) = failure {
             let (page, words) = failure.reference();
-            println!("KNOWN FAILURE seed {seed}: {words} (docs/reference/{page})");
+            println!("KNOWN FAILURE seed {seed}: {words} (docs/{page})");
             self.met.push((failure, seed));
         }
     }
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn the_reference_manual_states_each_failure() {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference");
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
         for failure in [
             KnownFailure::OnlyCopyDamaged,
             KnownFailure::SegmentUnreadableAgain,

@@ -261,7 +261,8 @@ pub static FEATURES: &[Feature] = &[
         version: "1.17",
         change: "[Mirror state](mirror-state.md) kind 14",
         compatibility: Compatibility::Ignorable,
-        rollback: "The holds of [orphans](../reference/readers.md#orphans), as does one to 0.2.0",
+        rollback: "The holds of [orphans](../internals/behaviour/readers.md#orphans), as does \
+            one to 0.2.0",
         fixtures: &["mirror-registrations.tar.xz"],
     },
     Feature {
@@ -506,7 +507,7 @@ pub static FEATURES: &[Feature] = &[
             condition: Condition::SiteKeys(&["headers"]),
         }),
         rollback: "0.4.0 does not start until the key is \
-            [removed](../reference/releases.md#text-headers-and-release-040)",
+            [removed](../internals/upgrade-notes.md#text-headers-and-release-040)",
         fixtures: &["text-headers.tar.xz"],
     },
     Feature {

@@ -5,7 +5,7 @@ use kafka_lite::wall_clock::{ClockTag, Correction};
 use crate::site::{Centre, Plan};
 use crate::{DAY, MINUTE};
 
-/// The largest error of an unmarked reading, as docs/reference/time.md states it.
+/// The largest error of an unmarked reading, as docs/features/readings/time.md states it.
 const TOLERANCE_MS: i64 = 2 * MINUTE;
 
 #[derive(Clone, Copy, Debug)]

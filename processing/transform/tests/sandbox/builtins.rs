@@ -371,7 +371,7 @@ fn a_wrong_variable_is_refused_with_its_name() {
         let error = defined(builtin, &[variable]).check().unwrap_err();
         assert!(error.contains(cause), "{error}");
     }
-    let guide = include_str!("../../../../docs/reference/transforms.md");
+    let guide = include_str!("../../../../docs/features/transforms/transforms.md");
     for name in Builtin::ALL.into_iter().flat_map(Builtin::variables) {
         assert!(guide.contains(&format!("| `{name}` |")), "{name}");
     }

@@ -1,7 +1,7 @@
 //! Commands: Kafka records that reach MQTT subscribers, and must be neither late nor repeated.
 //!
-//! See `docs/reference/device-commands.md`, and `docs/internals/decisions/downlink.md` for the
-//! reasons.
+//! See `docs/features/devices/device-commands.md`, and `docs/internals/decisions/downlink.md` for
+//! the reasons.
 
 pub(crate) mod expiry;
 pub mod inherited;
