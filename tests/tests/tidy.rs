@@ -584,7 +584,8 @@ fn commands_print_through_the_escaping_writer() {
             && !line.contains("is_terminal")
     };
     let mut faults = rust_files();
-    faults.retain(|path| path.starts_with("daemon/cli/") && read(path).lines().any(prints));
+    faults.retain(|path| path.starts_with("daemon/cli/") || path.starts_with("daemon/console/"));
+    faults.retain(|path| read(path).lines().any(prints));
     faults.retain(|path| !exempt.iter().any(|name| path.ends_with(name)));
     check("commands print through `command::terminal`", &faults);
 }

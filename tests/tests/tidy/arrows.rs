@@ -1,7 +1,7 @@
 //! The dependencies between the crates, as ARCHITECTURE.md describes them.
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-pub(crate) const ARROWS: [(&str, &[&str]); 42] = [
+pub(crate) const ARROWS: [(&str, &[&str]); 43] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -79,12 +79,14 @@ pub(crate) const ARROWS: [(&str, &[&str]); 42] = [
             "security",
         ],
     ),
+    ("daemon-console", &["daemon-config", "daemon-runtime"]),
     (
         "daemon-cli",
         &[
             "admin-api",
             "daemon-client",
             "daemon-config",
+            "daemon-console",
             "daemon-outbound",
             "daemon-runtime",
             "fleet",

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far the work is.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub struct Progress {
     is_shown: bool,
     started_at: Instant,
     drawn_at: Instant,
@@ -23,7 +23,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Nothing is done yet. `is_wanted` is false where the user asked for silence.
-    pub(super) fn new(is_wanted: bool) -> Self {
+    pub fn new(is_wanted: bool) -> Self {
         let now = Instant::now();
         Self {
             is_shown: is_wanted && io::stderr().is_terminal() && !io::stdout().is_terminal(),
@@ -36,7 +36,7 @@ impl Progress {
     }
 
     /// Counts what was done since the last call.
-    pub(super) fn advance(&mut self, records: u64, bytes: u64) {
+    pub fn advance(&mut self, records: u64, bytes: u64) {
         self.records += records;
         self.bytes += bytes;
         if self.is_shown && self.drawn_at.elapsed() >= INTERVAL {
@@ -45,7 +45,7 @@ impl Progress {
     }
 
     /// Makes the line free for something else.
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         if std::mem::take(&mut self.has_line) {
             write_to_terminal("\x1b[K");
         }
@@ -70,7 +70,7 @@ impl Drop for Progress {
 }
 
 /// A terminal that is gone ends no work.
-pub(super) fn write_to_terminal(text: &str) {
+pub fn write_to_terminal(text: &str) {
     let mut terminal = io::stderr().lock();
     drop(terminal.write_all(text.as_bytes()));
 }
@@ -82,7 +82,7 @@ fn describe(records: u64, bytes: u64, elapsed: Duration) -> String {
 }
 
 /// With one digit behind the point, cut and not rounded.
-pub(super) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     let unit = units.into_iter().find(|(unit, _)| bytes >= *unit);
     unit.map_or_else(

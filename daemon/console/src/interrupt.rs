@@ -22,13 +22,16 @@ const EXIT_KILLED: i32 = 130;
 
 /// The flag.
 #[derive(Debug)]
-pub(super) struct Interrupt {
+pub struct Interrupt {
     is_raised: Arc<AtomicBool>,
 }
 
 impl Interrupt {
     /// Watches for signals from now on. Call it before other threads start.
-    pub(super) fn watch() -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// The signals cannot be blocked, or the thread cannot be started.
+    pub fn watch() -> io::Result<Self> {
         let signals = StopSignals::block_and_open()?;
         let is_raised = Arc::new(AtomicBool::new(false));
         let raise = Arc::clone(&is_raised);
@@ -47,7 +50,7 @@ impl Interrupt {
     }
 
     /// Whether a signal came.
-    pub(super) fn is_raised(&self) -> bool {
+    pub fn is_raised(&self) -> bool {
         self.is_raised.load(Ordering::Relaxed)
     }
 }

@@ -14,7 +14,7 @@ use super::terminal;
 
 /// How a result is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Format {
+pub enum Format {
     /// Columns for people
     Text,
     /// JSON for programs
@@ -23,7 +23,7 @@ pub(super) enum Format {
 
 /// Rows under columns.
 #[derive(Debug)]
-pub(super) struct Table {
+pub struct Table {
     columns: &'static [&'static str],
     rows: Vec<Vec<Value>>,
     /// If the text is to fit a terminal: how many columns identify a row.
@@ -34,19 +34,20 @@ pub(super) struct Table {
 
 /// One thing with fields of its own and tables.
 #[derive(Debug, Default)]
-pub(super) struct Report {
+pub struct Report {
     fields: Vec<(&'static str, Value)>,
     tables: Vec<(&'static str, Table)>,
 }
 
 /// Standard output in one of the forms.
 #[derive(Debug)]
-pub(super) struct Output {
+pub struct Output {
     format: Format,
 }
 
 impl Table {
-    pub(super) const fn new(columns: &'static [&'static str]) -> Self {
+    /// A table without rows.
+    pub const fn new(columns: &'static [&'static str]) -> Self {
         let rows = Vec::new();
         Self {
             columns,
@@ -57,24 +58,24 @@ impl Table {
     }
 
     /// As text it is split into parts of 100 columns, which repeat the first `keys` columns.
-    pub(super) const fn fitted(mut self, keys: usize) -> Self {
+    pub const fn fitted(mut self, keys: usize) -> Self {
         self.keys = Some(keys);
         self
     }
 
     /// As text it has these columns only if one of their cells is neither zero nor missing.
-    pub(super) const fn hiding_zeros(mut self, columns: &'static [&'static str]) -> Self {
+    pub const fn hiding_zeros(mut self, columns: &'static [&'static str]) -> Self {
         self.optional = columns;
         self
     }
 
     /// Whether it has no rows.
-    pub(super) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// Adds a row: as many cells as columns.
-    pub(super) fn push(&mut self, row: Vec<Value>) {
+    pub fn push(&mut self, row: Vec<Value>) {
         debug_assert_eq!(row.len(), self.columns.len(), "cells and columns");
         self.rows.push(row);
     }
@@ -113,12 +114,14 @@ impl Table {
 }
 
 impl Report {
-    pub(super) fn field(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+    /// Adds a field.
+    pub fn field(mut self, name: &'static str, value: impl Into<Value>) -> Self {
         self.fields.push((name, value.into()));
         self
     }
 
-    pub(super) fn table(mut self, title: &'static str, table: Table) -> Self {
+    /// Adds a table below the fields.
+    pub fn table(mut self, title: &'static str, table: Table) -> Self {
         self.tables.push((title, table));
         self
     }
@@ -144,12 +147,16 @@ impl Report {
 }
 
 impl Output {
-    pub(super) const fn new(format: Format) -> Self {
+    /// Prints in this format.
+    pub const fn new(format: Format) -> Self {
         Self { format }
     }
 
     /// Prints one table.
-    pub(super) fn table(&self, table: &Table) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub fn table(&self, table: &Table) -> io::Result<()> {
         let mut out = terminal::stdout();
         match self.format {
             Format::Text => table.write_text(&mut out)?,
@@ -159,7 +166,10 @@ impl Output {
     }
 
     /// Prints one report.
-    pub(super) fn report(&self, report: &Report) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub fn report(&self, report: &Report) -> io::Result<()> {
         let mut out = terminal::stdout();
         match self.format {
             Format::Text => report.write_text(&mut out)?,
@@ -169,7 +179,10 @@ impl Output {
     }
 
     /// Prints several reports; as JSON an array, whatever their number.
-    pub(super) fn reports(&self, reports: &[Report]) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub fn reports(&self, reports: &[Report]) -> io::Result<()> {
         let mut out = terminal::stdout();
         match self.format {
             Format::Text => {

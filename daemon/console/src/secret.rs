@@ -9,7 +9,10 @@ use config::text_file;
 use rustix::termios::{LocalModes, OptionalActions, isatty, tcgetattr, tcsetattr};
 
 /// Reads a line. On a terminal it is asked for twice, and both must be the same.
-pub(super) fn read(prompt: &str) -> io::Result<String> {
+///
+/// # Errors
+/// The input cannot be read, or the two lines differ.
+pub fn read(prompt: &str) -> io::Result<String> {
     read_hidden(|| {
         let password = ask(prompt)?;
         if password == ask("Again: ")? {
@@ -21,7 +24,10 @@ pub(super) fn read(prompt: &str) -> io::Result<String> {
 }
 
 /// Reads a password that a login checks at once, so that it is asked for only once.
-pub(super) fn read_existing(prompt: &str) -> io::Result<String> {
+///
+/// # Errors
+/// The input cannot be read.
+pub fn read_existing(prompt: &str) -> io::Result<String> {
     read_hidden(|| ask(prompt))
 }
 

@@ -14,7 +14,7 @@ type Lines = Vec<Vec<String>>;
 
 /// Each part starts with the first `keys` columns. Long cells continue on the next line, and later
 /// parts leave out the rows in which they have only dashes.
-pub(super) fn split(lines: &Lines, keys: usize) -> Vec<Lines> {
+pub(crate) fn split(lines: &Lines, keys: usize) -> Vec<Lines> {
     let width_of = |column: usize| {
         let cells = lines.iter().filter_map(|line| line.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0) + GAP
@@ -79,7 +79,7 @@ fn wrap_row(line: &[String], columns: &[(usize, usize)]) -> Lines {
 }
 
 /// Breaks `text` at spaces into lines of at most `width` characters.
-pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let width = width.max(1);
     let mut rest: &[char] = &text.chars().collect::<Vec<_>>();
     let mut lines = Vec::new();

@@ -27,13 +27,13 @@ impl<W: Write> Escaping<W> {
     }
 
     /// For one field of a line.
-    pub(super) const fn field(inner: W) -> Self {
+    pub const fn field(inner: W) -> Self {
         let passed: Option<&[char]> = Some(&[]);
         Self { inner, passed }
     }
 
     /// Lets everything pass if `is_raw`.
-    pub(super) fn unless(mut self, is_raw: bool) -> Self {
+    pub fn unless(mut self, is_raw: bool) -> Self {
         self.passed = self.passed.filter(|_| !is_raw);
         self
     }
@@ -75,20 +75,20 @@ impl<W: Write> Write for Escaping<W> {
 }
 
 /// Standard output, locked.
-pub(super) type Stdout = Escaping<StdoutLock<'static>>;
+pub type Stdout = Escaping<StdoutLock<'static>>;
 
 /// Standard output.
-pub(super) fn stdout() -> Stdout {
+pub fn stdout() -> Stdout {
     Escaping::lines(io::stdout().lock())
 }
 
 /// Whether records are printed as they are: on request, and where the output is no terminal.
-pub(super) fn has_raw_records(is_requested: bool) -> bool {
+pub fn has_raw_records(is_requested: bool) -> bool {
     is_requested || !io::stdout().is_terminal()
 }
 
 /// Prints one line on standard error, if anybody still reads it.
-pub(super) fn print_error_line(line: &str) {
+pub fn print_error_line(line: &str) {
     let _gone: io::Result<()> = writeln!(io::stderr(), "{}", one_line(line));
 }
 
@@ -108,4 +108,15 @@ pub fn complain(line: impl std::fmt::Display) {
 pub fn show(text: impl std::fmt::Display) {
     let mut output = stdout();
     let _gone: io::Result<()> = write!(output, "{text}").and_then(|()| output.flush());
+}
+
+/// Asks a question on the terminal. Without a terminal, the answer is no.
+pub fn confirm(question: &str) -> bool {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return false;
+    }
+    let mut answer = String::new();
+    write!(io::stderr(), "{} [y/N] ", one_line(question)).is_ok()
+        && io::stdin().read_line(&mut answer).is_ok()
+        && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
