@@ -34,7 +34,8 @@ def guide(page, heading=None):
 
 def init_of(heading, site):
     """The centre of these tests already has the sites' users."""
-    [init] = [text for text in guide("start/site.md", heading) if "site init" in text]
+    page = "start/site.md" if heading == "One gateway" else "features/cluster/set-up.md"
+    [init] = [text for text in guide(page, heading) if "site init" in text]
     init = init.replace("--centre-admin admin", f"--centre-username {site}")
     return init.replace("plant-7", site)
 
@@ -279,7 +280,11 @@ def test_the_security_guide(machine):
     one = machine("gateway-7")
     # "Give clients ca.pem"
     one.type("ln -s /etc/sluice/tls/ca.pem")
-    for block in guide("reference/security.md"):
+    for block in [
+        *guide("features/packages/without-a-site.md", "Securing a gateway"),
+        *guide("features/credentials/certificates.md"),
+        *guide("internals/behaviour/security.md"),
+    ]:
         if block.startswith("kafka-"):
             # Kafka's tools run on this machine, in the container's network.
             run(*one.network, "bash", "-ec", KAFKA_TOOLS + block, cwd=ROOT)

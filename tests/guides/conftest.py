@@ -59,7 +59,10 @@ def start_centre(booted):
 
 def prepare_centre(booted):
     booted.run("sluice user create admin; echo PASSWORD > admin.password")
-    for heading in ("Connect as an administrator", "Once for the fleet", "For each site"):
+    booted.follow(
+        "read-at-the-centre", "Connect as an administrator", replace={CENTRE: booted.name}
+    )
+    for heading in ("Once for the fleet", "For each site"):
         booted.follow("prepare-the-centre", heading, replace={CENTRE: booted.name})
     return booted
 
@@ -110,7 +113,8 @@ def make_site(new_gateway):
 
     def make(*names):
         first, *others = gateways = [new_gateway(name) for name in names]
-        first.step(with_given_login(INIT).replaced({"gw1": ",".join(names)}))
+        nodes = {"gw1=10.0.0.1": ",".join(names)} if others else {}
+        first.step(with_given_login(INIT).replaced(nodes))
         for other in others:
             (other.home / "plant-7").symlink_to(first.home / "plant-7")
         for one in gateways:

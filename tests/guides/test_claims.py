@@ -28,7 +28,7 @@ def test_as_many_partitions_fit_as_the_reference_says(machine, has_mirror, claim
     count = re.search(claim, page)[1].replace(",", "")
     gateway = machine("gw1")
     if has_mirror:
-        [example] = blocks("docs/reference/configuration.md", "toml")
+        [example] = blocks("docs/features/packages/without-a-site.md", "toml")
         gateway.path("/etc/sluice/conf.d/example.toml").write_text(example.text)
     gateway.run(f"systemctl start sluice; sluice topic create all -p {count}")
     assert "memory" in gateway.attempt("sluice topic create more -p 500 2>&1").stdout

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from support.guide import ROOT, blocks
+from support.guide import ROOT, blocks, guides
 from support.guide_site import (
     add_pump,
     arrives,
@@ -20,13 +20,12 @@ from support.guide_site import (
 def test_every_section_with_commands_is_named_by_a_test():
     """A test follows a whole guide, or else names each of its sections."""
     tests = [file.read_text() for file in (ROOT / "tests").glob("[a-z]*/*.py")]
-    for page in (ROOT / "docs/guides").glob("*.md"):
-        name = page.stem
-        text = "".join(one for one in tests if f'"{name}"' in one or f"guides/{name}.md" in one)
+    for name, page in guides().items():
+        text = "".join(one for one in tests if f'"{name}"' in one or page in one)
         assert text, f"no test follows {name}"
-        if f"guides/{name}.md" in text:
+        if page in text:
             continue
-        for block in blocks(f"docs/guides/{name}.md", "sh"):
+        for block in blocks(page, "sh"):
             if block.heading == "Undo it":
                 assert f'"{name}", "Undo it"' in text, f"no test undoes {name}"
             elif f'follow("{name}")' not in text:
@@ -59,18 +58,13 @@ def test_commands_are_turned_off_again(site):
     assert "plant/%u/#" in acls and "cmd/" not in acls
 
 
-def test_the_finished_site_file(site, centre):
-    arrives(centre, "21.5")
-    centre.follow("send-commands", "At the centre")
-    [file] = blocks("docs/start/site-file.md", "toml")
-    (site.home / "site.toml").write_text(file.text)
-    for block in blocks("docs/start/site-file.md", "sh"):
-        site.step(block)
-    site.run("""mosquitto_pub -q 1 -t plant/boiler/alarm -m '{"code":7,"operator":"Ada"}' """)
-    for value in ("30", "30.1", "31"):
-        publish(site, value)
-    arrives(centre, '{"code":7,"operator":null}', topic="plant-7.alarms")
-    arrives(centre, "30", "31", topic="plant-7.temperatures")
+def test_the_finished_site_file_forwards_any_alarm_and_can_be_rolled_back(site, centre):
+    site.follow_blocks(blocks("docs/start/site-file.md"))
+    publish(site, "OVERHEAT", kind="alarm")
+    arrives(centre, "OVERHEAT", topic="plant-7.alarms")
+    site.run("sluice site rollback")
+    publish(site, "FIRE", kind="alarm")
+    arrives(centre, "21.5", "FIRE")
 
 
 def test_topics_and_other_keys_change(site):
@@ -147,7 +141,7 @@ def test_the_fleet_lists_serves_and_forgets_a_gateway(site, centre):
     centre.follow("watch-a-fleet", "Open the page")
     centre.follow("watch-a-fleet", "Get alerts")
     site.close()
-    centre.follow("watch-a-fleet", "Remove a retired gateway")
+    centre.step(*blocks("docs/features/fleet/fleet.md", "sh", "Remove a retired gateway"))
     assert "plant-7" not in centre.attempt("sluice fleet status --profile centre.toml").stdout
     centre.follow("watch-a-fleet", "Undo it")
     centre.wait_for("curl -sS 127.0.0.1:9646/metrics", "Failed to connect")
@@ -218,7 +212,7 @@ def test_a_field_stays_at_the_site_until_that_is_undone(site, centre):
 
 def test_a_microcontroller_can_check_the_gateway_by_its_address(site, centre):
     guide = "connect-a-microcontroller"
-    check = blocks(f"docs/guides/{guide}.md", "sh")[1]
+    check = blocks(guides()[guide], "sh")[1]
     assert "IP address mismatch" in site.attempt(check.text).stdout
     site.follow("connect-a-microcontroller")
     arrives(centre, "21.5", "73")

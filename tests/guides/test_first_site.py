@@ -5,7 +5,8 @@ import shutil
 
 import pytest
 
-from support.guide import blocks
+from support.guide import blocks, guides
+from support.guide_site import arrives, give_analyst_tools
 from support.guide_start import (
     ALLOW,
     AUTHORITIES,
@@ -31,12 +32,43 @@ def laptop(machine, empty_centre):
     return booted
 
 
-def test_the_tour_of_the_readme(machine):
-    machine("kafka.example.com").run("""
+@pytest.fixture
+def open_centre(machine):
+    """It has neither TLS nor logins."""
+    booted = machine("kafka.example.com")
+    booted.run("""
         echo 'kafka.listen = "0.0.0.0:9092"' > /etc/sluice/conf.d/open.toml
         systemctl start sluice
     """)
-    take_the_tour(machine("gw1"))
+    return booted
+
+
+def test_the_tour_of_the_readme_and_a_sensor_on_another_machine(machine, open_centre):
+    gateway = machine("gw1")
+    take_the_tour(gateway)
+    gateway.run("kill $(cat tour.pid); tail --pid $(cat tour.pid) -f /dev/null")
+    [block] = blocks("README.md", "sh", "Sensors on other machines")
+    gateway.run(f"{block.text.strip()} > opened 2>&1 &")
+    gateway.wait_for("cat opened", "answered")
+    open_centre.run("mosquitto_pub -h gw1 -u boiler -P PASSWORD -q 1 -t plant/boiler/a -m 22")
+    arrives(open_centre, "21.5", "22", topic="lab-1.mqtt")
+
+
+@pytest.mark.usefixtures("open_centre")
+def test_a_site_is_set_up_and_read_at_a_centre_without_logins(gateway):
+    init, read = blocks(PAGE, "sh", "A centre without logins")
+    gateway.follow_blocks([init, JOIN, CREATE_USER, ALLOW])
+    address = gateway.run("getent hosts gw1").split()[0]
+    gateway.step(PUBLISH.replaced({"gw1": address}))
+    gateway.wait_for(read.text, READ.output)
+
+    give_analyst_tools(gateway)
+    *_, table, program, query, _ = blocks(guides()["read-at-the-centre"], "sh")
+    gateway.step(table)
+    gateway.run(
+        re.sub(r" +(security_protocol|sasl_).*\n", "", program.text.replace("9093", "9092"))
+    )
+    gateway.step(query)
 
 
 def test_the_tour_reaches_a_centre_with_tls(machine):
@@ -64,7 +96,7 @@ def test_one_gateway_takes_seven_commands(machine, empty_centre):
 
 
 def test_three_gateways(machine, laptop, empty_centre):
-    laptop.step(*blocks(PAGE, "sh", "Three gateways"))
+    laptop.step(*blocks("docs/features/cluster/set-up.md", "sh", "Three gateways"))
     gateways = [machine(name) for name in ("gw1", "gw2", "gw3")]
     for gateway in gateways:
         (gateway.home / "plant-7").symlink_to(laptop.home / "plant-7")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from support.guide import ROOT
+from support.guide import ROOT, blocks, guides
 from support.guide_site import (
     arrives,
     change_by_orders,
@@ -100,13 +100,13 @@ def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine
 def test_a_new_target_keeps_the_times_where_kafka_would_replace_them(machine):
     centre = start_plain_kafka(machine, "log.message.timestamp.type=LogAppendTime")
     take_the_tour(machine("gw1"))
-    assert '"tstype":"create"' in centre.run("kcat -C -b kafka.example.com -t gw1.mqtt -e -q -J")
+    assert '"tstype":"create"' in centre.run("kcat -C -b kafka.example.com -t lab-1.mqtt -e -q -J")
 
 
 def test_the_tour_of_the_readme_reaches_apache_kafka_with_its_defaults(machine):
     centre = start_plain_kafka(machine)
     take_the_tour(machine("gw1"))
-    assert centre.run("kcat -C -b kafka.example.com -t gw1.mqtt -e -q") == "21.5\n"
+    assert centre.run("kcat -C -b kafka.example.com -t lab-1.mqtt -e -q") == "21.5\n"
 
 
 def test_one_gateway_is_set_up_at_an_empty_apache_kafka(machine, empty_centre):
@@ -143,18 +143,20 @@ def test_orders_pass_through_apache_kafka(site, centre):
 def test_python_and_sql_make_the_same_table(site, centre):
     guide = "read-at-the-centre"
     give_analyst_tools(centre)
+    site.follow("change-a-site", "Edit and apply")
     publish(site, """'{"celsius": 22}'""")
-    arrives(centre, "21.5", '{"celsius": 22}')
+    arrives(centre, '{"celsius": 22}', topic="plant-7.temperatures")
     site.run("sluice site export | grep -v ^headers | sluice site apply -")
     publish(site, "23")
-    arrives(centre, "21.5", '{"celsius": 22}', "23")
+    arrives(centre, '{"celsius": 22}', "23", topic="plant-7.temperatures")
     centre.follow(guide, "Make a login and a table")
     tables = []
-    for way in ("With Python", "With SQL"):
-        centre.follow(guide, way)
+    python = blocks(guides()[guide], "sh", "Fill the table")
+    for way in (python, blocks("docs/features/readings/exports.md", "sh")):
+        centre.follow_blocks(way)
         centre.follow(guide, "Query the table")
         rows = centre.run("sqlite3 readings.db 'SELECT * FROM readings; DELETE FROM readings'")
-        tables.append([row.split("|") for row in rows.splitlines()])
+        tables.append([row.split("|") for row in sorted(rows.splitlines())])
     assert tables[0] == tables[1]
     _, sites, sensors, times, values = zip(*tables[0], strict=True)
     assert sites == ("plant-7", "plant-7", "")

@@ -3,7 +3,7 @@
 import re
 import shutil
 
-from support.guide import ROOT, blocks
+from support.guide import blocks, guides
 from support.guide_mosquitto import start_mosquitto
 from support.guide_site import (
     change_by_orders,
@@ -110,7 +110,7 @@ def test_all_guides_on_one_site(new_gateway, centre, new_centre, monkeypatch):
     maintain(site)
     added = new_gateway("gw4")
     add_a_gateway(site, added)
-    assert followed | LEFT_OUT == {page.stem for page in (ROOT / "docs/guides").glob("*.md")}
+    assert followed | LEFT_OUT == set(guides())
 
     settings = added.run("sluice site export")
     for kept in ("temperatures", "cmd/{key}", "downsample", "redact", "deadband", "gzip", "400M"):

@@ -9,15 +9,11 @@ from pathlib import Path
 from support import free_port
 from support.guide import ROOT, Shell, blocks
 from support.guide_output import compare
+from support.guide_start import TUTORIAL_VENV
 from support.installed import require
 
 PAGE = "docs/start/tutorial.md"
 PORTS = ("1883", "9092", "9644", "19092", "19644")
-# tests/install has put the page's two packages here.
-PACKAGES = ROOT / "tests/.cache/venv-mqtt"
-VENV = f"""test "$*" = "-m venv venv" && mkdir -p venv/bin && ln -s /bin/true venv/bin/pip
-printf '#!/bin/sh\\nexec {PACKAGES}/bin/python "$@"\\n' > venv/bin/python
-chmod +x venv/bin/python"""
 
 
 def kill_brokers(directory):
@@ -33,7 +29,7 @@ def test_readings_reach_the_consumer_through_an_outage_and_a_crash(tmp_path):
     require("python-mqtt", "mosquitto_pub")
     ports = {port: str(free_port()) for port in PORTS}
     shell = Shell(tmp_path)
-    shell.provide("python3", VENV)
+    shell.provide("python3", TUTORIAL_VENV)
     names = re.findall(r"Save this as `(.+?)`", (ROOT / PAGE).read_text())
     printed, compared = [], 0
     try:

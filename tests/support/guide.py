@@ -38,10 +38,15 @@ class Block:
         return Block(self.heading, self.language, text, output)
 
 
+def basic_pages() -> list[str]:
+    """The pages for a site with one gateway, in the order of the manual's first page."""
+    _, lists = (ROOT / "docs/README.md").read_text(encoding="utf-8").split("\n## ", 1)
+    return [f"docs/{link}" for link in re.findall(r"\]\((.*?)\)", lists)]
+
+
 def guides() -> dict[str, str]:
     """The path of each guide by its name. Those of features are in a column of their index."""
-    first_page = (ROOT / "docs/README.md").read_text(encoding="utf-8")
-    pages = [f"docs/{link}" for link in re.findall(r"\]\((guides/.*?)\)", first_page)]
+    pages = [page for page in basic_pages() if page.startswith("docs/guides/")]
     index = (ROOT / "docs/features/README.md").read_text(encoding="utf-8")
     for cell in re.findall(r"^\|.*?\|(.*?)\|", index, re.MULTILINE):
         pages += [f"docs/features/{link}" for link in re.findall(r"\]\((.*?)\)", cell)]

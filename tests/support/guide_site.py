@@ -8,11 +8,13 @@ from .installed import TESTS, require
 from .machine import Machine
 
 
-def publish(gateway: Machine, value: str, password: str = "PASSWORD") -> None:
+def publish(
+    gateway: Machine, value: str, password: str = "PASSWORD", kind: str = "temperature"
+) -> None:
     """Sends a reading of the sensor `boiler`."""
     gateway.run(f"""
         mosquitto_pub -h {gateway.name} -p 8883 --cafile /etc/sluice/site/ca.pem \
-          -u boiler -P {password} -q 1 -t plant/boiler/temperature -m {value}
+          -u boiler -P {password} -q 1 -t plant/boiler/{kind} -m {value}
     """)
 
 

@@ -3,7 +3,7 @@
 import shutil
 from dataclasses import replace
 
-from .guide import Block, blocks
+from .guide import ROOT, Block, blocks
 from .guide_output import compare
 from .machine import Machine
 
@@ -11,6 +11,11 @@ AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 PAGE = "docs/start/site.md"
 STEPS = blocks(PAGE, "sh", "One gateway")
 INSTALL, INIT, JOIN, CREATE_USER, ALLOW, PUBLISH, READ = STEPS
+# tests/install has put the tutorial's two packages here.
+_PACKAGES = ROOT / "tests/.cache/venv-mqtt"
+TUTORIAL_VENV = f"""test "$*" = "-m venv venv" && mkdir -p venv/bin && ln -s /bin/true venv/bin/pip
+printf '#!/bin/sh\\nexec {_PACKAGES}/bin/python "$@"\\n' > venv/bin/python
+chmod +x venv/bin/python"""
 
 
 def with_given_login(init: Block, username: str = "plant-7") -> Block:
@@ -21,10 +26,12 @@ def with_given_login(init: Block, username: str = "plant-7") -> Block:
 
 def take_the_tour(gateway: Machine, brokers: str = "kafka.example.com:9092") -> None:
     """Follows the README on a machine without the package."""
-    words = {"kafka.example.com:9092": brokers, "gw1": gateway.name}
+    words = {"kafka.example.com:9092": brokers}
     tour = blocks("README.md", "sh", "A short tour")
     start, publish, read = (block.replaced(words) for block in tour)
-    gateway.run(f"rm -r /etc/sluice; {start.text.strip()} > started 2> tour.log &")
+    gateway.run(
+        f"rm -r /etc/sluice; {start.text.strip()} > started 2> tour.log & echo $! > tour.pid"
+    )
     gateway.wait_for("cat started tour.log", "he centre at .* answer")
     compare(start.text, start.output or "", gateway.run("cat started"))
     gateway.step(publish)

@@ -8,7 +8,7 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from support.loop_disk import UNSHARE_MOUNTS
@@ -57,6 +57,8 @@ class Machine:
     ) -> None:
         self.name, self.home = name, directory / "home"
         self.variables = {"PATH": _PATH, "HOME": str(self.home), "LANG": "C.UTF-8"}
+        # The manual's address of gw1 stands for the one that it has in this test.
+        self._addresses = {"gw1=10.0.0.1": f"gw1={hosts.get('gw1', 'gw1')}"}
         for one in (self.home, directory / "lib"):
             one.mkdir(parents=True)
         lines = [f"{address} {host}\n" for host, address in hosts.items()]
@@ -137,6 +139,7 @@ class Machine:
 
         Commands that only read are repeated until the output appears, as a reader would do.
         """
+        block = block.replaced(self._addresses)
         text = f"exec 2>&1\n{block.text}"
         if block.output is None:
             return self.run(text, answer)
@@ -166,13 +169,23 @@ class Machine:
 
         `replace` exchanges words of the example for those of this test, such as a gateway's name.
         """
+        found = blocks(guides()[guide], heading=heading)
+        steps = [block for block in found if heading or block.heading != "Undo it"]
+        return self.follow_blocks(steps, answer, replace)
+
+    def follow_blocks(
+        self,
+        steps: Iterable[Block],
+        answer: str = "PASSWORD",
+        replace: Mapping[str, str] | None = None,
+    ) -> str:
+        """Runs the commands among the blocks, and edits `site.toml`. Returns the output."""
         output = ""
-        for block in blocks(guides()[guide], heading=heading):
-            if heading is None and block.heading == "Undo it":
-                continue
+        for block in steps:
             if block.language == "sh":
                 output += self.step(block.replaced(replace or {}), answer)
             elif block.text.startswith(INSTRUCTION):
                 file = self.home / "site.toml"
+                file.touch()
                 file.write_text(edited(file.read_text(encoding="utf-8"), block.text), "utf-8")
         return output

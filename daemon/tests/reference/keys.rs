@@ -92,12 +92,12 @@ fn the_page_of_keys_is_current() {
 }
 
 #[test]
-fn the_page_opens_with_twenty_keys_that_are_in_the_sections_that_they_link_to() {
+fn the_twenty_common_keys_are_in_the_sections_that_they_link_to() {
     let page = read("docs/reference/keys.md");
-    let opening = page.split("\n## ").nth(1).expect("a first section");
-    let links = opening.lines().filter_map(|line| {
+    let common = read("docs/reference/configuration.md");
+    let links = common.lines().filter_map(|line| {
         let (link, _) = line.strip_prefix("| [`")?.split_once(')')?;
-        link.split_once("`](#")
+        link.split_once("`](keys.md#")
     });
     let links = Vec::from_iter(links);
     assert_eq!(links.len(), 20);
