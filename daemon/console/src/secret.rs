@@ -8,6 +8,8 @@ use config::limits::SECRET_FILE_BYTES_MAX;
 use config::text_file;
 use rustix::termios::{LocalModes, OptionalActions, isatty, tcgetattr, tcsetattr};
 
+use crate::terminal::complain;
+
 /// Reads a line. On a terminal it is asked for twice, and both must be the same.
 ///
 /// # Errors
@@ -72,7 +74,7 @@ fn read_line() -> io::Result<String> {
     }
     let password = text.trim_end_matches('\n');
     if password.trim() != password {
-        super::complain("the password begins or ends with a space, which counts as part of it");
+        complain("the password begins or ends with a space, which counts as part of it");
     }
     Ok(password.to_owned())
 }
