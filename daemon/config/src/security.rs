@@ -24,7 +24,7 @@ use crate::oauth::TokenSource;
 use crate::route::{Route, SSL_KEYS};
 use crate::text_file;
 use crate::tls::validity::ServerVerifier;
-use crate::tls::{ciphers, identity};
+use crate::tls::{ciphers, identity, self_signed};
 use crate::tls_files::TlsFiles;
 
 /// What the files say.
@@ -148,10 +148,15 @@ pub fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
 /// As there.
 pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, String> {
     let [authorities_name, certificate_name, key_name] = names;
+    let mut trusted = match &files.authorities {
+        Some(file) => certificates(authorities_name, file)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    };
     let roots = match &files.authorities {
         Some(file) => authorities(authorities_name, file)?,
-        None => system_authorities(authorities_name)?,
+        None => system_authorities(authorities_name, &trusted)?,
     };
+    trusted.retain(self_signed::is_of_server);
     let provider = ciphers::provider();
     let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
         .build()
@@ -160,7 +165,10 @@ pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, St
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier(verifier)));
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier {
+            standard: verifier,
+            self_signed: trusted,
+        }));
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else {
         return Ok(builder.with_no_client_auth());
     };
@@ -197,9 +205,9 @@ pub(crate) fn authorities(key: &str, file: &Path) -> Result<RootCertStore, Strin
     Ok(roots)
 }
 
-fn system_authorities(key: &str) -> Result<RootCertStore, String> {
+fn system_authorities(key: &str, all: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots.add_parsable_certificates(all.iter().cloned());
     if roots.is_empty() {
         return Err(format!(
             "no CA certificates found on this system; set {key}"

@@ -9,5 +9,6 @@ pub mod cluster;
 pub mod file_set;
 pub(crate) mod identity;
 pub mod revocation;
+pub(crate) mod self_signed;
 pub mod server;
 pub mod validity;

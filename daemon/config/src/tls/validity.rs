@@ -119,7 +119,11 @@ pub(super) fn verify_client<T>(
 
 /// The standard verification of a server, at the time of [`time_for`].
 #[derive(Debug)]
-pub(crate) struct ServerVerifier(pub(crate) Arc<WebPkiServerVerifier>);
+pub(crate) struct ServerVerifier {
+    pub(crate) standard: Arc<WebPkiServerVerifier>,
+    /// The trusted certificates that a server may show as its own.
+    pub(crate) self_signed: Vec<CertificateDer<'static>>,
+}
 
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
@@ -131,8 +135,18 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let time = time_for(now, leaf, intermediates);
-        self.0
-            .verify_server_cert(leaf, intermediates, name, ocsp_response, time)
+        let verified =
+            self.standard
+                .verify_server_cert(leaf, intermediates, name, ocsp_response, time);
+        match verified {
+            // rustls has no variant for the refusal of an authority's certificate.
+            Err(Error::InvalidCertificate(CertificateError::Other(_)))
+                if self.self_signed.iter().any(|trusted| **trusted == **leaf) =>
+            {
+                super::self_signed::verify(leaf, name, time)
+            }
+            result => result,
+        }
     }
 
     fn verify_tls12_signature(
@@ -141,7 +155,8 @@ impl ServerCertVerifier for ServerVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, leaf, signature)
+        self.standard
+            .verify_tls12_signature(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -150,10 +165,11 @@ impl ServerCertVerifier for ServerVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, leaf, signature)
+        self.standard
+            .verify_tls13_signature(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.standard.supported_verify_schemes()
     }
 }

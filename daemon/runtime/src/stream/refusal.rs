@@ -121,7 +121,8 @@ pub fn certificate_problem(cause: &CertificateError, extension: &str, authoritie
         }
         _ if opaque.contains("CaUsedAsEndEntity") => format!(
             "is that of an authority (CA:TRUE): a chain must begin with the certificate of its \
-             owner; reverse the chain, or create such a certificate and {reissue}"
+             owner; reverse the chain, or create such a certificate and {reissue}; a server's \
+             self-signed one needs a subjectAltName, and must itself be in the client's CA file"
         ),
         _ if opaque.contains("InvalidPurpose") => {
             format!("is for another purpose ({cause}): {reissue}")
