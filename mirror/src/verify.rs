@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Receipt;
 
+mod allowance;
 mod comparison;
 mod fingerprint;
 
+pub use allowance::Allowance;
 pub use comparison::{Comparison, Findings, Verdict, passes};
 pub use fingerprint::Fingerprint;
 

@@ -18,7 +18,7 @@ use super::output::{Format, Output, Report, Table};
 use super::progress::write_to_terminal;
 
 const EXAMPLES: &str = "\
-Exits with 1 if a record is missing.
+Exits with 1 if a record is missing, or if the comparison is incomplete.
 
 Examples:
   sluice mirror verify headquarters --dry-run
@@ -87,6 +87,9 @@ pub struct VerifyArguments {
     /// Only say how much would be downloaded
     #[arg(long)]
     dry_run: bool,
+    /// Continue without asking if the download exceeds twice its estimate
+    #[arg(long)]
+    yes: bool,
     /// Output format
     #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
@@ -112,6 +115,7 @@ impl VerifyArguments {
         if self.dry_run {
             return Ok(Output::new(self.output).report(&report)?);
         }
+        run.may_exceed_estimate = self.yes;
         let results = run.compare()?;
         let omitted = omitted::table(&self.admin, &self.name, self.topic.as_deref())?;
         let report = tabulate(

@@ -11,12 +11,13 @@ use kafka_lite::order::StableSort;
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror::limits::{TAIL_FETCH_BYTES, VERIFY_FETCH_BYTES};
 use mirror::verify::{
-    Comparison, Findings, Plan, Request, Response, SourceId, Subject, Verdict, passes,
+    Allowance, Comparison, Findings, Plan, Request, Response, SourceId, Subject, Verdict, passes,
 };
 
 use super::session::{Session, Source, failure, unexpected};
 use crate::command::client::CommandError;
 use crate::command::progress::{size, write_to_terminal};
+use crate::command::terminal::confirm;
 
 /// Time between two lines of progress, and for which a fetch should delay the mirror at most.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -42,6 +43,9 @@ pub(super) struct Run<'a> {
     passes: Vec<Pass>,
     pub(super) estimated_bytes: u64,
     pub(super) downloaded_bytes: u64,
+    allowance: Allowance,
+    /// `--yes`
+    pub(super) may_exceed_estimate: bool,
     /// Offsets of both sides: those that were read, and all.
     progress: (u64, u64),
     shown_at: Instant,
@@ -64,6 +68,8 @@ impl<'a> Run<'a> {
             passes: Vec::new(),
             estimated_bytes: 0,
             downloaded_bytes: 0,
+            allowance: Allowance::default(),
+            may_exceed_estimate: false,
             progress: (0, 0),
             shown_at: Instant::now(),
             fetch_bytes: VERIFY_FETCH_BYTES,
@@ -118,7 +124,9 @@ impl<'a> Run<'a> {
             let middle = Subject::Records(offsets.start.midpoint(offsets.end), VERIFY_FETCH_BYTES);
             if let Response::Origins(sample) = self.session.query(&reader, *partition, middle)? {
                 let sampled = length(&(sample.first_offset..sample.next_offset)).max(1);
-                self.estimated_bytes += total.saturating_mul(sample.bytes).div_euclid(sampled);
+                let bytes = total.saturating_mul(sample.bytes).div_euclid(sampled);
+                self.estimated_bytes += bytes;
+                self.allowance.handle_planned(total, bytes);
                 self.downloaded_bytes += sample.bytes;
             }
         }
@@ -182,6 +190,7 @@ impl<'a> Run<'a> {
             (download.partition, download.offsets.clone(), false);
         comparison.handle_target_start(partition, download.log_start_offset);
         while !left.is_empty() {
+            self.check_allowance()?;
             let (began, subject) = (
                 Instant::now(),
                 Subject::Records(left.start, self.fetch_bytes),
@@ -195,6 +204,8 @@ impl<'a> Run<'a> {
                 })?;
                 has_holes |= origins.record_count < origins.next_offset - left.start;
                 self.downloaded_bytes += origins.bytes;
+                let offset_count = length(&(left.start..origins.next_offset));
+                self.allowance.handle_fetched(offset_count, origins.bytes);
                 origins.next_offset
             } else {
                 let start = self.session.offset(reader, partition, Subject::Start)?;
@@ -213,6 +224,23 @@ impl<'a> Run<'a> {
             comparison.handle_compacted(partition);
         }
         Ok(())
+    }
+
+    fn check_allowance(&mut self) -> Result<(), CommandError> {
+        let Some(estimate) = self.allowance.poll_new_estimate() else {
+            return Ok(());
+        };
+        write_to_terminal(&format!(
+            "the records are larger than the sample: {} downloaded, of perhaps {}\n",
+            size(self.downloaded_bytes),
+            size(estimate)
+        ));
+        if self.may_exceed_estimate || confirm("Continue?") {
+            return Ok(());
+        }
+        let line = "stopped without a result, because the download exceeds its estimate; add \
+                    --yes, or compare less with --topic or --from";
+        Err(failure(line.to_owned()))
     }
 
     fn read_dead_letters(
