@@ -84,7 +84,7 @@ def test_upgrade_remove_and_purge_keep_the_records(installed, tmp_path):
 
     installed.run("apt-get remove -y sluice; test ! -e /usr/bin/sluice; ! pgrep -x sluice")
     assert installed.run("cat /etc/sluice/sluice.toml /etc/sluice/mqtt.passwords") == settings
-    installed.run("apt-get install -y /srv/next.deb")
+    installed.run("rm /etc/sluice/sluice.toml; apt-get install -y /srv/next.deb")
     assert "first-record" in installed.run(CONSUME)
 
     assert "/var/lib/sluice were kept" in installed.run("apt-get purge -y sluice")

@@ -61,7 +61,12 @@ fn convert_tree(directory: &Path, temporary: &Path) -> io::Result<()> {
 fn set_attribute(directory: &File) -> io::Result<()> {
     let flags = ioctl_getflags(directory)?;
     if !flags.contains(IFlags::NOCOW) {
-        ioctl_setflags(directory, flags | IFlags::NOCOW)?;
+        // btrfs refuses the attribute if the old or the new flags ask for compression.
+        let uncompressed = flags - IFlags::COMPRESSED;
+        if uncompressed != flags {
+            ioctl_setflags(directory, uncompressed)?;
+        }
+        ioctl_setflags(directory, uncompressed | IFlags::NOCOW)?;
     }
     Ok(())
 }
