@@ -11,8 +11,10 @@ pub enum Right {
     Describe,
     /// To create it.
     Create,
-    /// To produce to it. It also allows idempotent writes (KIP-679).
+    /// To produce to it.
     Write,
+    /// To get a producer id. Since Kafka 2.8, the right to write implies it (KIP-679).
+    IdempotentWrite,
     /// To fetch from it.
     Read,
 }
@@ -24,6 +26,8 @@ pub enum FailedStep {
     Tls,
     /// The SASL exchange.
     Login,
+    /// The first request that needs a login, which the mirror does not have.
+    MissingLogin,
 }
 
 /// Why a partition does not advance.

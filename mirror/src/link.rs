@@ -270,6 +270,8 @@ impl Link {
         if let Some(fault) = &fault {
             self.failed_step = if connection.session.is_refused {
                 Some(FailedStep::Login)
+            } else if cause == CloseCause::Other && self.lacks_login(now, &connection) {
+                Some(FailedStep::MissingLogin)
             } else {
                 (cause == CloseCause::Tls).then_some(FailedStep::Tls)
             };
@@ -281,6 +283,17 @@ impl Link {
         self.metadata.handle_lost_connection(now);
         let pending = connection.pending.into_iter();
         pending.map(|pending| pending.purpose).collect()
+    }
+
+    /// A listener with SASL answers ApiVersions, and closes at the next request. A timeout is no
+    /// evidence of that.
+    fn lacks_login(&self, now: &Now, closed: &Connection) -> bool {
+        let unanswered = closed.pending.front().map(|pending| &pending.purpose);
+        self.logins.is_none()
+            && unanswered == Some(&Purpose::Identity)
+            && closed
+                .deadline
+                .is_none_or(|deadline| now.monotonic < deadline)
     }
 
     /// Closes a connection ourselves.

@@ -130,6 +130,17 @@ def test_a_producers_time_from_an_unset_clock_is_marked(stack, tmp_path):
     assert is_marked(uplink.received(1)[0])
 
 
+def test_the_advice_names_a_denied_status_topic(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path, keys={"status.interval": "5m"})
+    uplink.centre.cli("acl", "create", "--user=plant", "--deny=all", "--topic=sluice-fleet")
+    gateway, _ = clocked_gateway(tmp_path, uplink)
+    uplink.link.mend()
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"a")
+    advice = "write to the centre's topic sluice-fleet"
+    wait_until(lambda: advice in gateway.status_text(), "the advice")
+
+
 def test_the_status_counts_marked_readings_across_restarts(stack, tmp_path):
     uplink = Uplink(stack, tmp_path)
     target = BridgeTarget(stack, tmp_path)

@@ -34,6 +34,9 @@ const METADATA_VERSION: i16 = 11;
 /// Kafka's number of topics among the resources that have configs.
 pub const RESOURCE_TOPIC: i8 = 2;
 
+/// That of brokers.
+pub const RESOURCE_BROKER: i8 = 4;
+
 /// A broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use config::address::Address;
 use config::security::random_bytes;
-use kafka_lite::api::{ApiTable, RequestMessage, ResponseMessage};
+use kafka_lite::api::{ApiKey, ApiTable, RequestMessage, ResponseMessage};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::nonce;
 pub use outbound::kafka_client::TLS_ALERT;
-use outbound::kafka_client::{CallError, Cause, Client, Frame, LoginError, Sent};
+use outbound::kafka_client::{CallError, Cause, Client, Frame, LoginError, Sent, is_closed};
 
 use super::error::{ClientError, system_words};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
@@ -25,6 +25,9 @@ const API_VERSIONS_VERSION: i16 = 3;
 
 /// Between two looks whether an answer is still wanted.
 const SILENCE: Duration = Duration::from_millis(500);
+
+/// The end of the message about a TLS handshake that the other side has closed.
+pub const CLOSED_HANDSHAKE_ADVICE: &str = "; if the listener has no TLS, leave out the TLS flags";
 
 /// An open connection, its versions known.
 #[derive(Debug)]
@@ -52,12 +55,13 @@ impl Connection {
 
     pub(crate) fn open_as(address: &Address, login: &Login) -> Result<Self, ClientError> {
         let credentials = login.fetch_credentials().map_err(ClientError::Other)?;
-        let stream = dial(&address.host, address.port)
-            .and_then(|socket| secure(socket, login.tls.clone(), &address.host))
-            .map_err(|error| unreachable_at(address, &error))?;
+        let socket =
+            dial(&address.host, address.port).map_err(|error| unreachable_at(address, &error))?;
+        let stream = secure(socket, login.tls.clone(), &address.host)
+            .map_err(|error| handshake_error(address, &error))?;
         let mut client = Client::new(stream, CLIENT_ID, RESPONSE_BYTES_MAX);
         let negotiated = client.negotiate(API_VERSIONS_VERSION, Some(REQUEST_TIMEOUT));
-        negotiated.map_err(|error| call_error(address, error))?;
+        negotiated.map_err(|error| negotiation_error(address, error))?;
         if let Some(credentials) = &credentials {
             let nonce = nonce(&random_bytes().map_err(ClientError::Other)?, 0);
             client
@@ -231,6 +235,27 @@ fn unreachable_at(address: &Address, error: &io::Error) -> ClientError {
     }
 }
 
+fn handshake_error(address: &Address, error: &io::Error) -> ClientError {
+    ClientError::Unreachable {
+        address: address.clone(),
+        reason: system_words(error),
+        hint: if is_closed(error) {
+            CLOSED_HANDSHAKE_ADVICE
+        } else {
+            ""
+        },
+    }
+}
+
+fn negotiation_error(address: &Address, error: CallError) -> ClientError {
+    let advice = error.wrong_port_advice(address.port);
+    let mut error = call_error(address, error);
+    if let (ClientError::Lost { reason, .. }, Some(advice)) = (&mut error, advice) {
+        *reason = format!("{reason}; {advice}");
+    }
+    error
+}
+
 fn call_error(address: &Address, CallError(key, cause): CallError) -> ClientError {
     let lost = |error: io::Error| ClientError::lost(address, key, &error);
     let ended = |reason: &str| lost(io::Error::other(reason));
@@ -239,9 +264,9 @@ fn call_error(address: &Address, CallError(key, cause): CallError) -> ClientErro
         Cause::NoCommonVersion => ClientError::Version { address, api },
         Cause::Encode(error) => ClientError::Encode { api, error },
         Cause::Io(error) => lost(explain(error, None)),
-        Cause::ClosedAtFirstRequest => match Login::current().credentials {
-            None => ended("the broker closed the connection; does it need --username?"),
-            Some(_) => lost(io::ErrorKind::UnexpectedEof.into()),
+        Cause::ClosedAtFirstRequest => match key == ApiKey::SaslHandshake {
+            false => ended("the broker closed the connection; does it need --username?"),
+            true => lost(io::ErrorKind::UnexpectedEof.into()),
         },
         Cause::ExpectsTls => ended("the listener speaks TLS; add --tls or --tls-ca"),
         Cause::NotKafka(reason) => ended(&format!("this is no Kafka broker: {reason}")),
@@ -265,7 +290,7 @@ fn login_error(address: &Address, username: &str, error: LoginError) -> ClientEr
         LoginError::Handshake(code, offered) => {
             let reason = match code == ErrorCode::IllegalSaslState {
                 true => "this listener takes no password; leave out --username".to_owned(),
-                false => format!("the listener offers {offered}"),
+                false => format!("the listener offers {offered}; choose with --sasl-mechanism"),
             };
             ClientError::refused(subject, code, Some(&reason))
         }

@@ -2,7 +2,9 @@
 
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
-use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, Selection};
+use health::forwarding::{
+    DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, Selection, StatusTopic,
+};
 use health::keys::MisplacedKeys;
 use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
 use mirror::downlink::matches;
@@ -32,6 +34,12 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
                 used_count: counts.used_count,
                 partition_count: counts.partition_count,
                 is_rekey_off: !config.rekeys,
+            });
+        }
+        if let Some(runner) = runner.as_ref().filter(|_| config.status_interval.is_some()) {
+            facts.status_topics.push(StatusTopic {
+                name: config.status_topic.clone(),
+                fault: runner.inspect(|mirror, _| mirror.status_fault()),
             });
         }
         if let Some(topic) = runner.and_then(|runner| runner.untimed_topic()) {

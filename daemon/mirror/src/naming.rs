@@ -23,7 +23,7 @@ pub(super) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: Si
     if shard.id() != 0 || !uses_site(config) {
         return;
     }
-    // `--mirror-to` cannot set `site`, and its start says the same.
+    // A start with `--mirror-to` says the same.
     let is_of_flag = shard.config().mirror_to.is_some() && config.name == new_mirror::NAME;
     if config.site.is_none() && !is_of_flag {
         warn!(

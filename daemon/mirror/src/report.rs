@@ -231,6 +231,7 @@ fn describe_refusal(user: Option<&str>, step: Option<FailedStep>) -> Option<api:
     let step = match step? {
         FailedStep::Tls => "tls",
         FailedStep::Login => "login",
+        FailedStep::MissingLogin => "missing_login",
     };
     Some(api::LinkRefusal {
         step: step.to_owned(),
@@ -243,12 +244,13 @@ fn describe_denial(user: Option<&str>, right: Right, topic: &str) -> api::Denial
         // A user who may not even see the target lacks all that a mirror needs.
         Right::Describe => "write,read,create",
         Right::Create => "create",
-        Right::Write => "write",
+        Right::Write | Right::IdempotentWrite => "write",
         Right::Read => "read",
     };
     api::Denial {
         user: user.map(str::to_owned),
         rights: rights.to_owned(),
+        cluster_rights: (right == Right::IdempotentWrite).then(|| "IdempotentWrite".to_owned()),
         topic: topic.to_owned(),
     }
 }

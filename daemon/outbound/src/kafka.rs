@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 
 use config::HostPort;
 use config::security::Security;
-use kafka_lite::api::{RequestMessage, ResponseMessage};
+use kafka_lite::api::{ApiKey, RequestMessage, ResponseMessage};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::{Mechanism, nonce};
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
@@ -82,7 +82,7 @@ impl Connection {
         let stream = stream.map_err(|error| transport_problem(address, &error))?;
         let mut client = Client::new(stream, client_id, RESPONSE_BYTES_MAX);
         let negotiated = client.negotiate(0, None);
-        negotiated.map_err(|error| call_problem(address, error))?;
+        negotiated.map_err(|error| negotiation_problem(address, error))?;
         if let Some(login) = &security.login {
             let mut login = login.clone();
             if let Some(tokens) = &security.tokens {
@@ -159,6 +159,15 @@ impl Frame {
     }
 }
 
+fn negotiation_problem(address: &HostPort, error: CallError) -> Problem {
+    let advice = error.wrong_port_advice(address.port);
+    let mut problem = call_problem(address, error);
+    if let Some(advice) = advice {
+        problem.advice = format!("{}; {advice}", problem.advice);
+    }
+    problem
+}
+
 fn call_problem(address: &HostPort, CallError(key, cause): CallError) -> Problem {
     let api = key.name();
     let detail = match cause {
@@ -168,8 +177,16 @@ fn call_problem(address: &HostPort, CallError(key, cause): CallError) -> Problem
             return Problem::new(detail, "upgrade the remote cluster");
         }
         Cause::Encode(error) => format!("{address}: {error}"),
+        Cause::ClosedAtFirstRequest if key != ApiKey::SaslHandshake => {
+            let detail = format!("{address} closed the connection, and probably requires a login");
+            return Problem::new(detail, "set security.protocol and the keys sasl.*");
+        }
         Cause::ClosedAtFirstRequest => format!("{address} closed the connection"),
-        Cause::ExpectsTls | Cause::NotKafka(_) => {
+        Cause::ExpectsTls => {
+            let detail = format!("{address} speaks TLS");
+            return Problem::new(detail, "set security.protocol to SSL or SASL_SSL");
+        }
+        Cause::NotKafka(_) => {
             format!("{address}: the response is not in the Kafka protocol")
         }
         Cause::Decode(error) => format!("invalid {api} response: {error}"),

@@ -99,6 +99,28 @@ pub enum LoginError {
     Exchange(String),
 }
 
+impl CallError {
+    /// What to check if the first request to this port has failed as at another kind of server.
+    pub fn wrong_port_advice(&self, port: u16) -> Option<&'static str> {
+        let Self(_, cause) = self;
+        let is_foreign = matches!(cause, Cause::NotKafka(_))
+            || matches!(cause, Cause::Io(error) if is_closed(error));
+        match port {
+            1883 | 8883 => Some("this is MQTT's port; Kafka's is usually 9092, or 9093 with TLS"),
+            9644 => Some("this is the admin port; Kafka's is usually 9092, or 9093 with TLS"),
+            _ => is_foreign.then_some("is this an MQTT or HTTP port, or does it need TLS?"),
+        }
+    }
+}
+
+/// Whether the other side has closed the connection.
+pub fn is_closed(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
+    )
+}
+
 impl From<CallError> for LoginError {
     fn from(error: CallError) -> Self {
         Self::Call(error)

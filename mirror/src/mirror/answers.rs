@@ -245,7 +245,7 @@ impl Mirror {
             None => {
                 let code = response.error_code;
                 let text = format!("InitProducerId failed: {}", code.name());
-                lane.last_fault = Some(Fault::of_response(text, code, Right::Write));
+                lane.last_fault = Some(Fault::of_response(text, code, Right::IdempotentWrite));
                 lane.retry_later(now, &mut self.random);
             }
         }

@@ -47,6 +47,8 @@ pub(super) struct Heartbeat {
     /// After a failure: when the waiting record is tried again.
     pub(super) retry_at: Option<Duration>,
     retry: Backoff,
+    /// Why the last record was not stored.
+    fault: Option<String>,
 }
 
 impl Heartbeat {
@@ -72,6 +74,11 @@ impl Mirror {
         self.heartbeat.waiting = Some(record);
         self.heartbeat.retry_at = None;
         self.drive(now);
+    }
+
+    /// Why the centre does not take the status records.
+    pub fn status_fault(&self) -> Option<String> {
+        self.heartbeat.fault.clone()
     }
 
     /// Ends a pause that is over, and has the topic looked up.
@@ -146,6 +153,7 @@ impl Mirror {
         let reason = match partition.map(|partition| partition.error_code) {
             Some(code) if code.is_none() => {
                 self.heartbeat.sent = None;
+                self.heartbeat.fault = None;
                 return self.heartbeat.retry.reset();
             }
             Some(code) => code.name(),
@@ -161,6 +169,7 @@ impl Mirror {
     fn fail_status(&mut self, now: &Now, topic: &str, reason: &str) {
         let text = format!("failed to send the status record to topic {topic}: {reason}");
         self.link.warnings.warn(now, Kind::Status, &text);
+        self.heartbeat.fault = Some(reason.to_owned());
         self.clocks.is_status_untimed = true;
         let (first, longest) = STATUS_RETRY_PAUSE;
         let pause = self.heartbeat.retry.fail(&mut self.random, first, longest);

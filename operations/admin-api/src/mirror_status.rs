@@ -127,7 +127,7 @@ pub struct Lane {
 /// A connection that has reached the centre, and has then failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LinkRefusal {
-    /// `tls` or `login`.
+    /// `tls`, `login` or `missing_login`.
     pub step: String,
     /// The mirror's `sasl.username`.
     pub user: Option<String>,
@@ -140,6 +140,9 @@ pub struct Denial {
     pub user: Option<String>,
     /// Their names, as `sluice acl create --allow` takes them.
     pub rights: String,
+    /// What Kafka before 2.8 also needs on the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_rights: Option<String>,
     /// The topic at the centre.
     pub topic: String,
 }

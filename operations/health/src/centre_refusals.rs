@@ -10,10 +10,11 @@ pub(crate) struct LinkRefusal {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 enum Step {
     Tls,
     Login,
+    MissingLogin,
     /// Of a later release.
     #[serde(other)]
     Unknown,
@@ -24,6 +25,7 @@ enum Step {
 pub(crate) struct Denial {
     user: Option<String>,
     rights: String,
+    cluster_rights: Option<String>,
     topic: String,
 }
 
@@ -38,6 +40,11 @@ pub(crate) fn explain_link(refusal: Option<&LinkRefusal>) -> (String, &'static s
         Some((Step::Login, None)) => (
             "cannot log in at the centre with its token".to_owned(),
             "check the keys sasl.oauthbearer.*, and that the token has not expired",
+        ),
+        Some((Step::MissingLogin, _)) => (
+            "is disconnected by the centre, which probably requires a login".to_owned(),
+            "add one with `sluice site init` and --centre-username, or set the mirror's \
+             security.protocol and the keys sasl.*",
         ),
         Some((Step::Tls, _)) => (
             "cannot set up TLS with the centre".to_owned(),
@@ -55,12 +62,19 @@ impl Denial {
         let Self {
             user,
             rights,
+            cluster_rights,
             topic,
         } = self;
         let user = match user {
             Some(name) => format!("user {name}"),
             None => "the user of the mirror's certificate or token".to_owned(),
         };
+        if let Some(cluster_rights) = cluster_rights {
+            return format!(
+                "at the centre, {user} needs `{rights}` on topic {topic}, and with Kafka before \
+                 2.8 also {cluster_rights} on the cluster"
+            );
+        }
         format!(
             "at the centre, grant `{rights}` on topic {topic} to {user}; `sluice doctor` tries all \
              rights that the mirror needs"

@@ -17,6 +17,8 @@ pub struct Forwarding {
     pub commands: crate::commands::Commands,
     /// See [`crate::keys`].
     pub misplaced_keys: Vec<crate::keys::MisplacedKeys>,
+    /// One for each mirror with `status.interval`.
+    pub status_topics: Vec<StatusTopic>,
     /// Mirrors that are configured and have not loaded their state.
     pub not_started: Vec<String>,
     /// One for each mirror; only on shard 0.
@@ -41,6 +43,15 @@ pub struct Forwarding {
     pub waits: Vec<(Reader, u64)>,
     /// How long the windows of each mirror may keep it from sending.
     pub closed_seconds: BTreeMap<String, u64>,
+}
+
+/// The topic for a mirror's status records, whose responses show the centre's clock.
+#[derive(Debug)]
+pub struct StatusTopic {
+    /// Its name at the centre.
+    pub name: String,
+    /// Why the centre does not take them.
+    pub fault: Option<String>,
 }
 
 /// How the `topics` of a mirror fit the topics that exist.
@@ -120,6 +131,24 @@ pub struct DeadLetters {
 
 fn shards(facts: &Facts) -> impl Iterator<Item = &Forwarding> {
     facts.shards.iter().map(|one| &one.forwarding)
+}
+
+/// What to do so that the node learns the centre's time.
+pub(crate) fn centre_clock_advice(facts: &Facts) -> String {
+    let topics = shards(facts).flat_map(|shard| &shard.status_topics);
+    let Some(StatusTopic { name, fault }) = topics.max_by_key(|topic| topic.fault.is_some()) else {
+        return "set a mirror's status.interval, which reads the centre's clock".to_owned();
+    };
+    match fault {
+        Some(fault) => format!(
+            "let the mirror's user write to the centre's topic {name}, which shows the centre's \
+             clock ({fault})"
+        ),
+        None => format!(
+            "check the uplink, and that the centre's topic {name} has \
+             message.timestamp.type=LogAppendTime"
+        ),
+    }
 }
 
 /// The checks of this node's part.

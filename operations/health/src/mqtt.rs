@@ -108,7 +108,7 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
     let drops = of_drops(all().flat_map(|one| &one.drops).collect());
     let slow = of_slow_subscribers(&Vec::from_iter(all().flat_map(|one| &one.slow_subscribers)));
     let untimed = all().find_map(|intake| intake.untimed_command.as_deref());
-    let untimed = untimed.map(|topic| of_untimed(topic, facts.process.hides_clients));
+    let untimed = untimed.map(|topic| of_untimed(topic, facts));
     bypasses
         .chain(postponed)
         .chain(drops)
@@ -117,16 +117,16 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
-fn of_untimed(topic: &str, hides_clients: bool) -> Finding {
+fn of_untimed(topic: &str, facts: &Facts) -> Finding {
     let mut detail =
         "commands wait until the time is known, because they may have expired".to_owned();
-    if !hides_clients {
+    if !facts.process.hides_clients {
         detail = format!("{detail}; for example, {topic:?}");
     }
-    Finding::warning("commands", detail).advise(
-        "they are judged when the centre or a time server responds; if the uplink works, set the \
-         mirror's status.interval, or enable NTP",
-    )
+    Finding::warning("commands", detail).advise(format!(
+        "they are judged when the centre or a time server responds; enable NTP, or {}",
+        crate::forwarding::centre_clock_advice(facts)
+    ))
 }
 
 fn of_slow_subscribers(all: &[&SlowSubscriber]) -> Option<Finding> {

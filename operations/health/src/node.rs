@@ -190,8 +190,11 @@ pub(crate) fn timestamps(facts: &Facts) -> Option<Finding> {
     if !marked.is_ongoing {
         return (marked.count > 0).then(|| Finding::ok("timestamps", detail));
     }
-    let advice = "enable NTP (`timedatectl set-ntp true`) with a time server that this machine \
-                  reaches, or set a mirror's status.interval, which reads the centre's clock";
+    let advice = format!(
+        "enable NTP (`timedatectl set-ntp true`) with a time server that this machine reaches, or \
+         {}",
+        crate::forwarding::centre_clock_advice(facts)
+    );
     let detail = format!("the clock is not confirmed: {detail}");
     Some(Finding::warning("timestamps", detail).advise(advice))
 }

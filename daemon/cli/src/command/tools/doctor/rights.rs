@@ -67,7 +67,11 @@ impl Subject<'_> {
         let unlisted = "`sluice fleet status` does not list this site";
         let duplicates = "a broken connection can cause duplicates, and `mirror verify` fails";
         [
-            need(Right::Write, targets.clone(), "records are not forwarded"),
+            need(
+                Right::Write,
+                targets.clone(),
+                "those records are not forwarded",
+            ),
             need(Right::Read, targets, duplicates),
             need(Right::Create, future, "new topics are not forwarded"),
             need(Right::Write, status.clone(), unlisted),
@@ -91,6 +95,22 @@ impl Subject<'_> {
         let site = self.spelling.label(&mirror.site_name());
         let target = mirror.target.of(&site, &pattern.replace('*', SAMPLE_NAME));
         (!self.targets.contains(&target)).then_some(target)
+    }
+
+    /// Names the topics, without the invented one; `None` if there are none.
+    fn describe(&self, topics: &[String]) -> Option<String> {
+        let future = self.future_target();
+        let mut real = topics
+            .iter()
+            .filter(|topic| Some(*topic) != future.as_ref());
+        let Some(first) = real.next() else {
+            let pattern = topics.first()?.replace(SAMPLE_NAME, "*");
+            return Some(format!("future topics ({pattern})"));
+        };
+        Some(match real.count() {
+            0 => format!("topic {first}"),
+            count => format!("topic {first} and {count} more"),
+        })
     }
 
     /// The topics that the downlink names in full, and those that its wildcards have found.
@@ -149,6 +169,13 @@ fn try_all(
     name: &str,
     findings: &mut Vec<Finding>,
 ) -> Result<(), Problem> {
+    // First, because the brokers that need this right close the connection at an empty Produce.
+    if !subject.targets.is_empty() && is_idempotence_denied(connection)? {
+        let detail = "the centre denies idempotent writes, so records are not forwarded";
+        let advice = "grant `write` on its topics to the mirror's user; Kafka before 2.8 also \
+                      needs IdempotentWrite on the cluster";
+        findings.push(Finding::warning(name, detail).advise(advice));
+    }
     for need in subject
         .needs()
         .iter()
@@ -159,24 +186,14 @@ fn try_all(
             Right::Write => ("write", denied_writes(connection, &need.topics)?),
             Right::Read => ("read", denied_reads(connection, &need.topics)?),
         };
-        let Some(first) = denied.first() else {
+        let Some(topics) = subject.describe(&denied) else {
             continue;
         };
-        let others = match denied.len() - 1 {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
-        let effect = need.effect;
-        let detail = format!("the centre denies `{verb}` on topic {first}{others}, so {effect}");
+        let detail = format!("the centre denies `{verb}` on {topics}, so {}", need.effect);
         let advice = match need.right {
             Right::Create => "grant it to the mirror's user, or create each topic at the centre",
             Right::Write | Right::Read => "grant it to the mirror's user at the centre",
         };
-        findings.push(Finding::warning(name, detail).advise(advice));
-    }
-    if !subject.targets.is_empty() && is_idempotence_denied(connection)? {
-        let detail = "the centre denies idempotent writes, so records are not forwarded";
-        let advice = "grant IdempotentWrite on the cluster to the mirror's user";
         findings.push(Finding::warning(name, detail).advise(advice));
     }
     Ok(())
