@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use access::limits::{CATCH_UP_GRACE, NOT_CAUGHT_UP};
 use access::ticket::{self, ConnectionTicket};
-use access::{Listener, admission, entrance};
+use access::{Listener, admission, entrance, loopback};
 use kafka_server::connection;
 use mqtt_server::Framing;
 use node::controller::secured_listeners_wait;
@@ -38,12 +38,16 @@ pub(crate) fn start(
     protocol: Protocol,
     listener: Arc<Listener>,
 ) -> io::Result<()> {
-    socket.set_nonblocking(runtime::net::uses_epoll())?;
-    let descriptor = socket.as_raw_fd();
-    let socket = runtime::net::TcpListener::from_std(socket)?;
-    shard.add_listener(descriptor);
     ticket::register_limits(shard.process(), protocol);
-    task::spawn(accept_all(Rc::clone(shard), socket, protocol, listener));
+    let other_loopback = loopback::bind_other(socket.local_addr()?);
+    for socket in std::iter::once(socket).chain(other_loopback) {
+        socket.set_nonblocking(runtime::net::uses_epoll())?;
+        let descriptor = socket.as_raw_fd();
+        let socket = runtime::net::TcpListener::from_std(socket)?;
+        shard.add_listener(descriptor);
+        let listener = Arc::clone(&listener);
+        task::spawn(accept_all(Rc::clone(shard), socket, protocol, listener));
+    }
     Ok(())
 }
 

@@ -278,6 +278,7 @@ def test_a_rollout_stops_at_a_refusal_and_an_offline_site_is_listed(site, operat
 def test_release_0_4_goes_on_and_is_listed(operator):
     site = new_site(operator)
     site.edit("mirror.toml", 'headers = "text"\n', "")
+    site.edit("site.json", '"restricts_admin": true', '"restricts_admin": false')
     [gateway] = site.gateways
     gateway.program = old_binary("a9a7af3b")
     gateway.write_config()

@@ -9,11 +9,12 @@ import tomllib
 
 import pytest
 
-from support import run_sluice
+from support import free_port, run_sluice
 
 pytestmark = pytest.mark.default
 
-CENTRE = ("--centre", "kafka.example.com:9093")
+# `site init` tries the centre, and only warns if nothing listens there.
+CENTRE = ("--centre", f"127.0.0.1:{free_port()}")
 
 
 @pytest.fixture
@@ -170,22 +171,6 @@ def test_join_refuses_before_it_writes(site, root, tmp_path):
     run_sluice("site", *join, "--force")
 
 
-@pytest.mark.parametrize(
-    ("centre", "mechanism"),
-    [
-        ("pkc-1.eu-west-1.aws.confluent.cloud:9092", "PLAIN"),
-        ("plants.servicebus.windows.net:9093", "PLAIN"),
-        ("b-1.plants.c2.kafka.eu-west-1.amazonaws.com:9096", "SCRAM-SHA-512"),
-        ("ec2-192-0-2-1.compute.amazonaws.com:9093", "SCRAM-SHA-256"),
-    ],
-)
-def test_the_default_login_is_the_one_that_a_hosted_centre_offers(site, centre, mechanism):
-    """`site init` only writes files, and connects to nothing."""
-    login = ("--centre", centre, "--centre-username", "plant")
-    run_sluice("site", "init", site, "--nodes", "a", *login, stdin="secret\n")
-    assert f'sasl.mechanism = "{mechanism}"' in (site / "mirror.toml").read_text()
-
-
 def test_each_flag_of_the_centre_changes_only_its_own_key(site, tmp_path):
     login = ("--centre-username", "plant", "--centre-sasl-mechanism", "PLAIN")
     run_sluice("site", "init", site, "--nodes", "a", *CENTRE, *login, stdin="first\n")
@@ -210,7 +195,7 @@ def test_each_flag_of_the_centre_changes_only_its_own_key(site, tmp_path):
         return {line.split(" = ")[0] for line in lines} | files
 
     assert changes("--centre-password-file", password) == {"site/centre.password"}
-    assert changes("--centre", "new.test:1") == {"bootstrap"}
+    assert changes("--centre", f"127.0.0.1:{free_port()}") == {"bootstrap"}
     assert changes("--centre-username", "other") == {'"sasl.username"'}
     assert changes("--centre-ca", site / "ca.pem") == {"ssl.ca.location", "site/centre-ca.pem"}
     assert changes("--centre-plaintext") == {"ssl.ca.location", "security.protocol"}

@@ -58,7 +58,7 @@ def test_markup_in_names_stays_text_and_every_page_fits_a_phone(broker, page):
             "/ui/groups": [MARKUP],
             f"/ui/group?group={MARKUP}": [MARKUP],
             f"/ui/records?topic={MARKUP}": [MARKUP],
-            f"/ui/records?topic=boiler&field={level[1:]}&key={MARKUP}": [MARKUP, "in 1 records"],
+            f"/ui/records?topic=boiler&field={level[1:]}&key={MARKUP}": [MARKUP, "in 1 record"],
             "/ui/record?topic=mqtt&partition=0&offset=0": [MARKUP],
             "/ui/topic?topic=boiler": ["retention.ms"],
         }

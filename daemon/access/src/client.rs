@@ -46,6 +46,7 @@ impl Client {
     /// A client that has not logged in.
     pub fn new(listener: Arc<Listener>, peer: SocketAddr) -> Self {
         let user = OnceLock::new();
+        let peer = super::loopback::client_address(&listener.config.listen, peer);
         Self {
             listener,
             peer,

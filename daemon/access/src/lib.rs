@@ -13,6 +13,7 @@ mod client;
 pub mod entrance;
 pub mod limits;
 pub mod listener;
+pub mod loopback;
 mod password;
 pub mod refused_logins;
 mod session;

@@ -8,6 +8,7 @@
 //!                   2. on a listener without authentication no read waits for a shard.
 //!                   3. with authentication, a change is authorized by the rules that a majority
 //!                      has confirmed, and fails if they change before its body has arrived.
+//!                   4. without a login, `admin.remote.changes` decides for other machines.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -34,6 +35,7 @@ use security::acl::Operation;
 use security::kafka::changes::UNKNOWN;
 use security::limits::LOGIN_FRAME_BYTES_MAX;
 
+use super::Admin;
 use super::listener::Peer;
 
 /// The routes for probes, which cannot log in and learn only whether the broker is well.
@@ -42,10 +44,16 @@ const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 const NO_QUORUM: &str = "this node cannot reach a majority of the cluster, so its secured \
     listeners take no changes; to recover or promote it, use admin.listen on its machine\n";
 
+const NO_REMOTE_CHANGES: &str = "this listener has no login, and takes no changes from other \
+    machines (admin.remote.changes = false); run the command on the gateway, or use an admin \
+    listener with a login\n";
+
 /// The state of the layer of one listener.
 pub(super) struct Guard {
     listener: Arc<Listener>,
     control: Arc<Control>,
+    /// `admin.remote.changes`
+    allows_remote_changes: bool,
 }
 
 /// The client of a request, as an extension of that request.
@@ -74,8 +82,12 @@ enum Proof {
 }
 
 impl Guard {
-    pub(super) fn new(listener: Arc<Listener>, control: Arc<Control>) -> Arc<Self> {
-        Arc::new(Self { listener, control })
+    pub(super) fn new(listener: Arc<Listener>, admin: &Admin) -> Arc<Self> {
+        Arc::new(Self {
+            listener,
+            control: Arc::clone(&admin.control),
+            allows_remote_changes: admin.process.config.admin_allows_remote_changes,
+        })
     }
 
     /// The client with its rights; `None` if it has not proved who it is.
@@ -213,6 +225,10 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
         request: format!("{} {path}", request.method()),
         detail: Arc::default(),
     };
+    if !is_read && caller.user().is_none() && !peer.is_local && !guard.allows_remote_changes {
+        let (status, _) = caller.deny(Operation::Alter, Resource::CLUSTER.to_string());
+        return (status, NO_REMOTE_CHANGES).into_response();
+    }
     if !is_read && caller.client.is_restricted() {
         let Some(access) = guard.confirm_rights(caller.client.clone()).await else {
             return (StatusCode::SERVICE_UNAVAILABLE, NO_QUORUM).into_response();

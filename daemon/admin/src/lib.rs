@@ -138,7 +138,7 @@ impl Admin {
 pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -> io::Result<()> {
     socket.set_nonblocking(true)?;
     process_info::set_cluster_id(&admin.process.identity.cluster_id);
-    let guard = access::Guard::new(Arc::clone(&listener), Arc::clone(&admin.control));
+    let guard = access::Guard::new(Arc::clone(&listener), admin);
     let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
     let served = Some((listener, Arc::clone(&admin.control)));
     let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);

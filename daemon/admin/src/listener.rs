@@ -22,7 +22,7 @@ use access::Client;
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Fuse};
+use futures_util::future::{BoxFuture, Fuse, OptionFuture};
 use node::admission::{Admission, Applicant, SLOT_CHECK_INTERVAL};
 use node::limit_events::Limit;
 use node::shard::control::Control;
@@ -31,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep, timeout};
+use web::guard::is_same_machine;
 
 use super::transport::Transport;
 use crate::limits::{
@@ -52,6 +53,8 @@ static ADMIN_TIMEOUT: Limit = Limit::new(
 /// A listener that keeps the limits.
 pub(super) struct AdminListener {
     listener: TcpListener,
+    /// See [`access::loopback`].
+    other_loopback: Option<TcpListener>,
     /// `None` while the broker has no shards.
     served: Option<(Arc<access::Listener>, Arc<Control>)>,
     admission: Arc<Admission>,
@@ -71,6 +74,8 @@ pub(super) enum Standing {
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
+    /// It is a program on this machine.
+    pub(super) is_local: bool,
     /// Of its certificate; set by the handshake.
     pub(super) common_name: Arc<OnceLock<String>>,
     standing: Arc<Mutex<Standing>>,
@@ -134,6 +139,7 @@ impl AdminListener {
         let (slots, per_origin) = (ADMIN_CONNECTIONS_MAX, ADMIN_LOGINS_PER_ORIGIN_MAX);
         let affordable = usize::try_from(open_files_max() >> 4).unwrap_or(usize::MAX);
         Self {
+            other_loopback: bind_other_loopback(&listener),
             listener,
             served,
             admission: Admission::new(&ADMIN_CONNECTIONS, slots, per_origin),
@@ -143,16 +149,28 @@ impl AdminListener {
     }
 }
 
+fn bind_other_loopback(listener: &TcpListener) -> Option<TcpListener> {
+    let socket = access::loopback::bind_other(listener.local_addr().ok()?)?;
+    socket.set_nonblocking(true).ok()?;
+    TcpListener::from_std(socket).ok()
+}
+
 impl Listener for AdminListener {
     type Io = AdminConnection;
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (AdminConnection, SocketAddr) {
-        let (stream, address) = Listener::accept(&mut self.listener).await;
+        let other = OptionFuture::from(self.other_loopback.as_mut().map(Listener::accept));
+        let (stream, address) = tokio::select! {
+            accepted = Listener::accept(&mut self.listener) => accepted,
+            Some(accepted) = other => accepted,
+        };
+        let local = stream.local_addr();
         let applicant = (self.admission).accept(self.places_max, address, stream.as_raw_fd());
         let applicant = Arc::new(applicant);
         let peer = Peer {
             address,
+            is_local: local.is_ok_and(|local| is_same_machine(address.ip(), local.ip())),
             common_name: Arc::default(),
             standing: Arc::new(Mutex::new(Standing::Unauthenticated {
                 _applicant: Arc::clone(&applicant),

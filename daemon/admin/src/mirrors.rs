@@ -115,12 +115,15 @@ async fn retry_on(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, Refusal> {
 }
 
 pub(super) fn check_known(shard: &Shard, name: &str) -> Result<(), Refusal> {
-    if shard.settings().mirrors.iter().any(|one| one.name == name) {
+    let settings = shard.settings();
+    if settings.mirrors.iter().any(|one| one.name == name) {
         return Ok(());
     }
+    let names = settings.mirrors.iter().map(|mirror| mirror.name.clone());
+    let choices = config::hint::choices("mirrors", names);
     Err((
         StatusCode::NOT_FOUND,
-        format!("there is no mirror {name}\n"),
+        format!("there is no mirror {name}; {choices}\n"),
     ))
 }
 

@@ -138,8 +138,12 @@ impl Resend {
             .iter()
             .find(|one| one.config.name == *name)
             .cloned();
-        let bridge =
-            bridge.ok_or_else(|| ResendError::NotFound(format!("there is no bridge {name}")))?;
+        let bridge = bridge.ok_or_else(|| {
+            let all = forwarding(shard).bridges.borrow();
+            let names = all.iter().map(|bridge| bridge.config.name.clone());
+            let choices = config::hint::choices("bridges", names);
+            ResendError::NotFound(format!("there is no bridge {name}; {choices}"))
+        })?;
         let now = bridge.forward.as_ref().map(|forward| forward.now());
         if now.is_none() && self.from.is_some() {
             return Err(ResendError::NotFound(format!(

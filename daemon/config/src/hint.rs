@@ -60,6 +60,16 @@ impl Hint {
     }
 }
 
+/// Lists the names from which to choose, for the error about a wrong one.
+pub fn choices(plural: &str, names: impl IntoIterator<Item = String>) -> String {
+    let mut names = Vec::from_iter(names);
+    names.sort_unstable();
+    match names.is_empty() {
+        true => format!("there are no {plural}"),
+        false => format!("the {plural} are: {}", names.join(", ")),
+    }
+}
+
 /// A name in lower case with dots between its words.
 pub fn dotted(name: &str) -> String {
     name.trim()

@@ -17,6 +17,7 @@ pub mod engine_plan;
 pub mod environment;
 pub mod fleet;
 pub mod hint;
+pub mod host_name;
 mod in_force;
 pub mod ineffective;
 pub mod keys;
@@ -33,6 +34,7 @@ pub mod mqtt_forward;
 pub mod new_mirror;
 pub mod oauth;
 pub mod own_data;
+pub mod password_stores;
 pub mod passwords;
 pub mod plan;
 pub mod profile;
@@ -172,6 +174,8 @@ pub struct Config {
     pub schemas_listen: Option<HostPort>,
     /// `admin.listen`; `None` is off.
     pub admin_listen: Option<HostPort>,
+    /// `admin.remote.changes`
+    pub admin_allows_remote_changes: bool,
     /// `socket.request.max.bytes`
     pub socket_request_max_bytes: u32,
     /// It is `auto`, so a Produce request with several batches may be larger.
@@ -220,6 +224,8 @@ pub struct Config {
     pub mirrors: Vec<mirror::MirrorConfig>,
     /// `mirror.to`; its table is among `mirrors`.
     pub mirror_to: Option<new_mirror::Centre>,
+    /// `site.name`, the `site` of that table; `None` is the host name.
+    pub mirror_to_site: Option<String>,
     /// The `[[mqtt.bridge]]` tables.
     pub mqtt_bridges: Vec<mqtt_bridge::BridgeConfig>,
     /// The `[[transform]]` tables.
@@ -317,6 +323,15 @@ impl Config {
         self.listeners
             .iter()
             .any(listener::ListenerConfig::authenticates)
+    }
+
+    /// Whether other machines reach an admin listener that has no login.
+    pub fn has_open_admin_listener(&self) -> bool {
+        let tables = self.listeners.iter().filter(|table| {
+            table.protocol == listener::ListenerProtocol::Admin && !table.authenticates()
+        });
+        let mut addresses = tables.map(|table| &table.listen).chain(&self.admin_listen);
+        addresses.any(|address| !address.is_loopback())
     }
 
     /// Whether the node writes an audit trail of its own accord.

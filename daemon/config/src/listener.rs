@@ -335,6 +335,15 @@ pub fn exposures(config: &Config) -> Vec<String> {
     let open = |key: &str, address: &HostPort| {
         format!("{key} {address} has no authentication: whoever reaches it has all rights")
     };
+    let open_admin = |key: &str, address: &HostPort| match config.admin_allows_remote_changes {
+        true => format!(
+            "{}, unless you set admin.remote.changes = false",
+            open(key, address)
+        ),
+        false => {
+            format!("{key} {address} has no authentication: whoever reaches it sees the settings")
+        }
+    };
     let clear = |key: &str, address: &HostPort| {
         format!("{key} {address} has no TLS: logins and data cross the network unencrypted")
     };
@@ -342,6 +351,7 @@ pub fn exposures(config: &Config) -> Vec<String> {
     let keyed = keyed.map(|(key, address)| {
         match key.starts_with("mqtt") && !config.allows_anonymous_mqtt() {
             true => clear(key, address),
+            false if key == "admin.listen" => open_admin(key, address),
             false => open(key, address),
         }
     });
@@ -351,6 +361,9 @@ pub fn exposures(config: &Config) -> Vec<String> {
         .filter(|one| !one.listen.is_loopback());
     let tables = tables.filter_map(|one| match one.authenticates() {
         true => (!one.has_tls()).then(|| clear(&one.listen_key(), &one.listen)),
+        false if one.protocol == ListenerProtocol::Admin => {
+            Some(open_admin(&one.listen_key(), &one.listen))
+        }
         false => Some(open(&one.listen_key(), &one.listen)),
     });
     keyed.chain(tables).collect()

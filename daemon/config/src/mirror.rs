@@ -47,10 +47,7 @@ const KEYS: &[Key] = &[
     Key::new("site", UNSET, "NAME",
         "Identifies this gateway, in 1 to 100 bytes; if unset, the host name, or in a cluster that \
          of the first node",
-        |mirror, text| {
-            mirror::Site::new(filled_in(text)?, [0; 8])?;
-            set_some(&mut mirror.site, Ok(text.to_owned()))
-        }),
+        |mirror, text| set_some(&mut mirror.site, site(text))),
     Key::new("partitions", "sticky", "sticky|preserve|key",
         "Target partition: the same number if the counts are equal, always the same number, or by \
          key as Kafka's Java producer chooses it",
@@ -578,12 +575,25 @@ pub fn name(value: &str) -> Result<String, String> {
     fits.then(|| value.to_owned()).ok_or_else(refused)
 }
 
+/// Reads the name of a site.
+pub(super) fn site(text: &str) -> Result<String, String> {
+    mirror::Site::new(filled_in(text)?, [0; 8])?;
+    Ok(text.to_owned())
+}
+
 /// A name of a topic, with `*` for any characters.
 pub(super) fn pattern(value: &str) -> Result<String, String> {
     let is_legal =
         |character: char| character.is_ascii_alphanumeric() || "._-*".contains(character);
     let fits = !value.is_empty() && value.chars().all(is_legal);
     let refused = || expected("a topic name with `*` as the only wildcard", value);
+    if value.contains(['/', '#', '+']) {
+        return Err(format!(
+            "{}; a mirror takes Kafka topics, not MQTT filters: all MQTT messages are in the \
+             topic `mqtt`, unless mqtt.rules has a rule such as `plant/# -> plant`",
+            refused()
+        ));
+    }
     fits.then(|| value.to_owned()).ok_or_else(refused)
 }
 

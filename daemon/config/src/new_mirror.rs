@@ -2,7 +2,7 @@
 
 use mirror::SiteSpelling;
 
-use crate::mirror::{MirrorConfig, SCHEMES};
+use crate::mirror::{MirrorConfig, SCHEMES, site};
 use crate::site::quoted;
 use crate::value::{KAFKA, broker_addresses, unless};
 use crate::{Config, HostPort, machine_name};
@@ -12,6 +12,9 @@ pub const NAME: &str = "headquarters";
 
 /// The key that stands for such a mirror.
 pub const KEY: &str = "mirror.to";
+
+/// The key for the `site` of that mirror.
+pub const SITE_KEY: &str = "site.name";
 
 /// The default of `kafka.listen` if the centre has the usual port on this machine.
 pub(crate) const LISTEN_BESIDE_CENTRE: &str = "127.0.0.1:19092";
@@ -76,6 +79,11 @@ impl Centre {
         }
         lines.join("\n") + "\n"
     }
+}
+
+/// Reads a value of [`SITE_KEY`]; `None` for `auto`.
+pub(crate) fn parse_site(text: &str) -> Result<Option<String>, String> {
+    unless("auto", text, site)
 }
 
 impl MirrorConfig {

@@ -19,6 +19,11 @@ const EXAMPLE_TOPIC: &str = "boiler/temperature";
 
 const HOST_NAME_NOTE: &str = "keep the host name, or all records are sent again to other topics";
 
+const LOOPBACK_NOTE: &str = "\
+NOTE: only programs on this machine can connect, because the listeners are on loopback.
+  For sensors on other machines, use --mqtt-listen 0.0.0.0:1883 or `sluice site init`.
+";
+
 /// Says on standard output where the broker listens and what to try.
 pub(super) fn announce(
     config: &Config,
@@ -92,6 +97,12 @@ pub(super) fn announce(
 /// What may surprise the operator. Those about the broker itself are also logged.
 fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
     let mut text = String::new();
+    let mut for_clients = config
+        .listen_addresses()
+        .filter(|(key, _)| !["admin.listen", "rpc.listen"].contains(&key.as_str()));
+    if for_clients.all(|(_, address)| address.is_loopback()) {
+        text.push_str(LOOPBACK_NOTE);
+    }
     if config.mirror_to.is_some() && kafka.port() != KAFKA.port {
         text.push_str(&format!(
             "NOTE: commands such as `sluice topic create` use port {}, which is not \
@@ -102,6 +113,10 @@ fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
     if let Some(note) = unused_processors(config, sizes) {
         warn!("{note}");
         text.push_str(&format!("NOTE: {note}.\n"));
+    }
+    for warning in config::host_name::warnings(config, &config::machine_name()) {
+        warn!("{warning}");
+        text.push_str(&format!("WARNING: {warning}.\n"));
     }
     if config.storage_discard {
         warn!("{DISCARD}");
@@ -216,11 +231,9 @@ fn configuration_lines(config: &Config) -> String {
             mirror.name,
             brokers(mirror)
         ));
-        if Some(mirror) == requested_mirror(config) {
-            text.push_str(&destination_line(config, mirror));
-            if mirror.site.is_none() {
-                text.push_str(&format!("          {HOST_NAME_NOTE}\n"));
-            }
+        text.push_str(&destination_line(config, mirror));
+        if Some(mirror) == requested_mirror(config) && mirror.site.is_none() {
+            text.push_str(&format!("          {HOST_NAME_NOTE}\n"));
         }
     }
     for bridge in &config.mqtt_bridges {

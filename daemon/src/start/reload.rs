@@ -13,6 +13,7 @@ use admin::{OwnFiles, process_info};
 use bridge_service::Bridges;
 use config::load::{self, Flags, Setting};
 use config::mirror::MirrorConfig;
+use config::new_mirror;
 use config::security::Security;
 use config::uplink::Uplink;
 use config::warnings::ignored_files;
@@ -141,6 +142,7 @@ impl Reloader {
         fixed.files.clone_from(&at_start.files);
         fixed.written_values.clone_from(&at_start.written_values);
         fixed.mirror_to.clone_from(&at_start.mirror_to);
+        fixed.mirror_to_site.clone_from(&at_start.mirror_to_site);
         // Only turning orders on or off needs a restart.
         let reloads_keys = fixed.fleet.is_enabled() && at_start.fleet.is_enabled();
         self.site.reload(Arc::new(config)).await?;
@@ -157,7 +159,8 @@ impl Reloader {
         log::set_level(&level)?;
         let keys = process_info::keys_needing_restart(&settings).join(", ");
         for setting in settings {
-            if ["log.level", config::new_mirror::KEY].contains(&setting.key.as_str()) {
+            if ["log.level", new_mirror::KEY, new_mirror::SITE_KEY].contains(&setting.key.as_str())
+            {
                 process_info::replace_setting(setting);
             }
         }

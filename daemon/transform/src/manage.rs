@@ -413,7 +413,16 @@ pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<Vec<String>, Refu
 pub fn find(shard: &Shard, name: &str) -> Result<Deployment, Refusal> {
     let found = deployments(&shard.settings().transforms, &shard.catalog()).remove(name);
     let name = config::value::printable(name);
-    found.ok_or_else(|| Refusal::NotFound(format!("there is no transform named {name}")))
+    found.ok_or_else(|| {
+        let choices = config::hint::choices("transforms", names(shard));
+        Refusal::NotFound(format!("there is no transform named {name}; {choices}"))
+    })
+}
+
+/// The names of the deployed and the declared transforms.
+pub fn names(shard: &Shard) -> Vec<String> {
+    let all = deployments(&shard.settings().transforms, &shard.catalog());
+    all.into_keys().collect()
 }
 
 fn refuse_declared(deployment: &Deployment) -> Result<(), Refusal> {

@@ -76,7 +76,7 @@ pub fn free_space(free: u64, total: u64, reserve: u64) -> Finding {
 
 impl Disk {
     /// `storage.bytes.max`, if it is reached before the disk is full.
-    pub(crate) fn limit_bytes(&self) -> Option<u64> {
+    pub fn limit_bytes(&self) -> Option<u64> {
         let reachable = self.segment_bytes.saturating_add(self.usable_bytes);
         self.bytes_max.filter(|limit| *limit <= reachable)
     }

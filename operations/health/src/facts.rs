@@ -63,6 +63,8 @@ pub struct Process {
     pub bundle_problems: Vec<crate::Finding>,
     /// The keys of the listeners whose address the machine lacks.
     pub absent_listeners: Vec<String>,
+    /// What other machines may do through an admin listener without a login, if there is one.
+    pub open_admin: Option<OpenAdmin>,
     /// `storage.discard`
     pub discards_records: bool,
     /// `io_uring` or `epoll`.
@@ -77,6 +79,15 @@ pub struct Process {
     pub refused_logins: Vec<crate::logins::RefusedLogin>,
     /// The reader may not see whose requests were refused.
     pub hides_clients: bool,
+}
+
+/// What other machines may do through an admin listener without a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenAdmin {
+    /// `admin.remote.changes` is false.
+    ReadOnly,
+    /// Everything.
+    Changeable,
 }
 
 /// What one shard and its services know.

@@ -122,6 +122,12 @@ impl Finding {
         self.status >= Status::Warning
     }
 
+    /// Whether it reports something amiss that leaves the verdict unchanged.
+    pub fn is_note(&self) -> bool {
+        let is_about_clients = ["refusals", "sensors"].contains(&self.name.as_str());
+        self.status == Status::Ok && (is_about_clients || self.advice.is_some())
+    }
+
     /// The first of the worst findings, if any needs attention.
     pub fn headline(findings: &[Self]) -> Option<&Self> {
         let problems = findings.iter().filter(|one| one.needs_attention());

@@ -40,5 +40,5 @@ pub mod wear;
 pub mod writers;
 
 pub use self::examine::examine;
-pub use self::facts::{Facts, Known, Process, ShardFacts, SiteFacts};
+pub use self::facts::{Facts, Known, OpenAdmin, Process, ShardFacts, SiteFacts};
 pub use self::finding::{Finding, Report, Status};

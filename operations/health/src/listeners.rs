@@ -2,7 +2,7 @@
 
 use crate::links::Mqtt;
 use crate::text::count;
-use crate::{Facts, Finding};
+use crate::{Facts, Finding, OpenAdmin};
 
 /// The addresses of these keys, and of the `[[listener]]` tables with one of these protocols.
 fn addresses(facts: &Facts, keys: &[&str], protocols: &[&str]) -> Vec<String> {
@@ -66,14 +66,30 @@ pub(crate) fn http(facts: &Facts) -> Option<Finding> {
 
 /// The listeners for operators and for other nodes.
 pub(crate) fn others(facts: &Facts) -> impl Iterator<Item = Finding> {
-    let is_clustered = facts.cluster().is_some();
-    let rpc = is_clustered.then(|| ("rpc", addresses(facts, &["rpc.listen"], &[])));
-    let all = [("admin", addresses(facts, &["admin.listen"], &["admin"]))];
-    let open = all
+    let listening = |name, addresses: Vec<String>| {
+        (!addresses.is_empty()).then(|| Finding::ok(name, format!("listening{}", on(&addresses))))
+    };
+    let admin = listening("admin", addresses(facts, &["admin.listen"], &["admin"]));
+    let admin = admin.map(|finding| with_rights(finding, facts.process.open_admin));
+    let rpc = listening("rpc", addresses(facts, &["rpc.listen"], &[]));
+    admin
         .into_iter()
-        .chain(rpc)
-        .filter(|(_, addresses)| !addresses.is_empty());
-    open.map(|(name, addresses)| Finding::ok(name, format!("listening{}", on(&addresses))))
+        .chain(rpc.filter(|_| facts.cluster().is_some()))
+}
+
+/// It is no warning, because a site may manage its gateways this way.
+fn with_rights(mut admin: Finding, open: Option<OpenAdmin>) -> Finding {
+    match open {
+        None => admin,
+        Some(OpenAdmin::ReadOnly) => {
+            admin.detail += "; other machines cannot make changes without a login";
+            admin
+        }
+        Some(OpenAdmin::Changeable) => {
+            admin.detail += "; anyone who reaches it can change this gateway without a login";
+            admin.advise("to prevent that, set admin.remote.changes = false and restart")
+        }
+    }
 }
 
 /// The listeners that no client can reach.

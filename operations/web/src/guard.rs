@@ -29,6 +29,13 @@ pub enum Exposure {
     Network,
 }
 
+/// Whether a connection from `peer` to the address `local` comes from this machine. A program that
+/// connects to one of the machine's addresses gets that address as its own.
+#[must_use]
+pub fn is_same_machine(peer: IpAddr, local: IpAddr) -> bool {
+    peer.to_canonical().is_loopback() || peer == local
+}
+
 /// The headers that tell where a request comes from.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Source<'a> {

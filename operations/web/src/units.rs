@@ -15,6 +15,14 @@ pub(crate) fn count(number: impl Into<i128>) -> String {
     text
 }
 
+/// The noun that follows a number of records.
+pub(crate) fn records_noun(number: Option<impl Into<i128>>) -> &'static str {
+    match number.map(Into::into) {
+        Some(1) => "record",
+        Some(_) | None => "records",
+    }
+}
+
 /// About three significant digits, without trailing zeros.
 pub(crate) fn rounded(number: f64) -> String {
     let decimals = match number.abs() {

@@ -78,6 +78,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         },
         shares: shares.into_iter().map(|(_, shares)| shares).collect(),
         disk: facts.disk.unwrap_or_default(),
+        free_bytes: facts.volume.as_ref().map_or(0, |volume| volume.free_bytes),
         flash: facts.flash_life(),
         sensors: facts.site.as_ref().and_then(|site| site.sensors),
         mirrors,

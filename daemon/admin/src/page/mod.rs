@@ -15,6 +15,7 @@ mod plots;
 mod questions;
 mod records;
 mod retained;
+mod tabs;
 mod verdict;
 mod views;
 mod warnings;
@@ -288,6 +289,8 @@ impl Visit {
             query: Query::parse(uri.query().unwrap_or_default().as_bytes()),
             may_act: !is_open && caller.access().allows(Operation::Alter, Resource::CLUSTER),
             is_open,
+            allows_remote_changes: config.admin_allows_remote_changes,
+            unused: Vec::new(),
             silent_nodes: Vec::new(),
         };
         Self {
@@ -299,6 +302,12 @@ impl Visit {
 
     async fn render(&mut self, view: View) -> Result<String, Refusal> {
         history::handle_visit();
+        let is_open = self.context.is_open;
+        let unused = self
+            .admin
+            .control
+            .ask(0, move |shard| tabs::unused_features(shard, is_open));
+        self.context.unused = unused.await.unwrap_or_default();
         match view {
             View::Overview => health::overview(self).await,
             View::Topics => views::topics(self).await,

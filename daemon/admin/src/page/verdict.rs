@@ -13,7 +13,7 @@ use futures_util::future::{OptionFuture, join, join_all, join3, join5};
 use health::disk::{Disk, Tier, Volume};
 use health::links::Mirror;
 use health::logins::RefusedLogin;
-use health::{Facts, Known, Process, Report, ShardFacts, SiteFacts};
+use health::{Facts, Known, OpenAdmin, Process, Report, ShardFacts, SiteFacts};
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use node::limits::SHARD_ANSWER_TIMEOUT;
 use node::shard::control::NoAnswer;
@@ -175,6 +175,7 @@ fn describe_process(admin: &Admin) -> Process {
         orders: admin.orders.finding().filter(|_| !is_awaiting_orders),
         first_orders: admin.orders.finding().filter(|_| is_awaiting_orders),
         bundle_problems: admin.bundle_problems.findings(),
+        open_admin: open_admin(&admin.process.config),
         discards_records: admin.discards_records,
         driver: admin.driver.name(),
         card: crate::flash::card(&admin.process),
@@ -183,6 +184,14 @@ fn describe_process(admin: &Admin) -> Process {
         refused_logins: refused_logins(),
         hides_clients: false,
     }
+}
+
+fn open_admin(config: &Config) -> Option<OpenAdmin> {
+    let rights = match config.admin_allows_remote_changes {
+        true => OpenAdmin::Changeable,
+        false => OpenAdmin::ReadOnly,
+    };
+    config.has_open_admin_listener().then_some(rights)
 }
 
 fn refused_logins() -> Vec<RefusedLogin> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::HostPort;
+use config::{Config, HostPort};
 use kafka_lite::catalog::is_internal;
 use kafka_lite::order::{CollectByInsert, StableSort};
 use mirror::DEAD_LETTER_SUFFIX;
@@ -357,9 +357,27 @@ pub(super) async fn find_mirrors(asker: Rc<Asker>) -> Vec<(Value, Option<u64>)> 
         .collect()
 }
 
+fn add_centre(status: &mut Value, settings: &Config) {
+    let name = status.get("name").and_then(Value::as_str);
+    let mirror = settings
+        .mirrors
+        .iter()
+        .find(|mirror| Some(mirror.name.as_str()) == name);
+    if let Some((mirror, fields)) = mirror.zip(status.as_object_mut()) {
+        let addresses = mirror.bootstrap_addresses();
+        let addresses = Vec::from_iter(addresses.iter().map(HostPort::to_string));
+        fields.insert("centre".to_owned(), addresses.join(", ").into());
+    }
+}
+
 pub(super) async fn mirrors(visit: &mut Visit) -> Result<String, Refusal> {
-    let mirrors = visit.gather(find_mirrors).await?;
+    let mut mirrors = visit.gather(find_mirrors).await?;
     let access = visit.caller.access().clone();
+    if access.allows(Operation::DescribeConfigs, Resource::CLUSTER) {
+        for (status, _) in &mut mirrors {
+            add_centre(status, &visit.admin.process.settings());
+        }
+    }
     let letters = visit.gather(move |asker| {
         let is_mirrored = {
             let shard = Rc::clone(&asker.shard);

@@ -12,8 +12,8 @@ use kafka_lite::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::{CollectByInsert, StableSort};
 use security::acl::{
-    ANY, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
-    SUBJECT_PREFIX, USER_PREFIX, WILDCARD,
+    ANONYMOUS, ANY, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission,
+    ResourceType, SUBJECT_PREFIX, USER_PREFIX, WILDCARD,
 };
 use security::principal::check_user;
 use security::{advice, mosquitto};
@@ -27,6 +27,9 @@ use crate::client::{ClientError, Cluster};
 
 /// Rules in one request: well within what the smallest broker takes.
 const RULES_PER_REQUEST: usize = 250;
+
+const OPERATIONS: &str = "read (subscribe), write (publish), create, delete, alter, describe, \
+    describe-configs, alter-configs or all";
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
@@ -122,7 +125,7 @@ pub struct ImportArguments {
 }
 
 fn operation(text: &str) -> Result<Operation, String> {
-    Operation::from_name(text.trim()).ok_or_else(|| "expected an operation; see --help".to_owned())
+    Operation::from_name(text.trim()).ok_or_else(|| format!("expected an operation: {OPERATIONS}"))
 }
 
 fn usage(line: impl Into<String>) -> CommandError {
@@ -134,7 +137,9 @@ impl AclCommand {
         let (options, rules) = match self {
             Self::Create(arguments) => {
                 let rules = arguments.rules()?;
-                create(&mut arguments.options.connect()?, &rules)?;
+                let mut cluster = arguments.options.connect()?;
+                create(&mut cluster, &rules)?;
+                warn_of_unknown_users(&mut cluster, &arguments.users());
                 warn_of_ineffective_rules(&rules);
                 (&arguments.options, rules)
             }
@@ -182,6 +187,21 @@ impl AclCommand {
 fn warn_of_ineffective_rules(rules: &[Acl]) {
     let warnings: BTreeSet<String> = rules.iter().filter_map(advice::warning).collect_by_insert();
     warnings.into_iter().for_each(complain);
+}
+
+/// A broker that does not list its users gives no warning.
+fn warn_of_unknown_users(cluster: &mut Cluster, users: &[&str]) {
+    for name in users
+        .iter()
+        .filter(|name| ![WILDCARD, ANONYMOUS].contains(name))
+    {
+        if matches!(super::user::has_password(cluster, name), Ok(false)) {
+            complain(format_args!(
+                "there is no user {name:?} in `sluice user list`; unless it logs in another way, \
+                 as with a certificate, check the name or run `sluice user create`"
+            ));
+        }
+    }
 }
 
 /// Earlier releases stored such rules, which apply to no certificate.

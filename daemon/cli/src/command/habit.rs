@@ -45,6 +45,16 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
     ("consume", &["-C", "-q", "-u"], "leave it out"),
     ("config", &["-c", "--config"], "use `sluice config check FILE`, or `sluice config show --config FILE`"),
     ("start", &["--override", "--set", "-X"], "every key has its own flag; `sluice start --help` lists them"),
+    ("user", &["add", "new", "passwd", "password", "update"], "use `sluice user create NAME`, which also changes a password"),
+    ("user", &["remove", "rm", "del"], "use `sluice user delete NAME`"),
+    ("topic", &["add", "new"], "use `sluice topic create TOPIC`"),
+    ("topic", &["remove", "rm", "del"], "use `sluice topic delete TOPIC`"),
+    ("acl", &["add", "grant", "allow"], "use `sluice acl create`"),
+    ("acl", &["remove", "rm", "revoke"], "use `sluice acl delete`"),
+    ("site", &["create", "new", "add"], "use `sluice site init DIRECTORY --nodes NAME`"),
+    ("mirror", &["add", "create"], "use `sluice site init --centre`, or `sluice site apply` with a [[mirror]]"),
+    ("mirror", &["stop", "start"], "use `sluice mirror pause NAME` and `sluice mirror resume NAME`"),
+    ("mirror", &["list", "ls"], "use `sluice mirror status`"),
     ("", &["-X"], "for -X brokers= use --brokers HOST:PORT; other client properties are not supported"),
     ("", &["--topic", "-t"], "give the topic without a flag, as in `sluice consume orders`"),
     ("", &["--command-config", "--producer.config", "--consumer.config", "-F"], "client property files are not read; use --brokers HOST:PORT"),
@@ -54,6 +64,16 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
     ("", &["-C"], "use `sluice consume TOPIC`"),
     ("", &["-L"], "use `sluice cluster info` and `sluice topic list`"),
     ("", &["redpanda", "server", "serve", "run"], "use `sluice start`"),
+];
+
+/// Commands of the service manager, which people try as the first word.
+#[rustfmt::skip]
+const SERVICE_POINTERS: &[(&[&str], &str)] = &[
+    (&["stop", "shutdown", "kill"], "use `sudo systemctl stop sluice`, or Ctrl-C after `sluice start`"),
+    (&["restart"], "use `sudo systemctl restart sluice`"),
+    (&["reload"], "use `sudo systemctl reload sluice`"),
+    (&["enable", "disable"], "use `sudo systemctl enable sluice` or `sudo systemctl disable sluice`"),
+    (&["logs", "log"], "use `journalctl -u sluice`; `sluice start` logs to standard error"),
 ];
 
 /// The error with a pointer to our command or flag if there is one; otherwise the error as it is.
@@ -84,7 +104,10 @@ pub(super) fn point(error: clap::Error, arguments: &[OsString]) -> clap::Error {
              produce TOPIC",
             printable(&word)
         )),
-        _ => None,
+        _ => SERVICE_POINTERS
+            .iter()
+            .find(|(commands, _)| commands.contains(&command))
+            .map(|(_, advice)| (*advice).to_owned()),
     };
     // With Kafka's scripts the action is a flag, and it may come after --bootstrap-server.
     let action = words.iter().filter(|_| word == "--bootstrap-server");

@@ -205,7 +205,7 @@ const START_SUMMARY: &str = "\
 `sluice start --help` lists all flags and keys.
 
 Examples:
-  sluice start --mirror-to kafka.example.com:9092
+  sluice start --mirror-to kafka.example.com:9092 --site plant-7
   sluice start --data-dir /var/lib/sluice --memory 130M --log-retention-ms 30d
   sluice start --kafka-listen 0.0.0.0:9092 --advertise gateway.example:9092";
 
@@ -220,7 +220,7 @@ Values:
 
 Examples:
   sluice start
-  sluice start --mirror-to kafka.example.com:9092
+  sluice start --mirror-to kafka.example.com:9092 --site plant-7
   sluice start --data-dir /var/lib/sluice --memory 130M --log-retention-ms 30d
   sluice start --kafka-listen 0.0.0.0:9092 --advertise gateway.example:9092
   sluice start -c /etc/sluice/sluice.toml";

@@ -6,12 +6,16 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use config::limits::PASSWORD_FILE_BYTES_MAX;
+use config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
 use config::security::random_bytes;
 use config::text_file;
 use config::value::number;
 use kafka_lite::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ScramCredentialDeletion,
     ScramCredentialUpsertion,
+};
+use kafka_lite::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
 };
 use kafka_lite::api::describe_user_scram_credentials::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, UserName,
@@ -27,6 +31,7 @@ use serde_json::json;
 use super::client::{CommandError, TableOptions, finish};
 use super::output::Table;
 use super::{complain, secret};
+use crate::client::cluster::RESOURCE_BROKER;
 use crate::client::error::check;
 use crate::client::login::Login;
 use crate::client::{ClientError, Cluster, Connection};
@@ -168,8 +173,34 @@ impl CreateArguments {
         let mut table = Table::new(COLUMNS);
         table.push(vec![json!(name), json!(status)]);
         self.options.output().table(&table)?;
+        if result.is_ok()
+            && let Some(warning) = password_stores(&mut cluster).and_then(PasswordStores::warning)
+        {
+            complain(warning);
+        }
         finish(Vec::from_iter(result.err()))
     }
+}
+
+/// `None` if the broker does not say, like any other than Sluice.
+fn password_stores(cluster: &mut Cluster) -> Option<PasswordStores> {
+    // A login shows that users count. Its user may lack the right to ask, which would be audited.
+    if Login::current().credentials.is_some() {
+        return None;
+    }
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: RESOURCE_BROKER,
+            resource_name: "".into(),
+            configuration_keys: Some(vec![PASSWORD_STORES_CONFIG.into()]),
+        }],
+        ..DescribeConfigsRequest::default()
+    };
+    let answer = cluster.any().ok()?.call(&request).ok()?;
+    let response: DescribeConfigsResponse<'_> = answer.read().ok()?;
+    let mut configs = response.results.iter().flat_map(|result| &result.configs);
+    let config = configs.find(|config| config.name == PASSWORD_STORES_CONFIG)?;
+    Some(PasswordStores::from_text(config.value.as_deref()?))
 }
 
 /// Creates the user, or replaces its password. Redpanda keeps only the last credential of a user,
@@ -246,6 +277,11 @@ impl ImportArguments {
             errors.extend(failures.into_iter().map(|one| one.error));
         }
         self.options.output().table(&table)?;
+        // The imported users are usually those of the password file.
+        let unused = password_stores(&mut cluster).filter(|stores| !stores.has_users);
+        if let Some(warning) = unused.and_then(PasswordStores::warning) {
+            complain(warning);
+        }
         finish(errors)
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use fleet::bundle::{Bundle, FILES, MIRROR, NODE};
 use kafka_lite::order::StableSort;
 
+use super::plan::Node;
 use crate::Config;
 use crate::listener::{ListenerConfig, ListenerProtocol};
 use crate::load::{check_contents, default_files, overridden_keys};
@@ -13,8 +14,41 @@ use crate::load::{check_contents, default_files, overridden_keys};
 /// The line of a node's configuration that bounds its disk, unless the operator sets the key.
 pub const DISK_LIMIT: &str = "storage.bytes.max = \"auto\"\n";
 
+/// The line of a new site's nodes that makes an open admin port read-only.
+pub const NO_REMOTE_CHANGES: &str = "admin.remote.changes = false";
+
+/// The defaults of a node's file that the site's other files replace. Those are read earlier.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Overrides {
+    /// In place of [`DISK_LIMIT`].
+    pub has_disk_limit: bool,
+    /// In place of [`NO_REMOTE_CHANGES`].
+    pub allows_remote_changes: bool,
+}
+
+impl Overrides {
+    /// For a node's file without any of these defaults.
+    pub const ALL: Self = Self {
+        has_disk_limit: true,
+        allows_remote_changes: true,
+    };
+
+    /// Those that these files have.
+    pub fn of(files: &[(PathBuf, Vec<u8>)]) -> Self {
+        let default = [(
+            PathBuf::from("default"),
+            NO_REMOTE_CHANGES.as_bytes().to_vec(),
+        )];
+        let config = check_contents(&[default.as_slice(), files].concat());
+        Self {
+            has_disk_limit: sets_disk_limit(files),
+            allows_remote_changes: config.is_ok_and(|config| config.admin_allows_remote_changes),
+        }
+    }
+}
+
 /// Whether a file sets `storage.bytes.max` to a size or to `off`.
-pub fn sets_disk_limit(files: &[(PathBuf, Vec<u8>)]) -> bool {
+fn sets_disk_limit(files: &[(PathBuf, Vec<u8>)]) -> bool {
     let default = [(PathBuf::from("default"), DISK_LIMIT.as_bytes().to_vec())];
     check_contents(&[default.as_slice(), files].concat())
         .is_ok_and(|config| !config.is_storage_bytes_max_auto)
@@ -120,6 +154,21 @@ pub fn load_with(bundle: &Bundle, directory: &Path) -> Result<Config, String> {
             directory.display()
         )),
     }
+}
+
+/// Whether a machine that is installed as one node would become a node that was added later, and
+/// wait for its own former name. One that was given a neighbour's bundle knows both already.
+pub fn awaits_former_name(installed: (&Node, &Config), offered: (&Node, &Config)) -> bool {
+    let is_seed = |node: &Node, config: &Config| {
+        let mut seeds = config.cluster.iter().flat_map(|cluster| &cluster.seeds);
+        seeds.any(|seed| seed.host == node.address())
+    };
+    let (old_node, old_config) = installed;
+    let (new_node, new_config) = offered;
+    old_node.name != new_node.name
+        && old_node.address() != new_node.address()
+        && is_seed(old_node, new_config)
+        && !is_seed(new_node, old_config)
 }
 
 /// A node's configuration without the listener of this name.

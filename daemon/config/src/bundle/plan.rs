@@ -8,7 +8,7 @@ use fleet::PublicKey;
 use fleet::bundle::{CERTIFICATE, KEY, SECRET, installed};
 use serde_json::{Value, json};
 
-use super::fit::DISK_LIMIT;
+use super::fit::{DISK_LIMIT, NO_REMOTE_CHANGES, Overrides};
 use crate::HostPort;
 use crate::value::{KAFKA, RPC, url};
 
@@ -129,6 +129,8 @@ pub struct Plan {
     pub is_cluster: bool,
     /// Its gateways get [`DISK_LIMIT`]. A site of release 0.2.0 does not begin to delete records.
     pub limits_disk: bool,
+    /// Its nodes get [`NO_REMOTE_CHANGES`]. The scripts of a site from before 0.6.0 keep working.
+    pub restricts_admin: bool,
     /// The public keys whose orders its gateways obey.
     pub fleet_keys: Vec<PublicKey>,
     /// The serial of its bundles.
@@ -165,6 +167,7 @@ impl Plan {
             "witness": self.witness.as_ref().map(Node::to_string),
             "cluster": self.is_cluster,
             "limits_disk": self.limits_disk,
+            "restricts_admin": self.restricts_admin,
             "fleet_keys": key_texts(&self.fleet_keys),
             "serial": self.serial,
             "logins": self.logins,
@@ -196,6 +199,7 @@ impl Plan {
                 false => Some(node(witness)?),
             },
             is_cluster: document.get("cluster")?.as_bool()?,
+            restricts_admin: document.get("restricts_admin") == Some(&Value::Bool(true)),
             limits_disk: document.get("limits_disk") == Some(&Value::Bool(true)),
         };
         (document.get("format")?.as_u64() == Some(1)).then_some(plan)
@@ -221,6 +225,9 @@ impl Plan {
         gateways: &[Node],
         witness: Option<&Node>,
     ) -> Result<(), String> {
+        if self.completes_rename(removed, gateways) {
+            self.is_cluster = false;
+        }
         for name in removed {
             if self.nodes().all(|node| node.name != *name) {
                 return Err(format!("--remove: the site has no node {name}"));
@@ -254,6 +261,27 @@ impl Plan {
         self.check()
     }
 
+    /// Whether `--nodes NEW --remove OLD` follows a `--nodes NEW` that was meant to rename the only
+    /// gateway.
+    fn completes_rename(&self, removed: &[String], named: &[Node]) -> bool {
+        let ([old, new], [removed], [named]) = (self.gateways.as_slice(), removed, named) else {
+            return false;
+        };
+        self.witness.is_none() && old.name == *removed && new.name == named.name
+    }
+
+    /// The gateway that a `--nodes` with these nodes leaves out, and the one that it adds, if that
+    /// looks like a corrected name.
+    pub fn possible_rename<'a>(&'a self, named: &'a [Node]) -> Option<(&'a Node, &'a Node)> {
+        let only_in = |these: &'a [Node], others: &[Node]| {
+            these
+                .iter()
+                .find(|node| others.iter().all(|other| other.name != node.name))
+        };
+        let pair = only_in(&self.gateways, named).zip(only_in(named, &self.gateways));
+        pair.filter(|_| named.len() == self.gateways.len())
+    }
+
     fn check(&self) -> Result<(), String> {
         if self.gateways.is_empty() {
             return Err("--nodes: a site needs at least one gateway".to_owned());
@@ -268,13 +296,15 @@ impl Plan {
             return Err(format!("{name} cannot be both a gateway and the witness"));
         }
         match first_repeated(self.nodes().map(Node::address)) {
-            Some(address) => Err(format!("two nodes have the address {address}")),
+            Some(address) => Err(format!(
+                "two nodes have the address {address}; to rename a node, add --remove OLD-NAME"
+            )),
             None => Ok(()),
         }
     }
 
     /// The node's own file in `conf.d`. Names and addresses hold nothing that TOML would escape.
-    pub fn configuration(&self, node: &Node, has_disk_limit: bool) -> String {
+    pub fn configuration(&self, node: &Node, overrides: Overrides) -> String {
         let mut lines = vec![format!(
             "# {}, from `sluice site init`. Every `sluice site join` replaces this file.",
             node.name
@@ -288,10 +318,13 @@ impl Plan {
                 format!("rpc.advertise = \"{}\"", node.at(RPC.port)),
             ]);
         }
+        if self.restricts_admin && !overrides.allows_remote_changes {
+            lines.push(NO_REMOTE_CHANGES.to_owned());
+        }
         if self.is_witness(node) {
             lines.push("cluster.witness = true".to_owned());
         } else {
-            if self.limits_disk && !has_disk_limit {
+            if self.limits_disk && !overrides.has_disk_limit {
                 lines.push(DISK_LIMIT.trim_end().to_owned());
             }
             if !self.fleet_keys.is_empty() {

@@ -28,8 +28,9 @@ use crate::tables::Table;
 use crate::transform::TransformConfig;
 
 /// The keys that most installations set, in the order in which the help shows them first.
-pub const COMMON: [&str; 9] = [
+pub const COMMON: [&str; 10] = [
     "mirror.to",
+    "site.name",
     "data.dir",
     "memory",
     "kafka.listen",

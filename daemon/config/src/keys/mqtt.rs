@@ -130,7 +130,8 @@ pub(super) static KEYS: &[Key] = &[
             set(&mut config.mqtt_will_grace_ms, parsed)
         }),
     Key::new("mqtt.packet.max.bytes", "4194304", "SIZE",
-        "Largest MQTT packet; a larger one closes the connection",
+        "Largest MQTT packet; a larger message is not stored, and mqtt.when.refused decides the \
+         response",
         |config, text| {
             let parsed = size(text, 1024, 7 << 20);
             set(

@@ -2,7 +2,7 @@
 
 use kafka_lite::limits::{FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST, FRAME_BYTES_MAX_DEFAULT};
 
-use super::values::{milliseconds, number, reachable, set, size, unless};
+use super::values::{boolean, milliseconds, number, reachable, set, size, unless};
 use super::{Change, Key};
 use crate::new_mirror::{self, Centre};
 use crate::value::{ADMIN, KAFKA, listen_address, users};
@@ -29,9 +29,17 @@ pub(super) static KEYS: &[Key] = &[
             let parsed = unless("off", text, |text| listen_address(text, ADMIN));
             set(&mut config.admin_listen, parsed)
         }),
+    Key::new("admin.remote.changes", "true", "true|false",
+        "Whether other machines may make changes through an admin listener that has no login",
+        |config, text| set(&mut config.admin_allows_remote_changes, boolean(text))),
     Key::new(new_mirror::KEY, "off", "ADDRESSES|off",
-        "Mirror all topics to the Kafka cluster at HOST:PORT or SSL://HOST:PORT, as HOSTNAME.TOPIC",
+        "Mirror all topics to the Kafka cluster at HOST:PORT or SSL://HOST:PORT, as SITE.TOPIC",
         |config, text| set(&mut config.mirror_to, Centre::parse(text)))
+        .with_change(Change::Reload),
+    Key::new(new_mirror::SITE_KEY, "auto", "NAME",
+        "The SITE of mirror.to, which no other gateway may have; auto is the host name",
+        |config, text| set(&mut config.mirror_to_site, new_mirror::parse_site(text)))
+        .with_flag("site")
         .with_change(Change::Reload),
     Key::new("super.users", "none", "USERS|none",
         "Users to whom no ACL applies, as in User:ada;User:bob",

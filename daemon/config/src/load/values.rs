@@ -141,7 +141,10 @@ impl Values {
                 format!("there already is a mirror {name}; change its `bootstrap` instead");
             return Err(refused(self.site_text.locate(reason)));
         }
-        let text = centre.mirror_table(None);
+        // An invalid name is reported with the other keys.
+        let site = self.by_key.get(new_mirror::SITE_KEY);
+        let site = site.and_then(|(text, _)| new_mirror::parse_site(text).ok()?);
+        let text = centre.mirror_table(site.as_deref());
         let table = DeTable::parse(&text).map_err(|error| refused(error.to_string()))?;
         let source = Source {
             origin: Origin::Key(&place),

@@ -21,10 +21,11 @@ pub fn check(proposed: &SiteText, trusted: &[&SiteText], directory: &Path) -> Re
             if !entry.values.iter().all(|path| is_inside(path, directory))
                 && !known.any(|known| is_same_use(known, section, &entry.key))
             {
+                let cause = describe_change(trusted, section, &entry.key).unwrap_or_default();
                 return Err(format!(
-                    "{}.{} in {}: applied settings can name only files in {} (site.files.dir), or \
-                     a file that the same destination already uses; put the file there on each \
-                     node, and write its full path",
+                    "{}.{} in {}: {cause}applied settings can name only files in {} \
+                     (site.files.dir), or a file that the same destination already uses; put the \
+                     file there on each node, and write its full path",
                     section.table,
                     entry.key,
                     entry.place,
@@ -66,15 +67,44 @@ pub(crate) fn is_inside(text: &str, directory: &Path) -> bool {
         && stays
 }
 
+/// Names the keys that keep a section from using the file that it has now.
+fn describe_change(trusted: &[&SiteText], proposed: &Section, file_key: &str) -> Option<String> {
+    let mut sections = trusted
+        .iter()
+        .filter_map(|text| text.section(proposed.table, proposed.name()));
+    let known = sections.find(|known| known.values(file_key) == proposed.values(file_key))?;
+    let changes = changed_keys(known, proposed, file_key)
+        .into_iter()
+        .map(|key| match proposed.entry(key) {
+            Some(_) => format!("{key} has changed"),
+            None => format!("{key} is missing"),
+        });
+    Some(format!(
+        "{}, which makes this another destination; if that is a mistake, start from `sluice site \
+         export`; otherwise, ",
+        Vec::from_iter(changes).join(" and ")
+    ))
+}
+
 fn is_same_use(known: &Section, proposed: &Section, file_key: &str) -> bool {
-    let entries = known.entries.iter().chain(&proposed.entries);
-    let mut deciding = entries.filter(|one| decides_recipient(&one.key, file_key));
     known.table == proposed.table
         && known.values(file_key) == proposed.values(file_key)
-        && deciding.all(|Entry { key, .. }| {
-            let (before, after) = (known.values(key), proposed.values(key));
-            before == after || key == "bootstrap" && after.iter().all(|one| before.contains(one))
-        })
+        && changed_keys(known, proposed, file_key).is_empty()
+}
+
+/// The keys by which the file under `file_key` would get another recipient.
+fn changed_keys<'a>(known: &'a Section, proposed: &'a Section, file_key: &str) -> Vec<&'a str> {
+    let mut keys = Vec::new();
+    for Entry { key, .. } in known.entries.iter().chain(&proposed.entries) {
+        let before = known.values(key);
+        let after = proposed.values(key);
+        let is_same = before == after
+            || key == "bootstrap" && after.iter().all(|address| before.contains(address));
+        if decides_recipient(key, file_key) && !is_same && !keys.contains(&key.as_str()) {
+            keys.push(key.as_str());
+        }
+    }
+    keys
 }
 
 /// Whether `key` has a say in who gets the contents of the file under `file_key`, or in how well

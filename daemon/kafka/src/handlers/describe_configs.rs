@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResult, DescribeConfigsSynonym,
@@ -51,7 +52,7 @@ async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
             Ok(configs) => (None, configs),
             Err(fault) => (Some(fault), Vec::new()),
         };
-        let clock = clock_corrections(&shard, &body).filter(|_| fault.is_none());
+        let unlisted = unlisted_config(&shard, &body).filter(|_| fault.is_none());
         DescribeConfigsResult {
             error_code: fault
                 .as_ref()
@@ -62,25 +63,32 @@ async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
             configs: configs
                 .into_iter()
                 .map(|config| told(config, &body))
-                .chain(clock)
+                .chain(unlisted)
                 .collect(),
         }
     });
     Box::pin(reply.send_results(&shard, results)).await;
 }
 
-/// The errors of the node's clock, by which `sluice consume` corrects the times of an export.
-fn clock_corrections<'a>(
+/// A fact for Sluice's own commands, which they request alone and by name.
+fn unlisted_config<'a>(
     shard: &Shard,
     request: &DescribeConfigsRequest<'_>,
 ) -> Option<DescribeConfigsResourceResult<'a>> {
     let [resource] = request.resources.as_slice() else {
         return None;
     };
-    let keys = resource.configuration_keys.as_deref()?;
-    matches!(keys, [key] if *key == CORRECTIONS_CONFIG).then(|| DescribeConfigsResourceResult {
-        name: CORRECTIONS_CONFIG.into(),
-        value: Some(shard.clock_status().corrections.to_text().into()),
+    let [key] = resource.configuration_keys.as_deref()? else {
+        return None;
+    };
+    let value = match &**key {
+        CORRECTIONS_CONFIG => shard.clock_status().corrections.to_text(),
+        PASSWORD_STORES_CONFIG => PasswordStores::of(shard.config()).to_text(),
+        _ => return None,
+    };
+    Some(DescribeConfigsResourceResult {
+        name: key.to_string().into(),
+        value: Some(value.into()),
         read_only: true,
         ..DescribeConfigsResourceResult::default()
     })

@@ -15,7 +15,7 @@ use crate::query::Query;
 use crate::range_plot::RangePlot;
 use crate::search::{Row, WHOLE_VALUE};
 use crate::series::{Line, Point, Series};
-use crate::units::{SECONDS_TIME, count};
+use crate::units::{SECONDS_TIME, count, records_noun};
 
 /// The width and the height of the SVG's coordinates.
 const SIZE: f64 = 1000.0;
@@ -165,7 +165,7 @@ fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<M
         figure.wide {
             figcaption {
                 @if field == WHOLE_VALUE { "The value" } @else { (shortened(field)) }
-                " in " (count(record_count)) " records"
+                " in " (count(record_count)) " " (records_noun(Some(record_count)))
                 span.legend.series { @for line in &lines { i { (line.name) } } }
             }
             div.chart {

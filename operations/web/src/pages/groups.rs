@@ -8,7 +8,7 @@ use super::{Context, REFRESH_SECONDS, badge, cell, empty, figure, table, topic_l
 use crate::display::shortened;
 use crate::limits::ROWS_MAX;
 use crate::query::link;
-use crate::units::{age, count};
+use crate::units::{age, count, records_noun};
 
 /// A group as its coordinator knows it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -111,7 +111,7 @@ pub fn detail(context: &Context, group: &Group) -> String {
         div #group data-live {
             div.heading { h1 { (shortened(&group.name)) " " (badge(&group.state)) } }
             dl.figures.cards {
-                (figure("Lag", &group.lag().map_or_else(|| "–".to_owned(), count), "records"))
+                (figure("Lag", &group.lag().map_or_else(|| "–".to_owned(), count), records_noun(group.lag())))
                 (figure("Members", &group.member_count.to_string(), ""))
                 (figure("Last commit", &group.last_commit(context.now_ms), ""))
             }

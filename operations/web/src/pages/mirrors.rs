@@ -11,7 +11,8 @@ use crate::limits::ROWS_MAX;
 use crate::units::{age, bytes};
 use crate::verdict::prose;
 
-/// The page. Each mirror is as in `GET /mirrors`, with its `month.bytes.max`.
+/// The page. Each mirror is as in `GET /mirrors`, with its `month.bytes.max`, and with
+/// the address of its `centre` if the user may see that.
 #[must_use]
 pub fn render(
     context: &Context,
@@ -26,7 +27,7 @@ pub fn render(
                     "A " code { "[[mirror]]" } " table in the configuration forwards topics to a central cluster."
                 }))
             }
-            @for (status, cap) in mirrors { (mirror(context, status, *cap)) }
+            @for (status, cap) in mirrors { (mirror(context, status, *cap, dead_letters)) }
             @if !dead_letters.is_empty() {
                 h2 { "Dead letters" }
                 (table(&["Topic", "#Records", "Last arrival"], &html! {
@@ -49,7 +50,17 @@ pub fn render(
     context.page("Mirrors", "Mirrors", REFRESH_SECONDS, &content)
 }
 
-fn mirror(context: &Context, status: &Value, cap: Option<u64>) -> Markup {
+fn mirror(
+    context: &Context,
+    status: &Value,
+    cap: Option<u64>,
+    dead_letters: &[TopicRow],
+) -> Markup {
+    let has_dead_letters = match dead_letters {
+        // The user may lack the right to see their topics.
+        [] => status.number("dead_letters") > Some(0),
+        topics => topics.iter().any(|topic| topic.offsets() > 0),
+    };
     let name = [("name", status.text("name"))];
     let last = match status
         .get("last_success_time_seconds")
@@ -76,9 +87,10 @@ fn mirror(context: &Context, status: &Value, cap: Option<u64>) -> Markup {
                     } @else {
                         (context.action("Pause", "pause-mirror", &name))
                     }
-                    (context.action("Retry dead letters", "retry-mirror", &name))
+                    @if has_dead_letters { (context.action("Retry dead letters", "retry-mirror", &name)) }
                 }
             }
+            @if !status.text("centre").is_empty() { p.note.address { "Centre: " (status.text("centre")) } }
             (fault(status))
             dl.figures {
                 (figure("Lag", &status.count("lag_records"), &status.bytes("lag_bytes")))

@@ -32,18 +32,38 @@ use crate::query::{Query, link};
 use crate::units;
 use crate::verdict::prose;
 
-const SECTIONS: [(&str, &str); 10] = [
-    ("Overview", "/"),
-    ("Topics", "/ui/topics"),
-    ("Groups", "/ui/groups"),
-    ("MQTT", "/ui/mqtt"),
-    ("Mirrors", "/ui/mirrors"),
-    ("Transforms", "/ui/transforms"),
-    ("Losses", "/ui/losses"),
-    ("Cluster", "/ui/cluster"),
-    ("Access", "/ui/users"),
-    ("Doctor", "/ui/doctor"),
+/// The name and path of each tab, and the feature without which it is hidden.
+const SECTIONS: [(&str, &str, Option<Feature>); 10] = [
+    ("Overview", "/", None),
+    ("Topics", "/ui/topics", None),
+    ("Groups", "/ui/groups", Some(Feature::Groups)),
+    ("MQTT", mqtt_topics::PATH, Some(Feature::Mqtt)),
+    ("Mirrors", "/ui/mirrors", Some(Feature::Mirrors)),
+    ("Transforms", "/ui/transforms", Some(Feature::Transforms)),
+    ("Losses", "/ui/losses", Some(Feature::Losses)),
+    ("Cluster", "/ui/cluster", Some(Feature::Cluster)),
+    ("Access", "/ui/users", Some(Feature::Access)),
+    ("Doctor", "/ui/doctor", None),
 ];
+
+/// What a site may not use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Consumer groups.
+    Groups,
+    /// MQTT listeners or bridges.
+    Mqtt,
+    /// Mirrors.
+    Mirrors,
+    /// Transforms.
+    Transforms,
+    /// The list of losses.
+    Losses,
+    /// More than one node.
+    Cluster,
+    /// Users and logins.
+    Access,
+}
 
 /// Seconds between two updates of most pages.
 const REFRESH_SECONDS: u32 = 5;
@@ -63,6 +83,10 @@ pub struct Context {
     pub may_act: bool,
     /// Whether other machines reach the listener without a login.
     pub is_open: bool,
+    /// `admin.remote.changes`
+    pub allows_remote_changes: bool,
+    /// The features whose tabs are hidden.
+    pub unused: Vec<Feature>,
     /// Nodes that did not respond, so that the page lacks their part.
     pub silent_nodes: Vec<i32>,
 }
@@ -100,12 +124,33 @@ impl Context {
                     footer {
                         "Sluice " (env!("CARGO_PKG_VERSION")) " · times are in " span.zone { "UTC" } " · "
                         a href="/metrics" { "metrics" }
-                        @if self.is_open { " · read-only: this listener has no login" }
+                        @if self.is_open && self.allows_remote_changes {
+                            " · anyone who reaches this port can change this gateway without a login, unless you set "
+                            code { "admin.remote.changes = false" }
+                        } @else if self.is_open {
+                            " · read-only: other machines cannot make changes through this port"
+                        }
                     }
                 }
             }
         };
         page.into_string()
+    }
+
+    /// The name and path of each tab in use, and of the current one.
+    fn tabs(&self, current: &str) -> Vec<(&'static str, &'static str)> {
+        let mut tabs = Vec::new();
+        for (name, path, feature) in SECTIONS {
+            if name != current && feature.is_some_and(|feature| self.unused.contains(&feature)) {
+                continue;
+            }
+            // A listener without a login shows no topic tree.
+            match self.is_open && feature == Some(Feature::Mqtt) {
+                true => tabs.push((name, "/ui/mqtt")),
+                false => tabs.push((name, path)),
+            }
+        }
+        tabs
     }
 
     fn header(&self, section: &str) -> Markup {
@@ -117,7 +162,7 @@ impl Context {
                     span { (self.host) @if let Some(node) = self.node { " · node " (node) } }
                 }
                 nav aria-label="Sections" {
-                    @for (name, path) in SECTIONS {
+                    @for (name, path) in self.tabs(section) {
                         a href=(path) aria-current=[(name == section).then_some("page")] { (name) }
                     }
                 }
@@ -233,7 +278,7 @@ fn badge(state: &str) -> Markup {
     let colour = match state {
         "ok" | "up" | "running" | "Stable" | "in sync" | "connected" | "allow" => "ok",
         "failed" | "down" | "stalled" | "no leader" | "deny" => "failed",
-        "idle" | "skipped" | "Empty" => "plain",
+        "idle" | "skipped" | "note" | "Empty" => "plain",
         _ => "warning",
     };
     html! { span class={ "badge " (colour) } { (state) } }
@@ -250,12 +295,12 @@ fn topic_link(topic: &str) -> Markup {
 /// The worst first.
 fn findings(findings: &[Finding]) -> Markup {
     let mut sorted = Vec::from_iter(findings);
-    sorted.stable_sort_by_key(|one| std::cmp::Reverse(one.status));
+    sorted.stable_sort_by_key(|one| std::cmp::Reverse((one.status, one.is_note())));
     html! {
         ul.findings {
             @for one in sorted {
                 li {
-                    (badge(one.status.word()))
+                    (badge(if one.is_note() { "note" } else { one.status.word() }))
                     b { (one.name) }
                     span {
                         (prose(&one.detail))

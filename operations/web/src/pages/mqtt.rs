@@ -47,11 +47,16 @@ pub fn render(
         status.count("publishes_dropped"),
         status.count("publishes_refused")
     );
+    // The list also has failed handshakes and other protocols, which the counter lacks.
+    let logins = match status.number("logins_refused") {
+        Some(number @ 1..) if refused.is_empty() => format!("refused logins: {}", count(number)),
+        Some(_) | None => "connected".to_owned(),
+    };
     let content = html! {
         (mqtt_topics::heading("/ui/mqtt"))
         div #figures data-live {
             dl.figures.cards {
-                (figure("Clients", &status.count("connections"), &format!("refused logins: {}", status.count("logins_refused"))))
+                (figure("Clients", &status.count("connections"), &logins))
                 (figure("Published", &super::or_unknown(published.map(count)), &lost))
                 (figure("Delivered", &status.count("deliveries"), "since the start"))
                 (figure("Sessions", &status.count("sessions"), "persistent"))

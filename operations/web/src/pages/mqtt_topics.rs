@@ -13,7 +13,7 @@ use crate::mqtt_tree::{Report, TopicRow, age_text};
 use crate::query::Query;
 use crate::units::count;
 
-const PATH: &str = "/ui/mqtt/topics";
+pub(super) const PATH: &str = "/ui/mqtt/topics";
 
 /// Levels that the style sheet indents.
 const DEPTH_MAX: usize = 8;
@@ -26,7 +26,7 @@ pub(super) fn heading(current: &str) -> Markup {
         div.heading {
             h1 { "MQTT" }
             nav.tabs aria-label="MQTT" {
-                @for (path, name) in [("/ui/mqtt", "Clients"), (PATH, "Topic tree")] {
+                @for (path, name) in [(PATH, "Topic tree"), ("/ui/mqtt", "Clients")] {
                     a href=(path) aria-current=[(path == current).then_some("page")] { (name) }
                 }
             }

@@ -3,6 +3,7 @@
 use health::Finding;
 use health::disk::Disk;
 use health::mqtt::Sensors;
+use health::text::size;
 use health::wear::{Life, life_text};
 use maud::{Markup, html};
 use serde_json::Value;
@@ -10,7 +11,7 @@ use serde_json::Value;
 use super::{Context, Fields, REFRESH_SECONDS, figure, findings};
 use crate::history::{History, Intake, Link, Point, Share};
 use crate::plot::{Plot, round_up};
-use crate::units::{bytes, duration, rounded, short};
+use crate::units::{bytes, duration, records_noun, rounded, short};
 use crate::verdict::banner;
 
 /// The time axis grows in these steps, in seconds, until the history covers the hour or the day.
@@ -31,6 +32,8 @@ pub struct Overview {
     pub intake: Intake,
     /// Of this node.
     pub disk: Disk,
+    /// Of its file system, as in the check `free space`.
+    pub free_bytes: u64,
     /// Of this node, if it is on flash.
     pub flash: Option<Life>,
     /// Of all nodes; `None` if they could not be counted in time.
@@ -94,14 +97,17 @@ fn figures(overview: &Overview) -> Markup {
         ..
     } = overview;
     let lasts = disk.lasts_seconds(intake.bytes_per_second).map(duration);
-    let remaining = bytes(disk.remaining_bytes() as f64);
+    let space = match disk.limit_bytes() {
+        Some(limit) => format!("with a limit of {}", size(limit)),
+        None => format!("with {} free", size(overview.free_bytes)),
+    };
     let lasts_remark = match (disk.tier, mirrors.is_empty()) {
         (Some(tier), _) => {
             let remote = bytes(tier.remote_bytes as f64);
-            format!("{remaining} left, if uploads stop; {remote} in the bucket")
+            format!("{space}, if uploads stop; {remote} in the bucket")
         }
-        (None, true) => format!("{remaining} left, if nothing is deleted"),
-        (None, false) => format!("{remaining} left, if the link stays down"),
+        (None, true) => format!("{space}, if nothing is deleted"),
+        (None, false) => format!("{space}, if the link stays down"),
     };
     let per_day = format!("{} a day", bytes(intake.bytes_per_second * 86_400.0));
     html! {
@@ -180,8 +186,9 @@ fn backlog(mirrors: &[(Value, Option<u64>)]) -> Markup {
     };
     let mut remark = match (lag, all("oldest_unmirrored_age_seconds").flatten().max()) {
         (0, _) => "no record is waiting".to_owned(),
+        (1, Some(age)) => format!("record, {} old", duration(age as f64)),
         (_, Some(age)) => format!("records, the oldest {} old", duration(age as f64)),
-        (_, None) => "records".to_owned(),
+        (_, None) => records_noun(Some(lag)).to_owned(),
     };
     for (name, fate) in [("missing_records", "lost"), ("dead_letters", "refused")] {
         if let count @ 1.. = all(name).flatten().sum::<u64>() {
@@ -228,10 +235,6 @@ impl Period {
             counters.flush_microseconds as f64 / 1000.0 / counters.flushes.max(1) as f64
         };
         let memory = format!("of {}", bytes(overview.memory_bytes as f64));
-        let free = format!(
-            "of logs, {} left",
-            bytes(overview.disk.remaining_bytes() as f64)
-        );
         let total =
             |one: &Point| Share::total(&overview.shares, self.end - one.end + one.seconds / 2.0);
         // These end with the figures of their cards.
@@ -240,6 +243,7 @@ impl Period {
             .iter()
             .map(|(one, _)| one.number("lag_records"))
             .sum();
+        let lag_noun = records_noun(lag);
         let lag = lag.map(|lag| (lag as f64, crate::units::count(lag)));
         let rate = overview.intake.records_per_second;
         // An interval without a flush has no flush time.
@@ -252,11 +256,11 @@ impl Period {
         let flushed = Self { points, ..*self };
         html! {
             (self.line("Records in", "a second", short, |one| total(one).0, Some((rate, short(rate)))))
-            (self.line("Not yet at the centre", "records", short, |one| total(one).1 as f64, lag))
+            (self.line("Not yet at the centre", lag_noun, short, |one| total(one).1 as f64, lag))
             (self.link(!overview.mirrors.is_empty(), |one| total(one).2))
             (flushed.line("Flush time", "on average", |ms| format!("{} ms", rounded(ms)), flush, None))
             (self.line("Memory", &memory, bytes, |one| one.gauges.memory_bytes as f64, None))
-            (self.line("Disk", &free, bytes, |one| one.gauges.disk_bytes as f64, None))
+            (self.line("Disk", "of logs", bytes, |one| one.gauges.disk_bytes as f64, None))
         }
     }
 

@@ -9,7 +9,7 @@ use super::{
 use crate::display::shortened;
 use crate::limits::ROWS_MAX;
 use crate::query::link;
-use crate::units::FULL_TIME;
+use crate::units::{FULL_TIME, records_noun};
 
 /// The list, from the JSON of `GET /transforms`.
 #[must_use]
@@ -54,9 +54,9 @@ fn transform(context: &Context, status: &Value) -> Markup {
                 p.banner.warning { (shortened(status.text("fault"))) }
             }
             dl.figures {
-                (figure("Read", &status.count("read_records"), "records"))
-                (figure("Written", &status.count("written_records"), "records"))
-                (figure("Lag", &status.count("lag_records"), "records"))
+                (figure("Read", &status.count("read_records"), records_noun(status.number("read_records"))))
+                (figure("Written", &status.count("written_records"), records_noun(status.number("written_records"))))
+                (figure("Lag", &status.count("lag_records"), records_noun(status.number("lag_records"))))
                 (figure("Dead letters", &status.count("dead_letters"), &format!("{} failures", status.count("failures"))))
                 (figure("Memory", &status.bytes("instance_memory_bytes"), "of its instances"))
             }

@@ -61,6 +61,16 @@ const TEXT_COLUMNS: &[&str] = &[
     "PROBLEM",
 ];
 
+/// The text leaves these out while no gateway has a value.
+const OPTIONAL_COLUMNS: &[&str] = &[
+    "WRITTEN/DAY",
+    "FLASH-LIFE",
+    "SETTINGS",
+    "RENEWAL",
+    "EXPIRY",
+    "PROBLEM",
+];
+
 const JSON_COLUMNS: &[&str] = &[
     "site",
     "node",
@@ -169,7 +179,9 @@ impl StatusArguments {
         let mut cluster = self.options.connect()?;
         if !fleet.read(&mut cluster, topic)? {
             complain(format_args!(
-                "topic {topic} does not exist; set status.interval in the [[mirror]] of a gateway"
+                "topic {topic} does not exist here; on a gateway, name the centre with --brokers \
+                 HOST:PORT; if this is the centre, set status.interval in the [[mirror]] of a \
+                 gateway"
             ));
         }
         if fleet.skipped_records > 0 {
@@ -179,7 +191,8 @@ impl StatusArguments {
             ));
         }
         let (now_ms, is_text) = (now_ms(), self.options.output == Format::Text);
-        let mut table = Table::new(if is_text { TEXT_COLUMNS } else { JSON_COLUMNS });
+        let mut table = Table::new(if is_text { TEXT_COLUMNS } else { JSON_COLUMNS })
+            .hiding_zeros(OPTIONAL_COLUMNS);
         let gateways = fleet.worst_first(now_ms);
         let sent = SentBundles::read(&mut cluster, &gateways, now_ms);
         for gateway in &gateways {
@@ -215,7 +228,7 @@ fn text_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
         json!(gateway.written_bytes_per_day().map(rounded)),
         json!(gateway.flash_life_seconds().map(health::wear::life_text)),
         json!(gateway.settings()),
-        json!(sent.describe(gateway)),
+        json!(sent.describe_if_used(gateway)),
         json!(
             expiry(gateway)
                 .as_deref()

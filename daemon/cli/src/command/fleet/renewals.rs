@@ -87,7 +87,13 @@ impl SentBundles {
         Ok(denied)
     }
 
-    /// The column `RENEWAL`.
+    /// The column `RENEWAL`, which is empty for a site that takes no orders.
+    pub(super) fn describe_if_used(&self, gateway: &Gateway) -> Option<String> {
+        let phase = gateway.renewal.as_ref().map(|status| status.state);
+        (phase != Some(Phase::NoOrders)).then(|| self.describe(gateway))
+    }
+
+    /// The field `renewal`.
     pub(super) fn describe(&self, gateway: &Gateway) -> String {
         if let Some(reason) = Status::obstacle(gateway.renewal.as_ref()) {
             return format!("cannot: {reason}");

@@ -27,7 +27,7 @@ use security::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDC
 use security::limits::ITERATIONS;
 
 use super::failed;
-use crate::client::connection::start_advice;
+use super::trial::with_own_flags;
 use crate::client::error::check;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::login::Login;
@@ -100,7 +100,7 @@ impl Account {
             secret::read_existing(&format!("Password of {administrator} at the centre: "))
                 .map_err(|error| CommandError::Usage(error.to_string()))?;
         let unchanged = |error: ClientError| {
-            let reason = with_own_flags(&error);
+            let reason = with_own_flags(&error, "--centre-admin");
             failed(format!(
                 "--centre-admin {administrator}: {reason}; nothing was changed"
             ))
@@ -368,16 +368,6 @@ fn once_propagated<T>(
             result => return result,
         }
     }
-}
-
-/// The client's advice is for a local broker, and names the login flags of other commands.
-fn with_own_flags(error: &ClientError) -> String {
-    error
-        .to_string()
-        .replace(start_advice(), "; check --centre")
-        .replace("add --tls or --tls-ca", "leave out --centre-plaintext")
-        .replace("--tls-", "--centre-")
-        .replace("--username", "--centre-admin")
 }
 
 fn status_topic_request(name: &str) -> CreateTopicsRequest<'_> {

@@ -6,6 +6,7 @@ use clap::Args;
 use config::bundle::plan::Plan;
 use config::bundle::theft;
 use config::load::check_contents;
+use config::mirror::MirrorConfig;
 use config::mirror_text::MirrorText;
 use config::new_mirror::{Centre, NAME};
 use config::security::{client_tls, random_bytes, read_password};
@@ -16,9 +17,11 @@ use fleet::bundle::{
     Bundle, CENTRE_AUTHORITY, CENTRE_CERTIFICATE, CENTRE_KEY, CENTRE_PASSWORD, FILE_BYTES_MAX,
     MIRROR, installed,
 };
+use rustls::ClientConfig;
 use serde_json::json;
 
 use super::account::{Account, Creation};
+use super::trial;
 use crate::command::client::CommandError;
 use crate::command::{complain, path_parser, secret};
 
@@ -38,6 +41,8 @@ const FILE_KEYS: [(&str, &str); 4] = [
     ("ssl.certificate.location", CENTRE_CERTIFICATE),
     ("ssl.key.location", CENTRE_KEY),
 ];
+
+const USUAL_MECHANISM: &str = "SCRAM-SHA-256";
 
 const TLS_FLAGS: [&str; 3] = ["--centre-ca", "--centre-certificate", "--centre-key"];
 
@@ -94,12 +99,13 @@ fn default_mechanism(bootstrap: &str) -> &'static str {
     let services = [
         (".confluent.cloud:", "PLAIN"),
         (".servicebus.windows.net:", "PLAIN"),
+        (".cloud.goog:", "PLAIN"),
         (".amazonaws.com:9096", "SCRAM-SHA-512"),
         (".amazonaws.com:9196", "SCRAM-SHA-512"),
     ];
     let bootstrap = bootstrap.to_ascii_lowercase();
     let service = services.iter().find(|(end, _)| bootstrap.contains(end));
-    service.map_or("SCRAM-SHA-256", |(_, mechanism)| mechanism)
+    service.map_or(USUAL_MECHANISM, |(_, mechanism)| mechanism)
 }
 
 /// A JSON string is a TOML string.
@@ -146,6 +152,11 @@ impl CentreArguments {
         let mut named = self.tls_files()?;
         self.set_protocol(&mut mirror, !named.0.is_empty());
         let mechanism = default_mechanism(self.centre.as_deref().unwrap_or(&text));
+        // The default for a mistyped address would not work at the hosted service that was meant.
+        let had_default = mirror.get("sasl.mechanism").as_deref() == Some(default_mechanism(&text));
+        if self.centre.is_some() && had_default && mechanism != USUAL_MECHANISM {
+            mirror.set("sasl.mechanism", &quoted(mechanism));
+        }
         self.set_login(&mut mirror, site, mechanism)?;
         // Whoever has the password of the previous user must not get the new one too.
         let is_of_other_user = theft::username(last) != mirror.get("sasl.username")
@@ -244,7 +255,29 @@ impl CentreArguments {
         account.log_in(administrator, plan).map(Some)
     }
 
+    /// Tries what the flags have changed, unless `--centre-admin` has done so.
+    pub(super) fn try_connection(&self, files: &Bundle, stored: impl Fn(&str) -> PathBuf) {
+        if *self == Self::default() || self.centre_admin.is_some() {
+            return;
+        }
+        // The mirror may name files that only the gateways have.
+        if let Ok((mirror, tls)) = self.load_mirror(files, stored) {
+            trial::run(&mirror, tls, stored_password(files));
+        }
+    }
+
     fn account(&self, files: &Bundle, stored: impl Fn(&str) -> PathBuf) -> Result<Account, String> {
+        let (mirror, tls) = self.load_mirror(files, stored)?;
+        let password = stored_password(files).ok_or("centre.password is empty")?;
+        Account::new(mirror, tls, password)
+    }
+
+    /// The mirror in `files`, and its TLS settings for this machine.
+    fn load_mirror(
+        &self,
+        files: &Bundle,
+        stored: impl Fn(&str) -> PathBuf,
+    ) -> Result<(MirrorConfig, Option<ClientConfig>), String> {
         let text = files.get(MIRROR).unwrap_or_default();
         let config = check_contents(&[(stored(MIRROR), text.into())]);
         let mirrors = config.map_err(|error| error.to_string())?.mirrors;
@@ -274,13 +307,7 @@ impl CentreArguments {
         let tls = has_tls
             .then(|| client_tls(&tls_files, TLS_FLAGS))
             .transpose()?;
-        let password = files.get(CENTRE_PASSWORD).map(text_file::password);
-        let password = password.filter(|password| !password.is_empty());
-        Account::new(
-            mirror.clone(),
-            tls,
-            password.ok_or("centre.password is empty")?,
-        )
+        Ok((mirror.clone(), tls))
     }
 
     fn tls_files(&self) -> Result<Bundle, String> {
@@ -319,6 +346,11 @@ impl CentreArguments {
     }
 }
 
+fn stored_password(files: &Bundle) -> Option<&str> {
+    let password = files.get(CENTRE_PASSWORD).map(text_file::password);
+    password.filter(|password| !password.is_empty())
+}
+
 /// A line with 32 random bytes in hexadecimal.
 pub(super) fn random_secret() -> Result<String, String> {
     Ok(random_bytes()?.map(|byte| format!("{byte:02x}")).concat() + "\n")
@@ -328,4 +360,43 @@ pub(super) fn random_secret() -> Result<String, String> {
 pub(super) fn read_text(file: &Path) -> Result<String, String> {
     let text = text_file::open(file).and_then(|opened| text_file::read(opened, FILE_BYTES_MAX));
     text.map_err(|reason| format!("{}: {reason}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Bundle, CentreArguments, MIRROR, bootstrap};
+
+    #[test]
+    fn the_default_login_is_that_of_the_hosted_service_also_after_a_correction() {
+        for (centre, mechanism) in [
+            ("pkc-1.eu-west-1.aws.confluent.cloud:9092", "PLAIN"),
+            ("plants.servicebus.windows.net:9093", "PLAIN"),
+            (
+                "bootstrap.a.us-east1.managedkafka.b.cloud.goog:9092",
+                "PLAIN",
+            ),
+            (
+                "b-1.plants.c2.kafka.eu-west-1.amazonaws.com:9096",
+                "SCRAM-SHA-512",
+            ),
+            ("ec2-192-0-2-1.compute.amazonaws.com:9093", "SCRAM-SHA-256"),
+        ] {
+            for addresses in [&[centre][..], &["mistyped:9092", centre]] {
+                let mut files = Bundle::default();
+                for address in addresses {
+                    let flags = CentreArguments {
+                        centre: Some(bootstrap(address).unwrap()),
+                        centre_admin: Some("admin".to_owned()),
+                        ..CentreArguments::default()
+                    };
+                    flags.apply("plant", &files.clone(), &mut files).unwrap();
+                }
+                let text = files.get(MIRROR).unwrap();
+                assert!(
+                    text.contains(&format!("mechanism = \"{mechanism}\"")),
+                    "{text}"
+                );
+            }
+        }
+    }
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::bundle::fit::sets_disk_limit;
+use config::bundle::fit::Overrides;
 use config::bundle::plan::{self, Node, Plan};
 use config::bundle::theft;
 use config::fleet::public_keys;
@@ -56,7 +56,7 @@ pub struct InitArguments {
     /// The site's directory, created if it does not exist; its name is the site's
     #[arg(value_parser = path_parser())]
     directory: PathBuf,
-    /// The gateways, comma separated
+    /// Add or update these gateways, comma separated. To rename one, also --remove its old name
     #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = Node::parse)]
     nodes: Vec<Node>,
     /// A third voter for two gateways, which serves no clients
@@ -85,6 +85,7 @@ impl InitArguments {
         let last = last.map_or_else(|| shared.clone(), |(bundle, _)| bundle);
         self.note_theft(&mut plan, &last)
             .map_err(CommandError::Usage)?;
+        let rename_note = self.rename_note(&plan);
         let changed = plan.change(&self.remove, &self.nodes, self.witness.as_ref());
         changed.map_err(CommandError::Usage)?;
         if !self.fleet_key.is_empty() {
@@ -106,7 +107,7 @@ impl InitArguments {
         plan.previous_users.splice(..0, theft::username(&last));
         plan.previous_users
             .retain(|user| Some(user) != theft::username(&shared).as_ref());
-        let has_disk_limit = self
+        let overrides = self
             .check(&mut plan, &shared)
             .map_err(CommandError::Usage)?;
         let account = self
@@ -117,18 +118,35 @@ impl InitArguments {
             self.replace_stolen_secrets(&plan).map_err(failed)?;
         }
         plan.serial = now_ms().unsigned_abs().max(plan.serial.saturating_add(1));
-        self.write(&plan, &shared, has_disk_limit).map_err(failed)?;
+        self.write(&plan, &shared, overrides).map_err(failed)?;
         let created = account.map_or(Ok(()), Creation::run);
         // The steps after a theft are shown in any case, because a repetition has no --stolen.
         if created.is_err() && self.stolen.is_empty() {
             return created;
         }
+        self.centre
+            .try_connection(&shared, |name| self.stored(name));
         show(self.summary(&plan, &shared, is_new));
         match self.stolen.is_empty() {
             true => show(self.next_steps(&plan)),
             false => show(self.steps_after_theft(&plan, &last, &shared)),
         }
+        rename_note.into_iter().for_each(complain);
         created
+    }
+
+    fn rename_note(&self, plan: &Plan) -> Option<String> {
+        let (old, new) = plan.possible_rename(&self.nodes)?;
+        (self.remove.is_empty() && self.witness.is_none()).then(|| {
+            format!(
+                "--nodes only adds, so {old} and {new} are now two machines of a cluster. If you \
+                 meant to rename {old}, install no bundle yet, and run `sluice site init {} \
+                 --nodes {new} --remove {old}`",
+                self.directory.display(),
+                old = old.name,
+                new = new.name,
+            )
+        })
     }
 
     /// The list of stolen nodes belongs to one change of the cluster secret.
@@ -252,6 +270,7 @@ impl InitArguments {
             return Ok(Plan {
                 name: name.to_owned(),
                 limits_disk: true,
+                restricts_admin: true,
                 ..Plan::default()
             });
         };
@@ -288,17 +307,17 @@ impl InitArguments {
     }
 
     /// Loads the configuration of each node, and adds its login at the centre to the plan. Returns
-    /// whether the shared files bound the disk.
-    fn check(&self, plan: &mut Plan, shared: &Bundle) -> Result<bool, String> {
+    /// the defaults that the shared files replace.
+    fn check(&self, plan: &mut Plan, shared: &Bundle) -> Result<Overrides, String> {
         let mut login = None;
-        let mut has_disk_limit = false;
+        let mut overrides = None;
         let file = |name| Some((self.stored(name), shared.0.get(name)?.clone().into_bytes()));
         for node in plan.nodes() {
             let mut files: Vec<_> = [MIRROR, SETTINGS].into_iter().filter_map(file).collect();
             let own = self.bundle_file(&node.name).join(NODE);
-            files.push((own, plan.configuration(node, true).into_bytes()));
+            files.push((own, plan.configuration(node, Overrides::ALL).into_bytes()));
             let config = check_contents(&files).map_err(|error| error.to_string())?;
-            has_disk_limit |= sets_disk_limit(&files);
+            overrides.get_or_insert_with(|| Overrides::of(&files));
             let first_mirror = config.mirrors.first().map(|mirror| &mirror.name);
             if let Some(mirror) = config.fleet.mirror.as_ref().or(first_mirror) {
                 login = login_fingerprint(&config.site_text, mirror);
@@ -307,10 +326,10 @@ impl InitArguments {
         if let Some(login) = login.filter(|login| !plan.logins.contains(login)) {
             plan.logins.push(login);
         }
-        Ok(has_disk_limit)
+        Ok(overrides.unwrap_or_default())
     }
 
-    fn write(&self, plan: &Plan, shared: &Bundle, has_disk_limit: bool) -> Result<(), String> {
+    fn write(&self, plan: &Plan, shared: &Bundle, overrides: Overrides) -> Result<(), String> {
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.directory);
         created.map_err(|error| format!("{}: {error}", self.directory.display()))?;
@@ -337,9 +356,7 @@ impl InitArguments {
                 stolen: plan.stolen.clone(),
             };
             bundle.0.insert(MANIFEST, manifest.encode());
-            bundle
-                .0
-                .insert(NODE, plan.configuration(node, has_disk_limit));
+            bundle.0.insert(NODE, plan.configuration(node, overrides));
             bundle
                 .0
                 .extend(secret.clone().map(|secret| (SECRET, secret)));
@@ -443,7 +460,7 @@ impl InitArguments {
         if plan.nodes().count() == 2 {
             lines.push("Two gateways fail over by themselves only with --witness.".to_owned());
         }
-        if !self.remove.is_empty() {
+        if !self.remove.is_empty() && plan.is_cluster {
             lines
                 .push("A node leaves the running cluster with `sluice cluster remove`.".to_owned());
         }

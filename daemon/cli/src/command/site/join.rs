@@ -11,14 +11,15 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::bundle::fit::{adapt, files_with, load_with, overridden};
+use config::bundle::fit::{adapt, awaits_former_name, files_with, load_with, overridden};
 use config::bundle::plan::Node;
 use config::bundle::{INSTALLATION, new_installation};
 use config::load::check_contents;
 use config::value::printable;
 use config::{Config, machine_name, text_file};
 use fleet::bundle::{
-    ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MANIFEST, Manifest, SECRET, is_secret,
+    ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MANIFEST, MIRROR, Manifest, NODE,
+    SECRET, SETTINGS, is_secret,
 };
 use fleet::renewal::Renewals;
 use runtime::data_directory::{DataDirectoryError, inspect, read_renewal};
@@ -36,6 +37,9 @@ Examples:
   sudo sluice site join gw1.tar
   ssh gw2 sudo sluice site join - < plant-7/gw2.tar
   sudo sluice site join plant-7/gw3.tar --root /mnt/card";
+
+const ALREADY_CLUSTERED: &str = "it is for a single gateway, and this machine is in a cluster; if \
+    it is the last node, set `cluster` to true in the site's site.json and make new bundles";
 
 /// Arguments of `sluice site join`.
 #[derive(Debug, Args)]
@@ -87,6 +91,9 @@ impl JoinArguments {
     }
 
     fn read(&self) -> Result<(Bundle, Manifest), String> {
+        if self.bundle.is_dir() {
+            return Err(describe_directory(&self.bundle));
+        }
         let bytes = match self.bundle == Path::new("-") {
             true => text_file::read_bytes(io::stdin().lock(), ARCHIVE_BYTES_MAX),
             false => text_file::read_bytes(text_file::open(&self.bundle)?, ARCHIVE_BYTES_MAX),
@@ -104,7 +111,7 @@ impl JoinArguments {
         let config = load_with(bundle, &directory)?;
         let inspected = inspect(&self.path(&config.data_dir), config.directory_owner());
         if matches!(inspected, Err(DataDirectoryError::Clustered { .. })) {
-            return Err("it is for a single gateway, and this machine is in a cluster".to_owned());
+            return Err(ALREADY_CLUSTERED.to_owned());
         }
         if !self.keep_records {
             let machine = Machine {
@@ -141,6 +148,7 @@ impl JoinArguments {
                 directory.join(AUTHORITY).display()
             ));
         }
+        check_renamed(&directory, &node, &config)?;
         if self.root.is_some() || is_this_machine(&node) {
             return Ok(config);
         }
@@ -191,6 +199,48 @@ impl JoinArguments {
         stale.try_for_each(|name| remove_if_present(&directory.join(name)))?;
         tls::write(&directory.join(INSTALLATION), &new_installation(), 0o644)
     }
+}
+
+/// The error for a directory in place of a bundle.
+fn describe_directory(directory: &Path) -> String {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let files = entries.map(|entry| entry.path());
+    let bundles = files.filter(|file| file.extension().is_some_and(|ending| ending == "tar"));
+    let bundles = bundles.map(|file| file.display().to_string());
+    format!(
+        "this is a directory, so name this machine's bundle; {}",
+        config::hint::choices("bundles", bundles)
+    )
+}
+
+/// Refuses to make a cluster of a machine and its own former name.
+fn check_renamed(directory: &Path, node: &Node, config: &Config) -> Result<(), String> {
+    match installed_node(directory) {
+        Some((old, old_config)) if awaits_former_name((&old, &old_config), (node, config)) => {
+            Err(format!(
+                "this machine is installed as {old}, which the bundle expects as another machine \
+                 of a cluster; to rename it, run `sluice site init DIRECTORY --nodes {new} \
+                 --remove {old}` and install the new bundle; if this is a copy of the card of \
+                 {old}, add --force",
+                old = old.name,
+                new = node.name,
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The node of the installed bundle, with its configuration.
+fn installed_node(directory: &Path) -> Option<(Node, Config)> {
+    let manifest = Manifest::decode(&fs::read_to_string(directory.join(MANIFEST)).ok()?)?;
+    let mut installed = Bundle::default();
+    for name in [MIRROR, SETTINGS, NODE] {
+        if let Ok(text) = fs::read_to_string(directory.join(name)) {
+            installed.0.insert(name, text);
+        }
+    }
+    let config = check_contents(&installed.configuration(directory)).ok()?;
+    Some((Node::parse(&manifest.node).ok()?, config))
 }
 
 /// Whether a renewal has already given the machine the cluster secret of this bundle.

@@ -11,6 +11,7 @@ mod previous;
 mod routes;
 mod service;
 mod settings;
+mod trial;
 mod used_image;
 
 use clap::Subcommand;

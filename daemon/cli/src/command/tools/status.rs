@@ -1,4 +1,4 @@
-//! `sluice status`: one screen that says whether a running broker is well.
+//! `sluice status`: says whether a running broker is well.
 
 use clap::Args;
 use config::value::printable;
@@ -15,9 +15,6 @@ use crate::command::fit;
 use crate::command::output::Format;
 
 const COLUMNS: usize = 100;
-
-/// Lines below the heading; with it and a shell prompt they fit a terminal of 24.
-const LINES_MAX: usize = 21;
 
 const EXAMPLES: &str = "\
 Exits with 0 if all is well, and with 1 otherwise.
@@ -104,19 +101,14 @@ fn heading(broker: Option<&Snapshot>, checks: &[Finding]) -> String {
     line.chars().take(COLUMNS).collect()
 }
 
-/// The worst findings come first. Only those that need no attention may be left out.
+/// The worst findings come first.
 fn screen(heading: &str, checks: &[Finding]) -> String {
     let mut sorted: Vec<&Finding> = checks.iter().collect();
     sorted.stable_sort_by_key(|check| std::cmp::Reverse(check.status));
     let name_width = check::name_width(checks);
     let mut lines = Vec::new();
-    for (index, check) in sorted.iter().enumerate() {
-        let wrapped = wrap(&check::label(check, name_width), &check::text(check));
-        if !check.needs_attention() && lines.len() + wrapped.len() >= LINES_MAX {
-            lines.push(format!("{} more with --output json", sorted.len() - index));
-            break;
-        }
-        lines.extend(wrapped);
+    for check in sorted {
+        lines.extend(wrap(&check::label(check, name_width), &check::text(check)));
     }
     format!("{heading}\n\n{}\n", lines.join("\n"))
 }
@@ -148,17 +140,16 @@ mod tests {
     }
 
     #[test]
-    fn many_long_findings_fit_one_screen_with_the_worst_first() {
+    fn many_long_findings_are_all_shown_with_the_worst_first() {
         let long = format!("{} {}", "word ".repeat(30), "ü".repeat(300));
         let mut checks = vec![Finding::ok("mirror with-a-long-name", &long); 40];
         checks.push(Finding::failed("storage", "halted"));
         let text = screen("NOT WELL.", &checks);
-        assert!(text.lines().count() <= 23, "{text}");
+        assert_eq!(text.matches("with-a-long-name").count(), 40, "{text}");
         assert!(
             text.lines().all(|line| line.chars().count() <= 100),
             "{text}"
         );
         assert!(text.lines().nth(2).unwrap().starts_with("failed   storage"));
-        assert!(text.ends_with(" more with --output json\n"), "{text}");
     }
 }
