@@ -58,8 +58,8 @@ def test_an_unattended_upgrade_and_its_rollback_keep_the_file(gateway, edit):
         assert gateway.run(f"cat {FILE}") == f"# released\n{edit}"
 
 
-def test_only_the_first_installation_writes_the_file_and_only_a_purge_removes_it(gateway):
+def test_an_installation_writes_a_missing_file_and_only_a_purge_removes_it(gateway):
     gateway.run("dpkg -i 0.5.deb; sluice config check; dpkg --remove sluice")
     assert gateway.run(f"cat {FILE}") == PACKAGED
     gateway.run("dpkg --purge sluice; test ! -e /etc/sluice")
-    gateway.run(f"dpkg -i 0.5.deb; rm {FILE}; dpkg -i 0.5.deb; test ! -e {FILE}")
+    gateway.run(f"dpkg -i 0.5.deb; dpkg -r sluice; rm {FILE}; dpkg -i 0.5.deb; test -s {FILE}")
