@@ -69,15 +69,12 @@ impl Denial {
             Some(name) => format!("user {name}"),
             None => "the user of the mirror's certificate or token".to_owned(),
         };
-        if let Some(cluster_rights) = cluster_rights {
-            return format!(
-                "at the centre, {user} needs `{rights}` on topic {topic}, and with Kafka before \
-                 2.8 also {cluster_rights} on the cluster"
-            );
-        }
+        let on_cluster = cluster_rights.as_ref().map_or_else(String::new, |rights| {
+            format!(", and with Kafka before 2.8 also {rights} on the cluster")
+        });
         format!(
-            "at the centre, grant `{rights}` on topic {topic} to {user}; `sluice doctor` tries all \
-             rights that the mirror needs"
+            "at the centre, grant `{rights}` on topic {topic} to {user}{on_cluster}; `sluice \
+             doctor` tries all rights that the mirror needs"
         )
     }
 }
