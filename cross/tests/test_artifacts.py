@@ -81,6 +81,13 @@ def test_the_sbom_is_valid_and_describes_the_binary(target):
     assert not {"rdkafka", "serde_derive", "windows-sys"} & names
 
 
+@pytest.mark.parametrize("target", [one for one in TARGETS if one != "x86-64"])
+def test_an_arm_binary_is_aligned_for_large_pages(target, tmp_path):
+    (tmp_path / "sluice").write_bytes(binary_of(target))
+    lines = run("readelf", "--program-headers", "--wide", tmp_path / "sluice").splitlines()
+    assert {line.split()[-1] for line in lines if " LOAD " in line} == {"0x10000"}
+
+
 @static_targets
 def test_the_image_holds_the_static_binary(target, tmp_path):
     root, config = unpack_image(target, tmp_path)

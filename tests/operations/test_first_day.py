@@ -138,7 +138,7 @@ def test_a_mechanism_that_is_not_offered_names_the_flag(tmp_path):
     with Site(tmp_path / "centre") as centre:
         token = secret_file(tmp_path / "token", "abc")
         brokers = ("--brokers", centre.address("sasl"), "--tls-ca", centre.authority)
-        login = ("--sasl-mechanism=OAUTHBEARER", "--token-file", token)
+        login = ("--sasl-mechanism=OAUTHBEARER", "--oauth-token-file", token)
         assert "choose with --sasl-mechanism" in error_of("topic", "list", *brokers, *login)
 
 
@@ -146,7 +146,9 @@ def test_a_centre_that_requires_a_login_or_tls_is_named(tmp_path):
     with Site(tmp_path / "centre") as centre:
         tls = {"security.protocol": "SSL", "ssl.ca.location": centre.authority}
         for words, keys in [("requires a login", tls), ("speaks TLS", {})]:
-            with Broker(tmp_path / "gateway", tables=mirror(centre.address("sasl"), keys)) as gateway:
+            with Broker(
+                tmp_path / "gateway", tables=mirror(centre.address("sasl"), keys)
+            ) as gateway:
                 gateway.cli("produce", "mqtt", stdin="1\n")
                 wait_until(lambda words=words: words in gateway.status_text(), words)
             doctor = run_sluice("doctor", "--config", gateway.config_file, check=False)

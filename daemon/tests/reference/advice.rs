@@ -10,8 +10,8 @@ use crate::{files, read};
 
 /// Settings of clients and of remote brokers, the beginnings of our keys, files, and a header.
 const FOREIGN: &str = "advertised.listeners cluster.secret fleet.key group.id group.protocol \
-                       mqtt.retain proxy.password sasl.oauthbearer session.timeout.ms tier.ssl \
-                       transaction.timeout.ms";
+                       mqtt.retain proxy.password sasl.oauthbearer session.timeout.ms site.json \
+                       tier.ssl transaction.timeout.ms";
 
 fn is_alterable(name: &str) -> bool {
     broker_config(name).is_some_and(|one| !one.is_read_only)
