@@ -14,7 +14,7 @@ from support import Broker, http_ingest, registry, sensors, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.mqtt_client import Client
-from support.sensors import TOPIC, Sensors
+from support.sensors import TOPIC, Sensors, SleepingSensors
 
 FLASH = {"storage.flash": "on", **sensors.SETTINGS}
 PUBACK, PUBREC, PUBCOMP = 4, 5, 7
@@ -240,21 +240,15 @@ def test_a_waiting_producer_that_changes_partitions_is_served_within_ten_seconds
 
 
 @pytest.mark.timed
-@pytest.mark.parametrize("pauses", [(0.1, 0.1), (0.2, 0.2), (0.08, 0.12)])
-def test_a_waiting_producer_that_pauses_is_not_throttled(site, pauses):
-    draw, times = random.Random(1), []
-    with Sensors(site.ports, 1, count=50):
-        write = waiting_writer(site, "qos1")
+def test_sensors_that_sleep_after_each_acknowledgement_share_flushes(site):
+    sensors = SleepingSensors(site.ports, 1, count=20)
+    sensors.sleep_seconds = 0.2
+    with sensors:
+        time.sleep(5)
         before = commits(site.nodes[0], "prompt_commits")
-        for number in range(50):
-            started = time.monotonic()
-            write(number)
-            times.append(time.monotonic() - started)
-            time.sleep(draw.uniform(*pauses))
-    print(pauses, [round(one * 1000) for one in times])
-    # With the budget, most would take over 60 ms.
-    assert statistics.median(times[10:]) < 0.03
-    assert commits(site.nodes[0], "prompt_commits") - before > 20
+        time.sleep(10)
+        assert commits(site.nodes[0], "prompt_commits") - before <= 30
+    assert sensors.sent > 800
 
 
 REDACTION = f"""[[transform]]

@@ -1,5 +1,6 @@
-"""MQTT devices that publish on a timer, whatever is acknowledged."""
+"""MQTT devices that publish on a timer, or sleep after each acknowledgement."""
 
+import heapq
 import json
 import random
 import selectors
@@ -136,3 +137,26 @@ class Sensors:
                 self.latencies.append(time.monotonic() - self._unanswered.pop(packet_id))
             if not client.buffer:
                 return
+
+
+class SleepingSensors(Sensors):
+    """The usual loop of firmware: publish, wait for the acknowledgement, and sleep."""
+
+    sleep_seconds = 1.0
+
+    def _run(self) -> None:
+        draw = random.Random(1)
+        start = time.monotonic()
+        wake_ups = sorted((start + draw.random(), index) for index in range(len(self.clients)))
+        # The clocks of devices differ, and so does the time that a reading takes.
+        sleeps = [self.sleep_seconds * draw.uniform(0.9, 1.0) for _ in self.clients]
+        with selectors.DefaultSelector() as selector:
+            for index, client in enumerate(self.clients):
+                selector.register(client.socket, selectors.EVENT_READ, index)
+            while self._is_running:
+                wait = wake_ups[0][0] - time.monotonic() if wake_ups and self._is_sending else 0.01
+                if wait <= 0:
+                    self._publish(heapq.heappop(wake_ups)[1], draw.uniform(15, 30))
+                for key, _ in selector.select(wait):
+                    self._receive(self.clients[key.data])
+                    heapq.heappush(wake_ups, (time.monotonic() + sleeps[key.data], key.data))

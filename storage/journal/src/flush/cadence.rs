@@ -1,16 +1,18 @@
 //! The urgency of a client's writes. A client is a connection, or all that share an address.
 //!
-//! A [`Trial`] finds a client that waits for its acknowledgement and continues at once, and a
-//! [`Rhythm`] one that waits and then pauses. All other writes are steady or lone.
+//! A [`Trial`] finds a client that waits for its acknowledgement and continues at once. All other
+//! writes are steady or lone, also those of a client that waits and then sleeps.
 
 use std::time::Duration;
 
-use super::rhythm::Rhythm;
 use super::trial::{RECONNECT_RETRY_INTERVAL, RESPONSE_TIME_MAX, RETRY_INTERVAL_MAX, Trial};
 use super::{LONE_SILENCE, Urgency};
 
-/// A shorter pause may be a response to a delivery, which only a [`Trial`] tells from waiting.
+/// A connection with a shorter pause follows its own acknowledgements, not those of a pool.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
+
+/// Smaller differences between a client's intervals are noise.
+const JITTER_MAX: Duration = Duration::from_millis(5);
 
 /// Writes within this time of the first are one burst. A later one has not waited for them.
 const BURST_TIME: Duration = Duration::from_millis(10);
@@ -29,7 +31,10 @@ pub struct Cadence {
     /// From when a write without an acknowledgement is lone.
     lone_at: Duration,
     pub(super) trial: Trial,
-    rhythm: Rhythm,
+    last_pause: Duration,
+    last_spacing: Duration,
+    /// It keeps its period when an acknowledgement is late, so it is no member of a pool.
+    is_timer: bool,
     urgency: Urgency,
 }
 
@@ -41,10 +46,10 @@ impl Cadence {
         let written_at = self.written_at.replace(now);
         let spacing = written_at.map_or(LONE_SILENCE, |at| now.saturating_sub(at));
         if let Some(pause) = pause {
-            self.burst_urgency = self.judge_pause(spacing.saturating_sub(pause), pause);
+            self.burst_urgency = (pause >= LONE_SILENCE).then_some(Urgency::Lone);
+            self.compare_intervals(spacing, pause);
         } else if now > self.trial.run_started_at() + BURST_TIME {
             self.burst_urgency = None;
-            self.rhythm.handle_overlap();
         }
         let by_trial = self.trial.handle_write(now, spacing, pause, records.max(1));
         self.urgency = self
@@ -73,15 +78,12 @@ impl Cadence {
         self.trial.set_address(retry_interval);
     }
 
-    fn judge_pause(&mut self, latency: Duration, pause: Duration) -> Option<Urgency> {
-        if pause >= LONE_SILENCE {
-            Some(Urgency::Lone)
-        } else if pause >= PAUSE_MIN {
-            self.rhythm.handle_round(latency, pause)
-        } else {
-            self.rhythm.handle_response();
-            None
-        }
+    fn compare_intervals(&mut self, spacing: Duration, pause: Duration) {
+        let pause_change = pause.abs_diff(self.last_pause);
+        let spacing_change = spacing.abs_diff(self.last_spacing);
+        self.is_timer = spacing_change < JITTER_MAX && (self.is_timer || pause_change > JITTER_MAX);
+        self.last_pause = pause;
+        self.last_spacing = spacing;
     }
 
     /// A write has arrived that gets no acknowledgement, such as one with QoS 0.
@@ -103,7 +105,7 @@ impl Cadence {
     pub(super) fn may_be_pooled(&self, now: Duration, is_served_in_pool: bool) -> bool {
         let pause = self.answered_at.map(|at| now.saturating_sub(at));
         let has_paused = pause.is_some_and(|pause| (PAUSE_MIN..LONE_SILENCE).contains(&pause));
-        self.trial.window() <= 1.0 && (is_served_in_pool || has_paused && !self.rhythm.is_timer())
+        self.trial.window() <= 1.0 && (is_served_in_pool || has_paused && !self.is_timer)
     }
 
     /// The urgency of the last write, which also holds for its further steps, such as PUBREL.

@@ -7,7 +7,6 @@
 mod budget;
 mod cadence;
 mod pump;
-mod rhythm;
 mod runs;
 #[cfg(test)]
 mod simulation;
@@ -54,7 +53,7 @@ pub enum Urgency {
     Steady,
     /// For this many milliseconds, unless another append causes a commit.
     Within(u16),
-    /// As steady, but for at most this many milliseconds: its client waits and pauses, or may wait.
+    /// As steady, but for at most this many milliseconds: its client may be one that waits.
     Paced(u8),
 }
 

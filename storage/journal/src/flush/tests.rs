@@ -187,12 +187,11 @@ fn a_waiting_client_keeps_its_rate() {
         (1, 100, 1),
         (1, 5000, 1),
         (1, 20_000, 1),
-        (1, 40_000, 1),
         (1, 1000, 3),
         (1, 500, 8),
         (5, 2000, 1),
         (20, 1000, 1),
-        (20, 30_000, 1),
+        (20, 20_000, 1),
     ];
     for (window, pause_us, connections) in shapes {
         let client = Client::Waiting {
@@ -241,17 +240,22 @@ fn sensors_get_no_flushes_for_sharing_the_address_of_a_waiting_client() {
 }
 
 #[test]
-fn a_waiting_client_that_pauses_is_hardly_held() {
-    for (pause_ms, connections) in [(55, 1), (70, 1), (100, 1), (150, 1), (250, 1), (100, 4)] {
-        let client = Client::Waiting {
+fn sensors_that_sleep_after_each_acknowledgement_share_flushes() {
+    for (count, pause_ms) in [
+        (100, 1000),
+        (20, 200),
+        (50, 500),
+        (10, 100),
+        (3, 100),
+        (5, 70),
+        (500, 5000),
+    ] {
+        let sensor = Client::Waiting {
             window: 1,
             pause: MS * pause_ms,
-            connections,
+            connections: 1,
         };
-        check(&beside_sensors(client, 100), |figures, setup| {
-            // 5 % of its time.
-            figures.wait_sum <= MS * 50 * SECONDS || connections > 1 && setup.has_one_address
-        });
+        check_flush_rate(&vec![sensor; count], 15);
     }
 }
 
