@@ -38,6 +38,7 @@ class Relay:
         self.port = free_port()
         self.rate = rate
         self.delay = delay
+        self.queue_chunks = QUEUE_CHUNKS
         self.to_centre_bytes = 0
         self.from_centre_bytes = 0
         self.connections = 0
@@ -163,7 +164,7 @@ class Connection:
         self.used_at = time.monotonic()
 
     async def carry(self, way, reader, writer):
-        queue = asyncio.Queue(QUEUE_CHUNKS)
+        queue = asyncio.Queue(self.relay.queue_chunks)
         sending = asyncio.ensure_future(self._send(queue, writer))
         requests = Requests(self)
         try:

@@ -46,7 +46,7 @@ def parse_options() -> argparse.Namespace:
     add("--producers", type=numbers, default="1,20,200,2000", help="numbers of connections")
     add("--intervals", type=numbers, default="0,5,15", help="fixed commit intervals in ms")
     add("--scale", type=float, default=1, help="multiplies the time of each measurement")
-    add("--rounds", type=int, default=1, help="repeats all cells in turn; figures are medians")
+    add("--rounds", type=int, default=3, help="repeats all cells in turn; figures are medians")
     add("--card", type=numbers, default="5000,2000,10000000", help=",".join(Timing._fields))
     add("--resume", action="store_true", help="add to the results in the work directory")
     add("--publish", action="store_true", help="put the figures into docs/")

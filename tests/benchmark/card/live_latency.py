@@ -3,10 +3,13 @@
 
 Called by ./tests/bench live; needs root. 100 devices send each broker one reading a second each.
 The brokers run at the same time and get their commands in turn, so they meet the same noise.
+
+Then commands are timed while a mirror drains day-old JSON. There, BASELINE alternates with SLUICE.
 """
 
 import argparse
 import contextlib
+import os
 import random
 import signal
 import statistics
@@ -21,8 +24,10 @@ sys.path[1:1] = [str(ROOT / "tests"), str(ROOT / "tests/clients/python")]
 
 import report  # noqa: E402
 from disk import Card, Timing, mounted_card  # noqa: E402
+from sensor_wear import spread  # noqa: E402
 
 from support import Broker, sensors  # noqa: E402
+from support.backlog import store_readings  # noqa: E402
 from support.mosquitto import Mosquitto  # noqa: E402
 from support.mqtt_client import PUBACK, Client  # noqa: E402
 
@@ -30,6 +35,10 @@ CARD = Timing(5000, 2000, 10_000_000)
 # Commands come from many switches, none of which sends before its last one is acknowledged.
 SWITCHES = 20
 WARM_UP_SECONDS = 3
+BACKLOG_READINGS = 300_000
+
+# The figures of each round, by the first two columns.
+Results = dict[tuple[str, str], list[tuple[float, ...]]]
 
 
 def start_brokers(stack: contextlib.ExitStack, directory: Path) -> dict[str, tuple[int, Card]]:
@@ -79,7 +88,9 @@ class Lamp:
         self.latencies_ms.append((time.perf_counter() - start) * 1000)
 
 
-def measure(brokers: dict[str, tuple[int, Card]], qos: int, seconds: float) -> list[list[str]]:
+def measure(
+    brokers: dict[str, tuple[int, Card]], qos: int, seconds: float, results: Results
+) -> None:
     lamps = {name: Lamp(port, qos) for name, (port, _) in brokers.items()}
     flushes = {name: card.flushes() for name, (_, card) in brokers.items()}
     deadline = time.monotonic() + seconds
@@ -87,19 +98,57 @@ def measure(brokers: dict[str, tuple[int, Card]], qos: int, seconds: float) -> l
         for lamp in random.sample(list(lamps.values()), len(lamps)):
             time.sleep(random.uniform(0.005, 0.03))
             lamp.switch()
-    rows = []
     for name, (_, card) in brokers.items():
         percentiles = statistics.quantiles(lamps[name].latencies_ms[SWITCHES:], n=100)
         figures = (percentiles[49], percentiles[98], (card.flushes() - flushes[name]) / seconds)
         subscriber = "QoS 1, persistent" if qos else "QoS 0"
-        rows.append([subscriber, name, *map(report.number, figures)])
-    return rows
+        results.setdefault((subscriber, name), []).append(figures)
+
+
+def measure_drain(directory: Path, program: Path | None) -> tuple[float, ...]:
+    """The median, the 99th percentile and the longest wait of commands with QoS 0."""
+    with Broker(directory / "centre") as centre:
+        gateway = Broker(directory / "gateway", {"storage.flash": "on", "mqtt.live.delivery": True})
+        gateway.tables = sensors.mirror_table(centre)
+        gateway.program = program
+        with gateway:
+            gateway.cli("mirror", "pause", "hq")
+            gateway.cli("topic", "create", sensors.TOPIC)
+            store_readings(gateway.bootstrap, sensors.TOPIC, BACKLOG_READINGS)
+            lamp = Lamp(gateway.mqtt_port, 0)
+            lamp.switch()
+            gateway.cli("mirror", "resume", "hq")
+            while sensors.mirrored(centre) < BACKLOG_READINGS:
+                for _ in range(SWITCHES):
+                    time.sleep(0.003)
+                    lamp.switch()
+    waits = lamp.latencies_ms[1:]
+    percentiles = statistics.quantiles(waits, n=100, method="inclusive")
+    return percentiles[49], percentiles[98], max(waits)
+
+
+def measure_drains(work: Path, rounds: int) -> Results:
+    programs: dict[str, Path | None] = {"Sluice": None}
+    if baseline := os.environ.get("BASELINE"):
+        programs["Baseline"] = Path(baseline)
+    results: Results = {}
+    for name in [*programs] * rounds:
+        with tempfile.TemporaryDirectory(dir=work) as directory:
+            figures = measure_drain(Path(directory), programs[name])
+        results.setdefault(("QoS 0, during a drain", name), []).append(figures)
+    return results
+
+
+def print_table(last_title: str, results: Results) -> None:
+    rows = [[*row, *map(spread, zip(*rounds, strict=True))] for row, rounds in results.items()]
+    print(report.table(["Subscriber", "Broker", "p50, ms", "p99, ms", last_title], rows))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--work", type=Path, required=True, help="a directory on a fast disk")
-    parser.add_argument("--seconds", type=float, default=120, help="of each QoS")
+    parser.add_argument("--seconds", type=float, default=40, help="of each QoS")
+    parser.add_argument("--rounds", type=int, default=3, help="figures are medians")
     options = parser.parse_args()
     # Unwinds like Ctrl-C, so that the cards are unmounted.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -111,11 +160,16 @@ def main() -> None:
         # In this process, their threads would delay the measurement.
         pool = stack.enter_context(ProcessPoolExecutor(1))
         ports = [port for port, _ in brokers.values()]
-        readings = pool.submit(send_readings, ports, 2 * (options.seconds + WARM_UP_SECONDS))
+        seconds = 2 * (options.rounds * options.seconds + WARM_UP_SECONDS)
+        readings = pool.submit(send_readings, ports, seconds)
         time.sleep(WARM_UP_SECONDS)
-        rows = measure(brokers, 0, options.seconds) + measure(brokers, 1, options.seconds)
+        results: Results = {}
+        for qos in (0, 1) * options.rounds:
+            measure(brokers, qos, options.seconds, results)
         readings.result()
-    print(report.table(["Subscriber", "Broker", "p50, ms", "p99, ms", "Flushes/s"], rows))
+    drains = measure_drains(options.work.resolve(), options.rounds)
+    print_table("Flushes/s", results)
+    print_table("Longest, ms", drains)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Flushes of a site in its steady state, with all clients at one address.
 
-100 MQTT devices send one reading a second each. A flow republishes them, a dashboard shows them, a
-Kafka consumer commits them, and a mirror forwards them.
+100 MQTT devices each send a reading, wait for its acknowledgement, and sleep for about a second. A
+flow republishes the readings, a dashboard shows them, a Kafka consumer commits them,
+and a mirror forwards them.
 
 Called by ./tests/bench site; needs root. The kernel counts the flushes and bytes of each node's
 emulated card; the table has the busiest. BASELINE alternates with SLUICE in each round.
@@ -34,6 +35,7 @@ from support.cluster import Cluster  # noqa: E402
 from support.site_programs import Commits, CommittingConsumer, Dashboard, Flow  # noqa: E402
 
 WARM_UP_SECONDS = 10
+READINGS_PER_SECOND = 100
 
 
 class Load(NamedTuple):
@@ -44,19 +46,31 @@ class Load(NamedTuple):
     is_early: bool = False
     is_live: bool = True
     qos: int = 1
+    sensor_count: int = 100
+    has_timers: bool = False
     retain: bool = False
     timing: Timing = Timing(5000, 2000, 10_000_000)
 
 
 LOADS = {
     "site": Load("The site"),
+    "few": Load("20 sensors that sleep for 0.2 s", sensor_count=20),
+    "timers": Load("Sensors on timers", has_timers=True),
     "fast": Load("On a fast card", timing=UNLIMITED),
     "upgraded": Load("Without live delivery", is_live=False),
-    "qos0": Load("Sensors with QoS 0", qos=0),
+    "qos0": Load("Sensors with QoS 0", qos=0, has_timers=True),
     "retained": Load("Retained readings", retain=True),
     "record": Load("A commit for each record", commits="record"),
     "early": Load("The same with `offsets.commit.early`", commits="record", is_early=True),
 }
+
+
+def devices_of(ports: list[int], load: Load) -> sensors.Sensors:
+    if load.has_timers:
+        return sensors.Sensors(ports, load.qos, load.retain, load.sensor_count)
+    devices = sensors.SleepingSensors(ports, load.qos, load.retain, load.sensor_count)
+    devices.sleep_seconds = load.sensor_count / READINGS_PER_SECOND
+    return devices
 
 
 def run_site(
@@ -65,7 +79,7 @@ def run_site(
     """The figures of a row, and the number of all readings."""
     ports = [node.mqtt_port for node in cluster.nodes]
     with (
-        sensors.Sensors(ports, load.qos, load.retain) as devices,
+        devices_of(ports, load) as devices,
         Flow(ports[0]) as flow,
         Dashboard(ports[-1]) as dashboard,
         CommittingConsumer(cluster.bootstrap, "historian", load.commits) as consumer,
@@ -115,7 +129,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--seconds", type=float, default=60, help="of each load")
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
-    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     # Unwinds like Ctrl-C, so that the cards are unmounted.
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -142,13 +142,18 @@ def main() -> None:
     parser.add_argument("--work", type=Path, required=True, help="a directory on a fast disk")
     parser.add_argument("--cells", default=",".join(CELLS), help="default: %(default)s")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the amount of data")
+    parser.add_argument("--rounds", type=int, default=3, help="figures are medians")
     options = parser.parse_args()
     if unknown := set(options.cells.split(",")) - set(CELLS):
         parser.error(f"unknown cells {sorted(unknown)}; there are {', '.join(CELLS)}")
     print("| What | Without | Packed | Ratio | Target |\n|---|---|---|---|---|")
     for name in options.cells.split(","):
-        with tempfile.TemporaryDirectory(dir=options.work) as directory:
-            what, without, packed, target = CELLS[name](Path(directory).resolve(), options.scale)
+        rows = []
+        for _ in range(options.rounds):
+            with tempfile.TemporaryDirectory(dir=options.work) as directory:
+                rows.append(CELLS[name](Path(directory).resolve(), options.scale))
+        rows.sort(key=lambda row: row[2] / row[1])
+        what, without, packed, target = rows[len(rows) // 2]
         ratio = packed / without
         print(f"| {what} | {without:,.1f} | {packed:,.1f} | {ratio:.2f} | {target} |", flush=True)
 

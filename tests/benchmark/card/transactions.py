@@ -112,10 +112,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=10)
     parser.add_argument("--card", default="5000,2000,10000000", help=",".join(Timing._fields))
+    parser.add_argument("--rounds", type=int, default=3, help="figures are medians")
     options = parser.parse_args()
     timing = Timing(*map(int, options.card.split(",")))
-    own, flushes = cycles(Cluster, timing, options.seconds)
-    peer, _ = cycles(KafkaCluster, timing, options.seconds)
+    runs = [
+        (*cycles(Cluster, timing, options.seconds), *cycles(KafkaCluster, timing, options.seconds))
+        for _ in range(options.rounds)
+    ]
+    own, flushes, peer, _ = map(statistics.median, zip(*runs, strict=True))
     print("| | Sluice | Kafka with flush | Target |\n|---|---|---|---|")
     target = f"{FLUSHES_MAX} or fewer: {verdict(flushes <= FLUSHES_MAX)}"
     print(f"| Flushes per cycle | {flushes:.2f} | | {target} |")

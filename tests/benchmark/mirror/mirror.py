@@ -1,16 +1,17 @@
 #!/usr/bin/env python3
 """Figures of the mirror, and MirrorMaker 2 between the same two clusters. Called by ./tests/bench mirror.
 
-    mirror.py [--cells wan,idle,drain,lag,kill] [--megabytes 100] [--systems sluice,mirror-maker]
+    mirror.py [--cells wan,idle,drain,lag,kill] [--rounds 3] [--systems sluice,mirror-maker]
 
 The gateway is Sluice (one shard, 130 MB), the centre Apache Kafka. Bytes on the wire are those of a
 network device between network namespaces, with the headers of Ethernet, IP and TCP; needs root.
-A table on standard output for each cell.
+A table on standard output for each cell. In `drain`, BASELINE alternates with SLUICE.
 """
 
 import argparse
 import contextlib
 import json
+import os
 import pathlib
 import random
 import shutil
@@ -21,6 +22,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 
 HERE = pathlib.Path(__file__).resolve().parent
 TESTS = HERE.parent.parent
@@ -28,6 +30,7 @@ sys.path.insert(0, str(TESTS))
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition  # noqa: E402
 
+from support.backlog import store_readings  # noqa: E402
 from support.mirror import (Mirrored, create_topic, mirror_command, read_messages, status,  # noqa: E402
                     wait_for)
 from support.router import Router  # noqa: E402
@@ -35,8 +38,11 @@ from support.workload import PARTITIONS  # noqa: E402
 
 TOPIC = "events"
 MIRROR_MAKER = TESTS / ".cache/mirror-maker"
-# Of the link of the goals: 20 Mbit/s, 100 ms of round trip.
-RATE, DELAY = 2_500_000, 0.05
+# The link of `drain`: 20 Mbit/s, with these round trips.
+RATE = 2_500_000
+ROUND_TRIPS_MS = (100, 600)
+# The send window opens in about so many round trips.
+WARM_UP_ROUND_TRIPS = 12
 # What MirrorMaker shows of its sources, at their target.
 PREFIXED = "gateway." + TOPIC
 
@@ -154,9 +160,10 @@ def count_at(bootstrap, topic):
 
 
 @contextlib.contextmanager
-def pair(kind="kafka", **options):
+def pair(kind="kafka", program=None, **options):
     directory = pathlib.Path(tempfile.mkdtemp(prefix="bench-mirror-"))
     made = Mirrored(directory, kind, **options)
+    made.gateway.program = program
     try:
         made.start()
         made.directory = directory
@@ -226,17 +233,23 @@ def wan_mirror_maker(rate, count, linger_ms):
             peer.kill()
 
 
+def median_round(rounds: int, measure: Callable[..., tuple], *arguments: object) -> tuple:
+    """The round with the median of wire bytes per payload byte."""
+    results = [measure(*arguments) for _ in range(rounds)]
+    return sorted(results, key=lambda result: (result[1] + result[2]) / result[0])[rounds // 2]
+
+
 def wan(options):
     for rate, linger_ms in options.loads:
         rows, count = [], rate * min(options.seconds, 20)
-        size, out, back = wan_sluice(rate, count, linger_ms)
+        size, out, back = median_round(options.rounds, wan_sluice, rate, count, linger_ms)
         rows += [("payload bytes", size),
                  ("Sluice: wire bytes out and back per payload byte",
                   f"{out / size:.3f} + {back / size:.3f} = {(out + back) / size:.3f}")]
-        size, out, back = wan_sluice(rate, count, linger_ms, "zstd")
+        size, out, back = median_round(options.rounds, wan_sluice, rate, count, linger_ms, "zstd")
         rows.append(("Sluice with zstd: the same", f"{(out + back) / size:.3f}"))
         if "mirror-maker" in options.systems:
-            size, out, back, memory = wan_mirror_maker(rate, count, linger_ms)
+            size, out, back, memory = median_round(options.rounds, wan_mirror_maker, rate, count, linger_ms)
             rows += [("MirrorMaker 2: the same",
                       f"{out / size:.3f} + {back / size:.3f} = {(out + back) / size:.3f}"),
                      ("MirrorMaker 2: greatest resident memory, MB", f"{memory:.0f}")]
@@ -274,38 +287,53 @@ def idle(options):
     table("Idle link", rows)
 
 
-def drain(options):
-    """A backlog that does not compress, so that bytes and not the codec are measured."""
-    source = random.Random(3)
-    count = options.megabytes * 1_000_000 // 10_000
+def drain_round(made: Mirrored, round_trip_ms: int, seconds: float) -> tuple[float, float]:
+    """Mbit/s on the link once the window has opened, and the gateway's peak resident MB."""
+    gateway = made.gateway
+    made.relay.delay = round_trip_ms / 2000
+
+    def next_acknowledgement() -> tuple[float, float]:
+        before = metric(gateway, "sluice_mirror_batch_bytes_total")
+        wait_for(lambda: metric(gateway, "sluice_mirror_batch_bytes_total") > before, 60)
+        return time.monotonic(), metric(gateway, "sluice_mirror_batch_bytes_total")
+
+    mirror_command(gateway, "resume", "hq")
+    next_acknowledgement()
+    time.sleep(WARM_UP_ROUND_TRIPS * round_trip_ms / 1000)
+    start, bytes_before = next_acknowledgement()
+    time.sleep(seconds)
+    end, bytes_after = next_acknowledgement()
+    mirror_command(gateway, "pause", "hq")
+    assert status(gateway)["lag_records"] > 0, "the backlog has ended; raise --readings"
+    return (bytes_after - bytes_before) * 8e-6 / (end - start), resident(gateway.process.pid)
+
+
+def drain(options: argparse.Namespace) -> None:
+    """Day-old JSON readings in one partition, with the settings of a new site."""
+    programs = {"Sluice": None}
+    if baseline := os.environ.get("BASELINE"):
+        programs["baseline"] = pathlib.Path(baseline)
+    results: dict[tuple[str, int], list[tuple[float, float]]] = {}
+    with contextlib.ExitStack() as stack:
+        sites = {}
+        for name, program in programs.items():
+            made = sites[name] = stack.enter_context(pair(program=program, relay=True, headers="text"))
+            made.relay.rate = RATE
+            made.relay.queue_chunks = 256
+            create_topic(made.gateway, TOPIC, {}, 1)
+            mirror_command(made.gateway, "pause", "hq")
+        for round_trip_ms in ROUND_TRIPS_MS * options.rounds:
+            for name, made in sites.items():
+                missing = options.readings - status(made.gateway)["lag_records"]
+                store_readings(made.gateway.bootstrap, TOPIC, missing)
+                figures = drain_round(made, round_trip_ms, options.seconds / 6)
+                results.setdefault((name, round_trip_ms), []).append(figures)
     rows = []
-    with pair(relay=True) as made:
-        create_topic(made.gateway, TOPIC, {})
-        produce(made.gateway.bootstrap, 20, None, lambda: (None, source.randbytes(100)))
-        wait_for(lambda: caught_up(made.gateway))
-        mirror_command(made.gateway, "pause", "hq")
-        size = produce(made.gateway.bootstrap, count, None,
-                       lambda: (None, source.randbytes(10_000)))
-        without = resident(made.gateway.process.pid, "VmRSS")
-        made.relay.rate, made.relay.delay = RATE, DELAY
-        sent, started = made.relay.to_centre_bytes, time.monotonic()
-        mirror_command(made.gateway, "resume", "hq")
-        most, kept = 0, 0
-        while status(made.gateway)["lag_records"] > 0:
-            most = max(most, resident(made.gateway.process.pid, "VmRSS"))
-            kept = max(kept, metric(made.gateway, "sluice_mirror_kept_bytes"))
-            time.sleep(0.2)
-        seconds = time.monotonic() - started
-        sent = made.relay.to_centre_bytes - sent
-        rows += [("backlog, payload bytes", size), ("seconds", f"{seconds:.1f}"),
-                 ("share of the link: bytes / (seconds × 2.5 MB/s)",
-                  f"{sent / seconds / RATE:.3f}"),
-                 ("share of the link: payload bytes", f"{size / seconds / RATE:.3f}"),
-                 ("resident MB of the gateway before, greatest while draining",
-                  f"{without:.1f}, {most:.1f}"),
-                 ("greatest bytes of batches kept", int(kept)),
-                 ("resident MB of the gateway at most", f"{resident(made.gateway.process.pid):.1f}")]
-    table(f"Drain of {options.megabytes} MB over 20 Mbit/s with 100 ms", rows)
+    for (name, round_trip_ms), rounds in results.items():
+        rates = sorted(rate for rate, _ in rounds)
+        rate = f"{statistics.median(rates):.1f} ({rates[0]:.1f}–{rates[-1]:.1f})"
+        rows.append((f"{name}, {round_trip_ms} ms: Mbit/s; peak MB", f"{rate}; {rounds[-1][1]:.1f}"))
+    table("Drain of day-old JSON over 20 Mbit/s", rows)
 
 
 def metric(gateway, name):
@@ -391,8 +419,10 @@ def main():
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--cells", default=",".join(CELLS))
     parser.add_argument("--systems", default="sluice,mirror-maker")
-    parser.add_argument("--megabytes", type=int, default=100)
-    parser.add_argument("--seconds", type=int, default=30, help="of lag, and up to 20 of wan")
+    parser.add_argument("--readings", type=int, default=1_200_000, help="of the backlog of drain")
+    parser.add_argument("--rounds", type=int, default=3, help="figures are medians")
+    parser.add_argument("--seconds", type=int, default=30,
+                        help="of lag, up to 20 of wan, and a sixth of each drain")
     parser.add_argument("--loads", type=loads, default="100:500,100:5000,2000:500",
                         help="of wan, each as records/s:linger.ms; default: %(default)s")
     options = parser.parse_args()
