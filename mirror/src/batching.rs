@@ -8,61 +8,59 @@
 //!                   [`Corrections`], [`Timestamps`] or [`RefusedTimes`] says, and the original one
 //!                   is kept in a header.
 
-use kafka_lite::record_batch::{
-    BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchReadError, BatchView, BuildError,
-    Compression, DecompressLimits, Record, RecordHeader,
-};
+use kafka_lite::record_batch::{BatchProducer, BatchReadError, BuildError, Compression};
 use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
 use thiserror::Error;
 
-use crate::limits::{CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
-use crate::origin::{
-    GAP_HEADER, ORIGIN_HEADER, OriginWriter, Site, TIMESTAMP_HEADER, UNVERIFIED_HEADER,
-};
+use crate::limits::FUTURE_MAX_MS;
+use crate::origin::Site;
 use crate::output::SourceKey;
 use crate::progress::{Intent, Producer};
 use crate::refused_times::RefusedTimes;
-use crate::schemas::{Translation, Unknown, with_id};
-use crate::selection::{Selected, SourceKind, select};
+use crate::schemas::{Translation, Unknown};
+use crate::selection::SourceKind;
 use crate::slow_clock::SlowPeriod;
+
+mod draft;
+
+pub use draft::Draft;
 
 /// Stands for the wall clock in the intent of a batch without timestamps.
 const OMITTED_MS: i64 = -2;
 
 /// How a batch is built.
-#[derive(Clone, Copy, Debug)]
-pub struct Batching<'a> {
+#[derive(Clone, Debug)]
+pub struct Batching {
     /// This gateway.
-    pub site: &'a Site,
+    pub site: Site,
     /// Cluster id of the centre: what went through it is not sent to it.
-    pub centre: &'a str,
+    pub centre: String,
     /// Name of the source topic.
-    pub topic: &'a str,
+    pub topic: String,
     /// The source partition.
     pub source: SourceKey,
     /// Who writes it.
     pub kind: SourceKind,
     /// Name of the mirror.
-    pub mirror: &'a str,
+    pub mirror: String,
     /// Whether the mirror is configured to partition by key.
     pub is_by_key: bool,
     /// First offset wanted, inclusive.
     pub first_offset: i64,
     /// Exclusive end: the fixed one of an intent, or as far as may be read.
     pub end_offset: i64,
-    /// Bytes of records before compression, the first record whatever its size; `None` for a fixed
-    /// end.
-    pub bytes_max: Option<usize>,
+    /// `None` for a fixed end.
+    pub limits: Option<SizeLimits>,
     /// Most records.
     pub records_max: usize,
     /// Own lane and number of lanes when records go by key.
     pub lane: Option<(i32, i32)>,
     /// The errors of the timestamps that the broker has set.
-    pub corrections: &'a Corrections,
+    pub corrections: Corrections,
     /// What becomes of the timestamps that have no known error.
     pub timestamps: Timestamps,
     /// The timestamps that the centre does not take.
-    pub refused_times: &'a RefusedTimes,
+    pub refused_times: RefusedTimes,
     /// The batch ends before a record that would make it wait for evidence.
     pub ends_before_pending: bool,
     /// What is added to timestamps of before the clock was set, ms; 0 sets them to `built_ms`.
@@ -72,7 +70,20 @@ pub struct Batching<'a> {
     /// Codec.
     pub compression: Compression,
     /// `None` leaves schema ids as they are.
-    pub translation: Option<Translation<'a>>,
+    pub translation: Option<Translation>,
+}
+
+/// The size of a new batch. Its first record may exceed it.
+#[derive(Clone, Copy, Debug)]
+pub struct SizeLimits {
+    /// Bytes of records before compression.
+    pub(crate) record_bytes: usize,
+    /// Bytes of the compressed batch.
+    pub(crate) batch_bytes: usize,
+    /// Bytes of records from which it asks for no further read.
+    pub(crate) enough_bytes: usize,
+    /// It asks for a further read only if all of that is likely to fit.
+    pub(crate) takes_whole_reads: bool,
 }
 
 /// What becomes of the timestamps of a batch.
@@ -187,27 +198,6 @@ pub enum BuildFault {
     Schema(Unknown),
 }
 
-/// Builds a batch from `pieces`, whole source batches one after the other.
-///
-/// # Errors
-/// [`BuildFault`]: damage in the source, or a record that no batch can hold.
-pub fn build(pieces: &[impl AsRef<[u8]>], batching: &Batching<'_>) -> Result<Built, BuildFault> {
-    let mut building = Building::new(batching);
-    let mut scratch = Vec::new();
-    for piece in pieces {
-        let mut rest = piece.as_ref();
-        while let Some((view, after)) =
-            BatchView::split_first(rest).map_err(BatchReadError::from)?
-        {
-            rest = after;
-            if !building.take_batch(&view, &mut scratch)? {
-                return building.finish();
-            }
-        }
-    }
-    building.finish()
-}
-
 /// [`Corrections::find`], but a producer's time from before 2001 shares the doubt about the
 /// gateway's own unset clock, by whose error the caller shifts it.
 #[must_use]
@@ -236,239 +226,6 @@ pub(crate) fn stamp(batch: &mut [u8], producer: Producer, intent: &Intent) {
     let _has_header: Result<(), _> = kafka_lite::record_batch::set_producer(batch, fields);
 }
 
-struct Building<'a> {
-    batching: &'a Batching<'a>,
-    builder: BatchBuilder,
-    built: Built,
-    bytes: usize,
-    /// Records of the range that were taken or skipped.
-    visited: i64,
-    origin: OriginWriter,
-    /// The key and the value with the centre's schema ids.
-    translated: [Vec<u8>; 2],
-}
-
-impl<'a> Building<'a> {
-    fn new(batching: &'a Batching<'a>) -> Self {
-        Self {
-            batching,
-            builder: BatchBuilder::new(BatchOptions {
-                compression: batching.compression,
-                ..BatchOptions::default()
-            }),
-            built: Built {
-                end_offset: batching.first_offset,
-                max_timestamp: -1,
-                ..Built::default()
-            },
-            bytes: 0,
-            visited: 0,
-            origin: batching.site.origin_writer(batching.topic, batching.source),
-            translated: Default::default(),
-        }
-    }
-
-    /// Takes what is wanted of a source batch; returns whether more may follow.
-    fn take_batch(
-        &mut self,
-        view: &BatchView<'_>,
-        scratch: &mut Vec<u8>,
-    ) -> Result<bool, BuildFault> {
-        let header = view.header();
-        let next_offset = header.next_offset();
-        if next_offset <= self.batching.first_offset {
-            return Ok(true);
-        }
-        if header.base_offset >= self.batching.end_offset {
-            return Ok(false);
-        }
-        view.check_crc().map_err(BatchReadError::from)?;
-        if header.is_placeholder() {
-            self.built.end_offset = self.built.end_offset.max(header.base_offset);
-            self.built.ends_at_loss = true;
-            return Ok(false);
-        }
-        if !header.is_control() {
-            for record in view.records(&DecompressLimits::default(), scratch)? {
-                let record = record.map_err(BatchReadError::from)?;
-                if record.offset < self.batching.first_offset {
-                    continue;
-                }
-                if record.offset >= self.batching.end_offset {
-                    break;
-                }
-                if !self.take_record(header, &record)? {
-                    return Ok(false);
-                }
-                self.visited += 1;
-            }
-        }
-        // Offsets behind the last record that compaction took away are covered too.
-        self.built.end_offset = next_offset.min(self.batching.end_offset);
-        Ok(self.built.end_offset < self.batching.end_offset)
-    }
-
-    /// Takes one record; returns whether it had room.
-    fn take_record(
-        &mut self,
-        batch: &BatchHeader,
-        record: &Record<'_>,
-    ) -> Result<bool, BuildFault> {
-        let selected = select(self.batching, batch, record);
-        let Selected::Forward(headers) = selected else {
-            self.built.loops += u64::from(matches!(selected, Selected::Loop));
-            self.built.end_offset = record.offset.saturating_add(1);
-            return Ok(true);
-        };
-        let size = record_bytes(record) + self.origin.record_overhead_bytes();
-        let count = usize::try_from(self.built.records).unwrap_or(usize::MAX);
-        let is_over = self
-            .batching
-            .bytes_max
-            .is_some_and(|most| self.bytes.saturating_add(size) > most);
-        let correction = correction_of(
-            self.batching.corrections,
-            batch.clock_tag(),
-            record.timestamp,
-        );
-        let would_wait = self.batching.ends_before_pending
-            && self.built.pending_ms.is_none()
-            && matches!(correction, Correction::Pending(_));
-        if count >= self.batching.records_max || ((is_over || would_wait) && count > 0) {
-            self.built.is_full = true;
-            return Ok(false);
-        }
-        let ids = match self
-            .batching
-            .translation
-            .map(|one| one.translate(record))
-            .transpose()
-        {
-            Ok(ids) => ids.unwrap_or_default(),
-            // The records before it need not wait for its schema.
-            Err(Unknown::Mapping(..)) if count > 0 && self.batching.bytes_max.is_some() => {
-                self.built.is_full = true;
-                return Ok(false);
-            }
-            Err(unknown) => return Err(BuildFault::Schema(unknown)),
-        };
-        self.append(record, correction, headers, ids)?;
-        self.bytes = self.bytes.saturating_add(size);
-        self.built.end_offset = record.offset.saturating_add(1);
-        Ok(true)
-    }
-
-    fn append(
-        &mut self,
-        record: &Record<'_>,
-        correction: Correction,
-        headers: Vec<RecordHeader<'_>>,
-        [key_id, value_id]: [Option<i32>; 2],
-    ) -> Result<(), BuildFault> {
-        let (timestamp, is_marked) = self.outgoing_time(record.timestamp, correction);
-        let format = self.batching.site.header_format();
-        let gap = self.gap();
-        let mut headers: Vec<RecordHeader<'_>> = headers;
-        let converted = format.convert(&headers);
-        converted.apply(&mut headers);
-        let original;
-        if timestamp != record.timestamp {
-            original = format.timestamp(record.timestamp);
-            headers.push(header(TIMESTAMP_HEADER, &original));
-        }
-        if is_marked {
-            self.built.marked += 1;
-            headers.push(header(UNVERIFIED_HEADER.0, UNVERIFIED_HEADER.1));
-        }
-        if let Some(gap) = &gap {
-            headers.push(header(GAP_HEADER, gap));
-        }
-        headers.push(header(ORIGIN_HEADER, self.origin.value(record.offset)));
-        let [key, value] = &mut self.translated;
-        let (key, value) = (
-            with_id(record.key, key_id, key),
-            with_id(record.value, value_id, value),
-        );
-        self.builder.append(timestamp, key, value, &headers)?;
-        self.built.records += 1;
-        self.built.max_timestamp = self.built.max_timestamp.max(timestamp);
-        Ok(())
-    }
-
-    /// The timestamp for the centre, and whether it is marked.
-    fn outgoing_time(&mut self, stored_ms: i64, correction: Correction) -> (i64, bool) {
-        let rule = self.batching.timestamps;
-        let corrected_ms = correction.apply(stored_ms);
-        if matches!(correction, Correction::Pending(_)) {
-            self.built.pending_ms.get_or_insert(corrected_ms);
-        }
-        let is_corrected = corrected_ms != stored_ms && rule != Timestamps::Omit;
-        let wanted_ms = if is_corrected {
-            corrected_ms
-        } else {
-            self.timestamp(stored_ms)
-        };
-        if let Some(replacement_ms) = self
-            .batching
-            .refused_times
-            .replacement(wanted_ms, rule.present_ms())
-        {
-            return (replacement_ms, true);
-        }
-        let is_time_of_forwarding =
-            wanted_ms != corrected_ms && rule.present_ms() == Some(wanted_ms);
-        (wanted_ms, correction.is_marked() || is_time_of_forwarding)
-    }
-
-    /// The gap marker, for the first record.
-    fn gap(&self) -> Option<Vec<u8>> {
-        let start = self
-            .batching
-            .gap_start
-            .filter(|_| self.built.records == 0)?;
-        let format = self.batching.site.header_format();
-        Some(format.gap(start, self.batching.first_offset))
-    }
-
-    fn timestamp(&self, timestamp: i64) -> i64 {
-        let shift_ms = self.batching.shift_ms;
-        let (built_ms, unset_shift_ms, kept_ms) = match self.batching.timestamps {
-            Timestamps::Keep => return timestamp,
-            Timestamps::Omit => return -1,
-            Timestamps::Clamp(built_ms) => (built_ms, shift_ms, FUTURE_MAX_MS),
-            Timestamps::KeepAhead(built_ms) => (built_ms, shift_ms, CLOCK_SLOW_MAX_MS),
-            Timestamps::Shift(period) if period.contains(timestamp) => {
-                return timestamp.saturating_add(shift_ms);
-            }
-            Timestamps::Shift(period) => (
-                period.end_ms().saturating_add(shift_ms),
-                0,
-                CLOCK_SLOW_MAX_MS,
-            ),
-        };
-        let (corrected, ahead_max_ms) = match timestamp {
-            // None at all, or a clock that was set.
-            -1 | CLOCK_SET_MS.. => (timestamp, kept_ms),
-            _ if unset_shift_ms == 0 => return built_ms,
-            _ => (timestamp.saturating_add(unset_shift_ms), FUTURE_MAX_MS),
-        };
-        if corrected > built_ms.saturating_add(ahead_max_ms) {
-            return built_ms;
-        }
-        corrected
-    }
-
-    fn finish(self) -> Result<Built, BuildFault> {
-        let mut built = self.built;
-        built.holes = built.end_offset - self.batching.first_offset - self.visited;
-        if built.records > 0 {
-            built.batch = self.builder.finish()?;
-            built.record_bytes = self.bytes;
-        }
-        Ok(built)
-    }
-}
-
 /// Which of the lanes of a source partition takes a record with this key.
 pub(crate) fn lane_of(key: Option<&[u8]>, source: &SourceKey, lanes: i32) -> i32 {
     match key {
@@ -476,20 +233,4 @@ pub(crate) fn lane_of(key: Option<&[u8]>, source: &SourceKey, lanes: i32) -> i32
         // Without a key all records of a source partition stay together.
         None => source.partition.checked_rem(lanes).unwrap_or(0),
     }
-}
-
-fn header<'a>(key: &'a [u8], value: &'a [u8]) -> RecordHeader<'a> {
-    RecordHeader {
-        key,
-        value: Some(value),
-    }
-}
-
-fn record_bytes(record: &Record<'_>) -> usize {
-    let length = |slice: Option<&[u8]>| slice.map_or(0, <[u8]>::len);
-    let headers: usize = record
-        .headers
-        .map(|header| header.key.len() + length(header.value))
-        .sum();
-    length(record.key) + length(record.value) + headers
 }

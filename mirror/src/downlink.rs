@@ -48,6 +48,7 @@ mod waking;
 use inlet::Inlet;
 pub use options::{DownlinkOptions, DownlinkTopics, ORDER_TOPIC, Start, TopicPatterns, matches};
 pub use policies::{CleanupPolicy, Compaction};
+pub use records::{Conversion, Converted};
 pub use returned::{Returned, fingerprints};
 pub use status::{DownlinkCounters, DownlinkStatus, InletStatus};
 
@@ -107,6 +108,13 @@ pub enum DownlinkOutput {
         topic: String,
         /// By the local partition of their originals, with rising offsets.
         records: BTreeMap<SourceKey, Vec<Returned>>,
+    },
+    /// Run a conversion; then `handle_converted`.
+    Convert {
+        /// For which partition.
+        lane: SourceKey,
+        /// The work.
+        conversion: Box<Conversion>,
     },
     /// Append a batch to a local partition; then `handle_appended`, when it is durable.
     Append {
@@ -188,6 +196,8 @@ pub struct Downlink {
     found: BTreeMap<String, Option<Found>>,
     policies: policies::Policies,
     appends: usize,
+    /// Each may become an append.
+    conversions: usize,
     /// Partitions that wait for their turn to append.
     crowded: BTreeSet<SourceKey>,
     outputs: VecDeque<DownlinkOutput>,
@@ -234,6 +244,7 @@ impl Downlink {
             found: BTreeMap::new(),
             policies: policies::Policies::default(),
             appends: 0,
+            conversions: 0,
             crowded: BTreeSet::new(),
             outputs: VecDeque::new(),
             counters: DownlinkCounters::default(),
@@ -389,6 +400,16 @@ impl Downlink {
             if let Some(fetched) = &mut inlet.fetched {
                 fetched.replies = Some(replies);
             }
+        });
+        self.drive(now);
+    }
+
+    /// A conversion has ended.
+    pub fn handle_converted(&mut self, now: &Now, key: SourceKey, converted: Converted) {
+        self.conversions = self.conversions.saturating_sub(1);
+        self.with_inlet(key, |downlink, inlet| {
+            inlet.is_asking = false;
+            downlink.take_converted(now, inlet, converted);
         });
         self.drive(now);
     }

@@ -22,6 +22,7 @@ use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
 use kafka_lite::wall_clock::CLOCK_TOLERANCE_MS;
 
+use crate::batching::Draft;
 use crate::fault::Fault;
 use crate::outcomes::Outcome;
 use crate::progress::{LaneKey, Marks, Progress, Receipts};
@@ -140,13 +141,15 @@ pub(crate) enum Phase {
     Flowing,
 }
 
-/// A read that is under way.
+/// The reads for one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reading {
     pub(crate) first_offset: i64,
     pub(crate) end_offset: i64,
     /// An intent is rebuilt, not a new batch made.
     pub(crate) is_rebuild: bool,
+    /// The mirror's `draft_generation` when the draft was begun.
+    pub(crate) generation: u64,
 }
 
 /// A lane.
@@ -164,7 +167,7 @@ pub(crate) struct Lane {
     pub(crate) source_partitions: i32,
     pub(crate) kind: SourceKind,
     /// Its records come from a transform, which may not yield the same ones again.
-    is_transformed: bool,
+    pub(crate) is_transformed: bool,
     /// It was logged that records are skipped as loops.
     pub(crate) has_reported_loops: bool,
     pub(crate) progress: Progress,
@@ -189,6 +192,8 @@ pub(crate) struct Lane {
     /// over.
     pub(crate) read_offset: i64,
     pub(crate) reading: Option<Reading>,
+    /// The batch of `reading`, between two of its reads.
+    pub(crate) draft: Option<Box<Draft>>,
     pub(crate) linger_until: Option<Duration>,
     pub(crate) retry_at: Option<Duration>,
     pub(crate) refused: refusal::Refused,
@@ -246,6 +251,7 @@ impl Lane {
                 .collect(),
             read_offset: progress.next_offset(),
             reading: None,
+            draft: None,
             linger_until: None,
             retry_at: None,
             refused: refusal::Refused::default(),

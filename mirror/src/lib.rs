@@ -31,11 +31,9 @@ macro_rules! planted {
 pub mod batching;
 mod dead_letter;
 pub mod downlink;
-mod expiry;
 mod fault;
 pub mod fetched;
 mod indexed;
-mod interruptions;
 mod lane;
 mod link;
 mod link_pool;
@@ -49,7 +47,6 @@ mod output;
 pub mod planted;
 pub mod progress;
 mod receipt_check;
-mod refused_times;
 mod schedule;
 pub mod schema_aliases;
 pub mod schema_checks;
@@ -64,8 +61,9 @@ pub mod verify;
 mod warnings;
 
 use kafka_lite::{backoff, random};
+use mirror_policy::{expiry, interruptions, refused_times};
 
-pub use batching::{Batching, BuildFault, Built, Timestamps, correction_of};
+pub use batching::{Batching, BuildFault, Built, Draft, Timestamps, correction_of};
 pub use dead_letter::{BRIDGE_HEADER, DEAD_LETTER_SUFFIX, ERROR_HEADER, LetterWriter};
 pub use downlink::{Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics};
 pub use fault::{FailedStep, Right};
@@ -78,7 +76,7 @@ pub use naming::{SiteSpelling, near_miss};
 pub use options::{Login, Options, PartitionMapping, TargetName};
 pub use origin::{HeaderFormat, Origin, Site, incarnation_of};
 pub use outcomes::{Outcome, Outcomes};
-pub use output::{Address, CloseCause, ConnectionId, Output, SourceKey, WriteId};
+pub use output::{Address, CloseCause, ConnectionId, Output, ReadKind, SourceKey, WriteId};
 pub use progress::{
     Admitted, Claimed, Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress,
     ProgressError, ProgressTable, Receipt, Receipts, Registration, Replay, Sender, StateKeeper,

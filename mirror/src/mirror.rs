@@ -11,8 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::indexed::{ByLeader, Indexed, Queues};
 use crate::lane::Lane;
 use crate::limits::{KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WIDE_KEY_LANES_MAX, WRITE_PAUSE};
@@ -30,6 +28,7 @@ use crate::time::Now;
 use crate::warnings::{Kind, Limit};
 
 mod answers;
+mod build;
 mod centre_clock;
 mod copy_search;
 mod deleted;
@@ -97,6 +96,8 @@ pub struct Mirror {
     ready: ByLeader<(u8, LaneKey)>,
     /// Reads that are under way.
     reads: usize,
+    /// Rises when batches that have not left must be built again. Earlier drafts are discarded.
+    draft_generation: u64,
     /// Lanes that would read and wait for memory, by whether they have a batch already.
     crowded: Queues<bool, LaneKey>,
     outputs: VecDeque<Output>,
@@ -184,6 +185,7 @@ impl Mirror {
             refusals: refused::Refusals::default(),
             ready: ByLeader::new(),
             reads: 0,
+            draft_generation: 0,
             crowded: Queues::new(),
             outputs: VecDeque::new(),
             counters: Counters::default(),
@@ -484,19 +486,12 @@ impl Mirror {
         self.drive(now);
     }
 
-    /// Says before [`Mirror::handle_read`] whether a transform has made the records. Such a lane
+    /// Says before [`Mirror::take_draft`] whether a transform has made the records. Such a lane
     /// has one batch in flight at a time.
     pub fn set_transformed(&mut self, lane: LaneKey, is_transformed: bool) {
         if let Some(lane) = self.lanes.get_mut(&lane) {
             lane.set_transformed(is_transformed);
         }
-    }
-
-    /// A read ended: whole batches, the first of which holds the offset that was asked for, or
-    /// why there are none.
-    pub fn handle_read(&mut self, now: &Now, lane: LaneKey, result: Result<Vec<Bytes>, String>) {
-        self.take_read(now, lane, result);
-        self.drive(now);
     }
 
     /// A write ended.

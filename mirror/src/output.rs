@@ -62,6 +62,20 @@ impl SourceKey {
     }
 }
 
+/// The purpose of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadKind {
+    /// It begins a new batch.
+    New,
+    /// It begins the batch of a stored intent.
+    Rebuild,
+    /// It continues a new batch, and must not be suspended. If it would fail or wait for long, the
+    /// caller gives no records instead, which ends the batch.
+    MoreOfNew,
+    /// It continues the batch of a stored intent, and must not be suspended.
+    MoreOfRebuild,
+}
+
 /// What is to be done outside.
 #[derive(Debug)]
 pub enum Output {
@@ -86,7 +100,8 @@ pub enum Output {
         /// Why, for the log.
         reason: String,
     },
-    /// Read committed batches of a source partition; then `handle_read`.
+    /// Read committed batches of a source partition, up to `READ_BYTES_MAX` but at least one; then
+    /// `take_draft` or `handle_read_failed`.
     Read {
         /// Which lane asks.
         lane: crate::LaneKey,
@@ -94,8 +109,8 @@ pub enum Output {
         first_offset: i64,
         /// Exclusive end.
         end_offset: i64,
-        /// Bytes, the first batch whatever its size.
-        bytes_max: usize,
+        /// What the records are for.
+        kind: ReadKind,
     },
     /// Make a state record durable; then `handle_written`.
     Write {

@@ -8,6 +8,7 @@
 //! Layout            kind 12 of `docs/formats/mirror-state.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 
@@ -161,11 +162,12 @@ impl Mapping {
 }
 
 /// What is known while a batch is built.
-#[derive(Clone, Copy, Debug)]
-pub struct Translation<'a> {
-    pub(crate) ids: Option<&'a Ids>,
-    pub(crate) local: &'a BTreeSet<i32>,
-    pub(crate) binary: &'a Binary,
+#[derive(Clone, Debug)]
+pub struct Translation {
+    pub(crate) ids: Ids,
+    pub(crate) local: Arc<BTreeSet<i32>>,
+    /// Of the read that is being added.
+    pub(crate) binary: Binary,
     /// Records below this offset were committed before `local` was listed.
     pub(crate) listed_below: i64,
 }
@@ -179,7 +181,7 @@ pub enum Unknown {
     Mapping(Part, i32),
 }
 
-impl Translation<'_> {
+impl Translation {
     /// The centre's ids for the key and the value; `None` leaves one unchanged.
     pub(crate) fn translate(&self, record: &Record<'_>) -> Result<[Option<i32>; 2], Unknown> {
         let of = |part: Part, bytes: Option<&[u8]>| {
@@ -187,7 +189,7 @@ impl Translation<'_> {
             let Some(id) = bytes.and_then(id_of).filter(|_| !is_binary()) else {
                 return Ok(None);
             };
-            match self.ids.and_then(|ids| ids.get(&(part, id))) {
+            match self.ids.get(&(part, id)) {
                 Some(remote) => Ok(Some(*remote)),
                 None if self.local.contains(&id) => Err(Unknown::Mapping(part, id)),
                 None if record.offset < self.listed_below => Ok(None),

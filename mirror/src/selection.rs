@@ -33,7 +33,7 @@ pub(crate) enum Selected<'a> {
 }
 
 pub(crate) fn select<'a>(
-    batching: &Batching<'_>,
+    batching: &Batching,
     batch: &BatchHeader,
     record: &Record<'a>,
 ) -> Selected<'a> {
@@ -57,16 +57,16 @@ pub(crate) fn select<'a>(
     if batching.kind != SourceKind::Downlink && !is_mirrored(batch, headers) {
         return Selected::Forward(headers.filter(|one| !is_mirror_header(one)).collect());
     }
-    match batching.site.is_loop(headers, batching.centre) {
+    match batching.site.is_loop(headers, &batching.centre) {
         true => Selected::Loop,
         false => Selected::Forward(headers.collect()),
     }
 }
 
 /// A retry forwards this mirror's dead letters, each to the partition that refused it.
-fn select_letter<'a>(batching: &Batching<'_>, record: &Record<'a>) -> Selected<'a> {
+fn select_letter<'a>(batching: &Batching, record: &Record<'a>) -> Selected<'a> {
     let writer = LetterWriter::of(record.headers, batching.site.incarnation());
-    let letter = Letter::of(record.headers).filter(|_| writer.is_retried_by(batching.mirror));
+    let letter = Letter::of(record.headers).filter(|_| writer.is_retried_by(&batching.mirror));
     let Some(letter) = letter else {
         return Selected::Skip;
     };

@@ -84,7 +84,7 @@ const KEYS: &[Key] = &[
             set(&mut mirror.compression, Ok(codec.unwrap_or(Compression::None)))
         }),
     Key::new("batch.bytes", "1000000", "SIZE",
-        "Batch size before compression, 1 KiB to 8 MiB",
+        "Batch size after compression, 1 KiB to 8 MiB",
         |mirror, text| {
             let bytes = size(text, BATCH_BYTES.0, BATCH_BYTES.1)?;
             set(&mut mirror.batch_bytes, Ok(usize::try_from(bytes).unwrap_or(usize::MAX)))

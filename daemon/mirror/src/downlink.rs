@@ -176,6 +176,9 @@ impl DownlinkRunner {
                     runner.input(|downlink, now| downlink.handle_compared(now, lane, replies));
                 });
             }
+            DownlinkOutput::Convert { lane, conversion } => {
+                self.spawn_for(lane, Rc::clone(self).convert(lane, conversion));
+            }
             DownlinkOutput::Append { lane, batch } => {
                 self.spawn_for(lane, Rc::clone(self).append(lane, batch));
             }
@@ -262,6 +265,17 @@ impl DownlinkRunner {
             Some(source) => read_committed(&source.partition, first_offset).await,
         };
         self.input(|downlink, now| downlink.handle_read(now, lane, result));
+    }
+
+    async fn convert(
+        self: Rc<Self>,
+        lane: SourceKey,
+        conversion: Box<mirror::downlink::Conversion>,
+    ) {
+        let work_bytes = crate::reads::estimated_record_bytes(conversion.input());
+        let helper = self.shard().helper();
+        let converted = helper.compute(work_bytes, move || conversion.run()).await;
+        self.input(|downlink, now| downlink.handle_converted(now, lane, converted));
     }
 
     async fn append(self: Rc<Self>, lane: SourceKey, batch: Bytes) {

@@ -30,6 +30,7 @@ mod naming;
 mod orders;
 mod pool;
 mod positions;
+mod reads;
 pub mod replay;
 mod replies;
 pub mod report;

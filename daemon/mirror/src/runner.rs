@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,12 +19,10 @@ use mirror::{
     StateResponse,
 };
 use node::dead_letter::append_to;
-use node::limits::TIER_READ_TIMEOUT;
 use node::partition::Partition;
 use node::readers::{Lag, ReaderKind, Report};
 use node::shard::Shard;
-use node::shard::service::{MirrorRead, SharedLink};
-use node::site::exit::Content;
+use node::shard::service::SharedLink;
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::task;
@@ -304,8 +301,8 @@ impl Runner {
                 lane,
                 first_offset,
                 end_offset,
-                bytes_max,
-            } => self.read(lane, (first_offset, end_offset), bytes_max),
+                kind,
+            } => self.read(lane, first_offset..end_offset, kind),
             // The successor counts the bytes of the month.
             Output::Write { lane: None, .. } if self.is_stopped() => {}
             Output::Write {
@@ -331,119 +328,13 @@ impl Runner {
         }
     }
 
-    fn read(self: &Rc<Self>, lane: LaneKey, (first, end): (i64, i64), bytes_max: usize) {
-        let runner = Rc::clone(self);
-        let source = self.sources.active(lane.source);
-        // What is read, and what is built of it.
-        let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
-        task::spawn(async move {
-            // A wait for the orders must not hold the memory that the read reserves.
-            if let Err(reason) = runner.permit(&runner.destination(), Content::State).await {
-                return runner.input(|mirror, now| mirror.handle_read(now, lane, Err(reason)));
-            }
-            let paced = match &source {
-                Some(source) if bytes_max != usize::MAX => {
-                    runner.wait_for_check(lane, source, first..end).await
-                }
-                Some(_) | None => Some((end, runner.shard.clock().now())),
-            };
-            let Some((end, committed_by)) = paced else {
-                return;
-            };
-            let needed = first..if bytes_max == usize::MAX {
-                end
-            } else {
-                end.min(first + 1)
-            };
-            if let Some(source) = &source
-                && !runner
-                    .wait_for_bucket(lane, &source.partition, needed)
-                    .await
-            {
-                return;
-            }
-            let budget = &runner.shard.budgets().mirror_reads;
-            let reserved = budget
-                .reserve(u64::try_from(bytes).unwrap_or(u64::MAX))
-                .await;
-            let result = match &source {
-                None => Err("the partition was deleted".to_owned()),
-                // What was asked for has been removed meanwhile.
-                Some(_) if first >= end => Ok(Vec::new()),
-                Some(source) => {
-                    let (partition, range) = (&source.partition, first..end);
-                    runner.read_source(lane, partition, range, bytes_max).await
-                }
-            };
-            let result = runner
-                .examine_ids(source.as_deref(), result, committed_by)
-                .await;
-            runner.input(|mirror, now| mirror.handle_examined_read(now, lane, result));
-            drop(reserved);
-        });
-    }
-
     /// Gives a suspended read its slot again. False if the read is cancelled.
     pub(super) fn resume_read(&self, lane: LaneKey) -> bool {
         self.mirror.borrow_mut().resume_read(lane)
     }
 
-    /// Waits for the bucket without a read slot or memory. False if that has ended the read.
-    async fn wait_for_bucket(
-        self: &Rc<Self>,
-        lane: LaneKey,
-        partition: &Partition,
-        offsets: Range<i64>,
-    ) -> bool {
-        if !partition.needs_download(offsets.clone()) {
-            return true;
-        }
-        self.input(Mirror::suspend_read);
-        let result = partition
-            .wait_for_download(offsets, TIER_READ_TIMEOUT)
-            .await;
-        let is_resumed = self.resume_read(lane);
-        if let (true, Err(error)) = (is_resumed, &result) {
-            self.input(|mirror, now| mirror.handle_read(now, lane, Err(error.to_string())));
-        }
-        is_resumed && result.is_ok()
-    }
-
-    /// The stored batches, or what a transform makes of them.
-    async fn read_source(
-        &self,
-        lane: LaneKey,
-        partition: &Rc<Partition>,
-        range: Range<i64>,
-        bytes_max: usize,
-    ) -> Result<Vec<Bytes>, String> {
-        let destination = self.destination();
-        let permit = self
-            .permit(&destination, Content::Topic(partition.topic()))
-            .await?;
-        let (first, end) = (range.start, range.end);
-        // An earlier leader's batch is rebuilt whole, so this one waits until it has the markers.
-        if partition.last_stable_offset() < end.min(partition.high_watermark()) {
-            return Err("a transaction has not ended on this node yet".to_owned());
-        }
-        let read = MirrorRead {
-            mirror: &self.config.name,
-            partition,
-            range,
-            bytes_max: (bytes_max < usize::MAX).then_some(bytes_max),
-            acknowledged_offset: self.hold_from(lane.source).unwrap_or(first),
-            is_retry: lane.source.is_retry(),
-        };
-        let shard = &self.shard;
-        let transformed = (shard.transforms()).and_then(|all| all.read_for_mirror(shard, &read));
-        let is_transformed = transformed.is_some();
+    pub(super) fn set_transformed(&self, lane: LaneKey, is_transformed: bool) {
         (self.mirror.borrow_mut()).set_transformed(lane, is_transformed);
-        if let Some(transformed) = transformed {
-            return transformed.await;
-        }
-        let stored = partition.read_stable(first..end, bytes_max).await;
-        let stored = stored.map_err(|error| error.to_string())?;
-        permit.release(stored)
     }
 
     fn write(

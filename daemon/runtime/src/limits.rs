@@ -13,8 +13,12 @@ pub const MAIL_SENDERS_MAX: usize = 256;
 /// Jobs of one shard that wait for or run on helper threads. Beyond it the caller waits.
 pub const HELPER_JOBS_MAX: usize = 64;
 
+/// Bytes that a shard compresses or parses itself in one step: about a millisecond of gzip. More
+/// goes to its compute thread.
+pub const INLINE_WORK_BYTES_MAX: usize = 64 * 1024;
+
 /// Stack of a helper thread in bytes, virtual; only touched pages count.
-pub const HELPER_STACK_BYTES: usize = 128 * 1024;
+pub const HELPER_STACK_BYTES: usize = 256 * 1024;
 
 /// Frame buffers in bytes that a shard keeps for reuse at most. More are freed.
 pub const FRAME_POOL_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -65,7 +65,6 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
         if let Some(transformed) = service.read_transformed(&shard, &read) {
             return transformed.await;
         }
-        let bytes_max = bytes_max.unwrap_or(usize::MAX);
         node::site::exit::read_redacted(&shard, &partition, range, bytes_max).await
     })
 }
@@ -97,7 +96,7 @@ pub(super) fn read(shard: &Rc<Shard>, chain: Chain, read: &MirrorRead<'_>) -> Re
             pieces.push(piece);
             let is_late = shard.clock().now() > began + PASS_TIME
                 || partition.needs_download(offset..range.end.min(offset + 1));
-            if bytes_max.is_some_and(|bytes_max| bytes >= bytes_max >> 1 || is_late) {
+            if bytes >= bytes_max >> 1 || is_late {
                 break;
             }
             shard.yield_now().await;

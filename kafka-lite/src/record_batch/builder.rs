@@ -19,6 +19,10 @@ use super::varint::{put_varlong, varlong_bytes};
 use super::view::BatchError;
 use crate::wall_clock::ClockTag;
 
+mod streaming;
+
+pub use streaming::StreamingBuilder;
+
 /// The format defines no attribute of a record.
 const RECORD_ATTRIBUTES: u8 = 0;
 
@@ -340,7 +344,7 @@ impl BatchBuilder {
 
     fn attributes(&self) -> i16 {
         let set = |is_set: bool, bit: i16| if is_set { bit } else { 0 };
-        let codec = if self.records.is_empty() {
+        let codec = if self.records_count == 0 {
             Compression::None
         } else {
             self.options.compression

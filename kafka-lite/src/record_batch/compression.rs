@@ -195,16 +195,20 @@ pub(super) fn compress_with_level(
         Compression::Gzip => compress_gzip(level, input, output),
         Compression::Snappy => compress_snappy(input, output),
         Compression::Lz4 if level == LZ4_LEVEL => {
-            let info = lz4_flex::frame::FrameInfo::new()
-                .block_size(lz4_flex::frame::BlockSize::Max64KB)
-                .block_mode(lz4_flex::frame::BlockMode::Independent);
-            let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, output);
+            let mut encoder = lz4_encoder(output);
             encoder.write_all(input)?;
             encoder.finish().map(drop).map_err(io::Error::other)
         }
         Compression::Lz4 => compress_lz4_hc(level, input, output),
         Compression::Zstd => compress_zstd(level, input, output),
     }
+}
+
+pub(super) fn lz4_encoder<W: Write>(output: W) -> lz4_flex::frame::FrameEncoder<W> {
+    let info = lz4_flex::frame::FrameInfo::new()
+        .block_size(lz4_flex::frame::BlockSize::Max64KB)
+        .block_mode(lz4_flex::frame::BlockMode::Independent);
+    lz4_flex::frame::FrameEncoder::with_frame_info(info, output)
 }
 
 fn compress_lz4_hc(level: i32, input: &[u8], output: &mut dyn Write) -> io::Result<()> {
@@ -315,6 +319,11 @@ fn compress_snappy(input: &[u8], output: &mut dyn Write) -> io::Result<()> {
     output.write_all(&XERIAL_MAGIC)?;
     output.write_all(&1_u32.to_be_bytes())?;
     output.write_all(&1_u32.to_be_bytes())?;
+    write_snappy_blocks(input, output)
+}
+
+/// Continues a xerial stream.
+pub(super) fn write_snappy_blocks(input: &[u8], output: &mut dyn Write) -> io::Result<()> {
     let mut encoder = snap::raw::Encoder::new();
     for chunk in input.chunks(XERIAL_BLOCK_BYTES) {
         let block = encoder.compress_vec(chunk).map_err(io::Error::other)?;

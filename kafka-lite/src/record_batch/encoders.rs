@@ -3,7 +3,7 @@
 //! Allocating a context costs several times as much as compressing a small batch.
 //!
 //! Invariants        1. the output does not depend on earlier batches.
-//!                   2. a thread keeps at most about 320 KiB for gzip and 512 KiB for zstd.
+//!                   2. a thread keeps at most about 380 KiB for gzip and 512 KiB for zstd.
 
 use std::cell::Cell;
 use std::io::{self, Write};

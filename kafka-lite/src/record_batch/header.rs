@@ -162,6 +162,16 @@ impl BatchHeader {
         self.attributes & field::ATTRIBUTE_TRANSACTIONAL != 0
     }
 
+    /// Estimates the bytes of its records before compression, by the ratio of JSON telemetry.
+    #[must_use]
+    pub fn estimated_record_bytes(&self) -> usize {
+        const USUAL_RATIO: usize = 8;
+        match self.compression() {
+            Ok(Compression::None) | Err(_) => self.size_bytes,
+            Ok(_) => self.size_bytes.saturating_mul(USUAL_RATIO),
+        }
+    }
+
     /// Returns whether the batch is a transaction marker.
     #[must_use]
     pub fn is_control(&self) -> bool {

@@ -29,7 +29,7 @@ mod view;
 #[cfg(test)]
 mod tests;
 
-pub use builder::{BatchBuilder, BatchOptions, BuildError};
+pub use builder::{BatchBuilder, BatchOptions, BuildError, StreamingBuilder};
 pub use check::{
     AppendRules, BatchSummary, ProduceFault, RecordFault, RecordWalk, TimestampBounds,
     check_produced,

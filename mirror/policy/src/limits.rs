@@ -23,9 +23,21 @@ pub const SMALL_FETCH_BYTES: u64 = 1024;
 /// Starting lanes that get a full connection before it is the turn of a Produce request.
 pub const STARTS_PER_PRODUCE: u32 = 32;
 
-/// Default bytes of records in one batch before compression. With header and framing it stays
-/// below 1,048,588 bytes, the largest batch that a centre with default settings takes.
+/// Default bytes of one compressed batch. It stays below 1,048,588 bytes, the largest batch that a
+/// centre with default settings takes.
 pub const BATCH_BYTES_DEFAULT: usize = 1_000_000;
+
+/// A batch's records take at most this multiple of `batch.bytes`, or of its default, before
+/// compression. Every consumer holds them at once, and a centre with 130 MB decompresses 13 MB.
+pub const BATCH_EXPANSION_MAX: usize = 8;
+
+/// Reads from which one new batch is built. At the bound: the batch ends, and frees its read slot.
+pub const BATCH_READS_MAX: u32 = 16;
+
+/// Time, and number of round trips, in which a link must carry a batch whose records exceed
+/// `batch.bytes`; the longer counts. A larger batch would add little throughput, delay other
+/// partitions, and cost more when a connection is lost.
+pub const LARGE_BATCH_TIME: (Duration, u32) = (Duration::from_secs(2), 5);
 
 /// Bytes of batches in one produce request; a larger single batch goes alone. Below the 1,046,528
 /// bytes that Azure Event Hubs accepts.

@@ -8,7 +8,9 @@
 
 use std::time::Duration;
 
-use crate::limits::{PACE_BYTES, PASSING_TIME, PASSING_TIME_URGENT, SLOWEST_LINK_BYTES};
+use crate::limits::{
+    LARGE_BATCH_TIME, PACE_BYTES, PASSING_TIME, PASSING_TIME_URGENT, SLOWEST_LINK_BYTES,
+};
 use crate::time::Now;
 
 /// A bound up to here begins anew after so many answers: it may be the centre that has become slow.
@@ -31,6 +33,7 @@ pub struct Pace {
     /// centre needs.
     quickest: Duration,
     answers: u32,
+    large_batch_bytes: u64,
 }
 
 /// A request on the link.
@@ -54,6 +57,7 @@ impl Pace {
             under_way: 0,
             quickest: Duration::MAX,
             answers: 0,
+            large_batch_bytes: 0,
         }
     }
 
@@ -72,6 +76,22 @@ impl Pace {
             .rate
             .map(|rate| rate.saturating_mul(seconds).max(RATED_BYTES_MIN));
         self.bytes_max.min(by_rate.unwrap_or(u64::MAX))
+    }
+
+    /// Bytes that the link carries in [`LARGE_BATCH_TIME`], by the responses so far.
+    pub fn large_batch_bytes(&self) -> u64 {
+        self.large_batch_bytes
+    }
+
+    fn measure_throughput(&mut self, bytes: u64, time: Duration) {
+        let (time_min, round_trips) = LARGE_BATCH_TIME;
+        let allowed = time_min.max(self.quickest.saturating_mul(round_trips));
+        let carried = (u128::from(bytes) * allowed.as_millis()).div_euclid(time.as_millis().max(1));
+        let carried = u64::try_from(carried).unwrap_or(u64::MAX);
+        // The time of a small request is mostly the round trip, so it gives only a lower bound.
+        if time > allowed || carried > self.large_batch_bytes {
+            self.large_batch_bytes = carried;
+        }
     }
 
     /// Whether so many more bytes may follow what is on the link.
@@ -108,6 +128,7 @@ impl Pace {
         self.bytes_max = PACE_BYTES.0;
         self.quickest = Duration::MAX;
         self.answers = 0;
+        self.large_batch_bytes = 0;
     }
 
     /// A request was answered.
@@ -115,6 +136,7 @@ impl Pace {
         self.under_way = self.under_way.saturating_sub(load.bytes);
         let time = now.monotonic.saturating_sub(load.sent_at);
         self.quickest = self.quickest.min(time);
+        self.measure_throughput(load.until_answered, time);
         if load.until_answered < self.bytes_max >> 2 {
             // It says nothing of larger ones.
             return;
@@ -166,6 +188,16 @@ mod tests {
         assert!(settle(&mut pace, 1_200, 125_000) >= 100_000);
         assert_eq!(settle(&mut pace, 100, 12_500_000), most);
         assert_eq!(settle(&mut pace, 3_000, u64::MAX), most);
+    }
+
+    #[test]
+    fn only_a_link_that_carries_it_in_a_few_seconds_gets_a_large_batch() {
+        let mut pace = Pace::new(None);
+        // 20 Mbit/s by satellite, which then falls to 300 kbit/s.
+        settle(&mut pace, 600, 2_500_000);
+        assert!(pace.large_batch_bytes() > 1_000_000);
+        settle(&mut pace, 600, 37_500);
+        assert!((75_000..120_000).contains(&pace.large_batch_bytes()));
     }
 
     #[test]

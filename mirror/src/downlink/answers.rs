@@ -185,16 +185,8 @@ impl Downlink {
             return;
         }
         let aborted = found.aborted_transactions.clone().unwrap_or_default();
-        let before = inlet.cursor.next_offset;
         inlet.fetched = Some(Fetched::new(answer.frame.slice_ref(bytes), aborted));
         self.append(now, inlet);
-        let is_stuck = inlet.cursor.next_offset == before
-            && inlet.appending.is_none()
-            && inlet.fetched.is_none()
-            && inlet.has_paused(now);
-        if is_stuck {
-            inlet.retry_later(now, &mut self.random, NO_BATCH.to_owned());
-        }
     }
 
     /// A fetch of one partition failed.

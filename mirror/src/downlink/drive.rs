@@ -5,8 +5,9 @@ use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, Li
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, TimestampType};
 
+use super::answers::NO_BATCH;
 use super::inlet::{Appending, Inlet, Locating, Phase};
-use super::records::{Taken, Taking};
+use super::records::{Conversion, Converted, Taken, Taking};
 use super::{Downlink, DownlinkOutput, LocalRead, Start, returned};
 use crate::dead_letter::dead_letter;
 use crate::limits::{DOWNLINK_APPENDS_MAX, EXCHANGE_BYTES};
@@ -328,29 +329,50 @@ impl Downlink {
         }
     }
 
-    /// Appends the next batch of what was fetched.
+    /// Has the next local batch made of what was fetched.
     pub(super) fn append(&mut self, now: &Now, inlet: &mut Inlet) {
         let is_busy = inlet.appending.is_some() || inlet.is_asking || self.is_stopping;
         if is_busy || inlet.fetched.is_none() || !inlet.has_paused(now) {
             return;
         }
-        if self.appends >= DOWNLINK_APPENDS_MAX {
+        if self.appends + self.conversions >= DOWNLINK_APPENDS_MAX {
             self.crowded.insert(inlet.key);
             return;
         }
-        let taken = match self.take(inlet) {
-            Ok(taken) => taken,
+        let taking = match self.taking(inlet) {
+            Ok(taking) => taking,
             Err(fault) => {
                 inlet.fetched = None;
                 return inlet.retry_later(now, &mut self.random, fault);
             }
         };
-        if inlet
-            .fetched
-            .as_ref()
-            .is_some_and(super::records::Fetched::is_empty)
-        {
-            inlet.fetched = None;
+        if let Some(fetched) = inlet.fetched.clone() {
+            inlet.is_asking = true;
+            self.conversions += 1;
+            self.outputs.push_back(DownlinkOutput::Convert {
+                lane: inlet.key,
+                conversion: Box::new(Conversion { fetched, taking }),
+            });
+        }
+    }
+
+    /// Appends the batch, unless the partition has changed during its conversion.
+    pub(super) fn take_converted(&mut self, now: &Now, inlet: &mut Inlet, converted: Converted) {
+        let Conversion { fetched, taking } = converted.conversion;
+        let is_wanted = inlet.phase == Phase::Flowing && inlet.fetched.is_some();
+        if !is_wanted || self.is_stopping || self.taking(inlet) != Ok(taking) {
+            return;
+        }
+        let taken = match converted.result {
+            Ok(taken) => taken,
+            Err(fault) => {
+                inlet.fetched = None;
+                return inlet.retry_later(now, &mut self.random, fault.to_string());
+            }
+        };
+        inlet.fetched = Some(fetched).filter(|fetched| !fetched.is_empty());
+        if inlet.fetched.is_none() && taken.next_offset == inlet.cursor.next_offset {
+            return inlet.retry_later(now, &mut self.random, NO_BATCH.to_owned());
         }
         self.counters.loops += taken.loops;
         self.counters.aborted_records += taken.aborted;
@@ -379,23 +401,18 @@ impl Downlink {
         }
     }
 
-    fn take(&self, inlet: &mut Inlet) -> Result<Taken, String> {
-        let centre = self.centre(&inlet.cursor.identity)?;
-        let taking = Taking {
-            own: &self.options.site,
-            centre: &centre,
-            topic: &inlet.topic,
+    fn taking(&self, inlet: &Inlet) -> Result<Taking, String> {
+        Ok(Taking {
+            own: self.options.site.clone(),
+            centre: self.centre(&inlet.cursor.identity)?,
+            topic: inlet.topic.to_string(),
             source: source_of(inlet),
             first_offset: inlet.cursor.next_offset,
             gap: inlet.cursor.gap,
             bytes_max: self.options.batch_bytes,
             records_max: inlet.narrow.map_or(usize::MAX, |(_, most)| most),
             omits_timestamps: inlet.omits_timestamps,
-        };
-        let Some(fetched) = &mut inlet.fetched else {
-            return Ok(Taken::default());
-        };
-        fetched.take(&taking).map_err(|fault| fault.to_string())
+        })
     }
 
     fn start_append(&mut self, inlet: &mut Inlet, mut taken: Taken) {

@@ -26,7 +26,7 @@ use crate::progress::Anchor;
 const ABORT_MARKER: [u8; 2] = [0, 0];
 
 /// What the centre sent of one partition and is not taken yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Fetched {
     rest: Bytes,
     /// Aborted transactions that begin later, by first offset.
@@ -39,14 +39,14 @@ pub(super) struct Fetched {
 }
 
 /// How a batch is taken.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Taking<'a> {
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Taking {
     /// This gateway.
-    pub(super) own: &'a Site,
+    pub(super) own: Site,
     /// The centre, as the origin headers say it.
-    pub(super) centre: &'a Site,
+    pub(super) centre: Site,
     /// The name of the topic there.
-    pub(super) topic: &'a str,
+    pub(super) topic: String,
     /// The partition there.
     pub(super) source: SourceKey,
     /// First offset wanted, inclusive.
@@ -82,6 +82,37 @@ pub(super) struct Taken {
     pub(super) needs_comparison: bool,
 }
 
+/// Makes the next local batch of what was fetched. The caller may run it on another thread.
+#[derive(Debug)]
+pub struct Conversion {
+    pub(super) fetched: Fetched,
+    pub(super) taking: Taking,
+}
+
+/// The result of a [`Conversion`].
+#[derive(Debug)]
+pub struct Converted {
+    pub(super) conversion: Conversion,
+    pub(super) result: Result<Taken, BuildFault>,
+}
+
+impl Conversion {
+    /// The fetched batches that are left.
+    #[must_use]
+    pub fn input(&self) -> &[Bytes] {
+        std::slice::from_ref(&self.fetched.rest)
+    }
+
+    /// Decompresses, selects and compresses the records.
+    #[must_use]
+    pub fn run(mut self) -> Converted {
+        Converted {
+            result: self.fetched.take(&self.taking),
+            conversion: self,
+        }
+    }
+}
+
 impl Fetched {
     /// What came: whole batches, of which the last may be cut, and the transactions that do not
     /// count.
@@ -113,7 +144,7 @@ impl Fetched {
     /// Takes one local batch, or as far as it goes.
     ///
     /// Errors: what the centre sent cannot be read.
-    pub(super) fn take(&mut self, taking: &Taking<'_>) -> Result<Taken, BuildFault> {
+    pub(super) fn take(&mut self, taking: &Taking) -> Result<Taken, BuildFault> {
         let mut building = Building::new(taking);
         let (batches, mut scratch) = (self.rest.clone(), Vec::new());
         while building.has_room {
@@ -186,7 +217,7 @@ fn is_abort(view: &BatchView<'_>, scratch: &mut Vec<u8>) -> Result<bool, BuildFa
 }
 
 struct Building<'a> {
-    taking: &'a Taking<'a>,
+    taking: &'a Taking,
     builder: Option<BatchBuilder>,
     taken: Taken,
     bytes: usize,
@@ -195,7 +226,7 @@ struct Building<'a> {
 }
 
 impl<'a> Building<'a> {
-    fn new(taking: &'a Taking<'a>) -> Self {
+    fn new(taking: &'a Taking) -> Self {
         Self {
             taking,
             builder: None,
@@ -205,7 +236,7 @@ impl<'a> Building<'a> {
             },
             bytes: 0,
             has_room: true,
-            origin: taking.centre.origin_writer(taking.topic, taking.source),
+            origin: taking.centre.origin_writer(&taking.topic, taking.source),
         }
     }
 

@@ -64,7 +64,7 @@ impl Downlink {
     }
 
     pub(super) fn next_due(&mut self) -> Option<SourceKey> {
-        if self.appends < DOWNLINK_APPENDS_MAX && !self.crowded.is_empty() {
+        if self.appends + self.conversions < DOWNLINK_APPENDS_MAX && !self.crowded.is_empty() {
             return self.crowded.pop_first();
         }
         self.due.pop_first().or_else(|| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kafka_lite::record_batch::Compression;
 
-use crate::limits::CODEC_FALLBACK_TIME;
+use crate::limits::{BATCH_EXPANSION_MAX, CODEC_FALLBACK_TIME};
 use crate::refused_times::RefusedTimes;
 use crate::time::Now;
 
@@ -21,6 +21,8 @@ struct BatchLimit {
 #[derive(Debug, Default)]
 pub(crate) struct Adaptations {
     batch_limit: Option<BatchLimit>,
+    /// Batches that had to be split since the lane last caught up.
+    pub(super) splits: u32,
     pub(crate) refused_times: RefusedTimes,
     /// The codec that replaces the configured one, and until when.
     codec_fallback: Option<(Compression, Duration)>,
@@ -53,6 +55,12 @@ impl Adaptations {
     pub(super) fn handle_cursor(&mut self, cursor: i64) {
         self.batch_limit.take_if(|limit| cursor >= limit.end_offset);
         self.refused_times.handle_acknowledged();
+    }
+
+    /// By which factor a batch's records may exceed its compressed size limit. Each split halves
+    /// it, because the centre may have a lower limit, or apply its limit after recompression.
+    pub(crate) fn expansion_max(&self) -> usize {
+        BATCH_EXPANSION_MAX >> self.splits.min(BATCH_EXPANSION_MAX.ilog2())
     }
 
     /// The most records that a new batch may have, if there is a limit.

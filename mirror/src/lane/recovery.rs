@@ -132,6 +132,7 @@ impl Lane {
         self.adaptations
             .limit_batches((count >> 1).max(1), first.end_offset);
         if count > 1 {
+            self.adaptations.splits = self.adaptations.splits.saturating_add(1);
             return None;
         }
         // The record takes the gap that it announces along: that stays counted.

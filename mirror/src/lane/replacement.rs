@@ -15,7 +15,8 @@ use crate::time::Now;
 impl Lane {
     /// Notes whether the read that has just ended went through a transform.
     pub(crate) fn set_transformed(&mut self, is_transformed: bool) {
-        self.is_transformed = is_transformed || (self.is_transformed && !self.batches.is_empty());
+        let has_records = !self.batches.is_empty() || self.draft.is_some();
+        self.is_transformed = is_transformed || (self.is_transformed && has_records);
     }
 
     /// Whether the batch in flight competes with an earlier one for its sequence.

@@ -33,7 +33,7 @@ impl Lane {
         let has_waited = self.linger_until.is_none_or(|until| until <= now.monotonic);
         is_flowing
             && self.reading.is_none()
-            && self.batches.len() < self.in_flight_max(now)
+            && self.batches.len() < self.batches_max(now)
             && self.has_unread()
             && has_waited
             && !self.has_failed()
@@ -44,25 +44,41 @@ impl Lane {
 
     /// Records that need no sending were seen behind the last batch. Before more is read it must
     /// be acknowledged, so that the cursor moves over them: an intent, which is read whole when it
-    /// is built again, covers at most what two reads gave.
+    /// is built again, covers a bounded number of reads.
     pub(super) fn has_passed_over(&self) -> bool {
         !self.batches.is_empty() && self.read_offset > self.progress.next_offset()
     }
 
-    /// How many batches may be unacknowledged.
+    /// How many batches may be sent and unacknowledged.
     pub(crate) fn in_flight_max(&self, now: &Now) -> usize {
-        // With records of the past the leader forgets the producer at any time.
-        let is_forgettable = self.progress.in_flight.iter().any(|one| is_old(now, one));
+        if self.has_old_batch(now) {
+            1
+        } else {
+            self.batches_max(now)
+        }
+    }
+
+    /// How many batches may have an intent.
+    fn batches_max(&self, now: &Now) -> usize {
         let is_recent = self
             .acknowledged_at
             .is_some_and(|at| now.monotonic.saturating_sub(at.monotonic) < PROVEN_TIME);
         let is_limited = self.adaptations.records_max().is_some();
         let is_alone = is_limited || self.is_transformed || self.has_replacement();
-        if self.is_proven && is_recent && !is_forgettable && !is_alone {
-            IN_FLIGHT_MAX
-        } else {
+        if !self.is_proven || !is_recent || is_alone {
             1
+        } else if self.has_old_batch(now) {
+            // The next is built while one is on the link.
+            2
+        } else {
+            IN_FLIGHT_MAX
         }
+    }
+
+    /// With records of the past the leader forgets the producer at any time.
+    fn has_old_batch(&self, now: &Now) -> bool {
+        let mut intents = self.progress.in_flight.iter();
+        intents.any(|intent| is_old(now, intent))
     }
 
     /// Takes a new batch: its intent, and its bytes to be sent once that is durable.
@@ -260,6 +276,9 @@ impl Lane {
         self.last_fault = None;
         self.acknowledged_at = Some(*now);
         self.adaptations.handle_cursor(self.progress.cursor);
+        if self.batches.is_empty() && !self.has_unread() {
+            self.adaptations.splits = 0;
+        }
         if self.batches.is_empty() && self.read_offset > self.progress.cursor {
             // Behind the last batch only records were seen that need no sending.
             self.progress.cursor = self.read_offset;

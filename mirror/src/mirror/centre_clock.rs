@@ -165,6 +165,7 @@ impl Mirror {
     }
 
     fn mark_batches_outdated(&mut self) {
+        self.draft_generation += 1;
         for lane in self.lanes.values().filter(|lane| !lane.batches.is_empty()) {
             self.clocks.outdated.insert(lane.key);
             self.due.insert(lane.key);

@@ -2,17 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
 use super::waking::is_resting;
 use super::{Mirror, SourceStart};
-use crate::batching::{self, BuildFault, Built};
 use crate::dead_letter::dead_letter;
 use crate::fault::{Fault, Right};
 use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
-use crate::limits::{READ_BYTES_MAX, READS_MAX};
-use crate::output::{Output, SourceKey};
-use crate::progress::{Intent, LaneKey, StateKey};
+use crate::limits::READS_MAX;
+use crate::output::{Output, ReadKind, SourceKey};
+use crate::progress::{LaneKey, StateKey};
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
 
@@ -359,6 +356,7 @@ impl Mirror {
             first_offset: intent.first_offset,
             end_offset: intent.end_offset,
             is_rebuild: true,
+            generation: self.draft_generation,
         };
         self.start_read(lane, reading);
     }
@@ -369,6 +367,7 @@ impl Mirror {
             first_offset: lane.first_unread(),
             end_offset: lane.high_watermark,
             is_rebuild: false,
+            generation: self.draft_generation,
         };
         if lane.reading.is_none() && lane.has_unread() {
             self.start_read(lane, reading);
@@ -391,9 +390,9 @@ impl Mirror {
             // What is gone is found out by what comes.
             first_offset: reading.first_offset.max(lane.log_start_offset),
             end_offset: reading.end_offset,
-            bytes_max: match reading.is_rebuild {
-                true => usize::MAX,
-                false => READ_BYTES_MAX,
+            kind: match reading.is_rebuild {
+                true => ReadKind::Rebuild,
+                false => ReadKind::New,
             },
         });
     }
@@ -411,7 +410,7 @@ impl Mirror {
             false => most,
         };
         // Reads under way become batches, and so will this one.
-        let coming = (self.reads + 1).saturating_mul(self.options.batch_bytes);
+        let coming = (self.reads + 1).saturating_mul(self.batch_bytes_max());
         let is_alone = kept == 0 && self.reads == 0;
         let has_slot = self.reads < READS_MAX || planted!(IgnoresReadLimit);
         has_slot && (is_alone || kept.saturating_add(coming) <= limit)
@@ -439,153 +438,5 @@ impl Mirror {
         self.lanes.insert(key, lane);
         self.refresh();
         has_slot
-    }
-
-    /// A read ended.
-    pub(super) fn take_read(
-        &mut self,
-        now: &Now,
-        key: LaneKey,
-        result: Result<Vec<Bytes>, String>,
-    ) {
-        self.reads = self.reads.saturating_sub(1);
-        self.due.insert(key);
-        let Some(mut lane) = self.lanes.remove(&key) else {
-            return;
-        };
-        if let Some(reading) = lane.reading.take() {
-            if let (Ok(pieces), false) = (&result, reading.is_rebuild) {
-                lane.skip_lost(pieces);
-            }
-            match result {
-                Err(reason) => {
-                    lane.last_fault =
-                        Some(format!("failed to read the local partition: {reason}").into());
-                    lane.retry_later(now, &mut self.random);
-                }
-                Ok(pieces) if reading.is_rebuild => {
-                    self.rebuild(now, &mut lane, reading, &pieces);
-                    lane.check_if_undeliverable(now);
-                }
-                Ok(pieces) if matches!(lane.phase, Phase::Placing) => {
-                    self.handle_surveyed(now, &mut lane, reading, &pieces);
-                }
-                Ok(pieces) => self.build(now, &mut lane, reading, &pieces),
-            }
-        }
-        self.lanes.insert(key, lane);
-    }
-
-    /// Makes a new batch and its intent.
-    fn build(&mut self, now: &Now, lane: &mut Lane, reading: Reading, pieces: &[Bytes]) {
-        let is_expected = reading.first_offset == lane.first_unread();
-        if !is_expected || !lane.may_read_new(now) {
-            return;
-        }
-        let batching = self.batching(lane, None, now);
-        let (gap_start, first_offset) = (batching.gap_start, batching.first_offset);
-        let intent_of = |built: &Built| Intent {
-            first_offset: match gap_start {
-                Some(_) => first_offset,
-                None => lane.progress.next_offset(),
-            },
-            end_offset: built.end_offset,
-            records: built.records,
-            first_sequence: lane.progress.next_sequence,
-            built_ms: batching.timestamps.applied_to(built).built_ms(),
-            shift_ms: batching.shift_ms,
-            gap_start,
-            max_timestamp: built.max_timestamp,
-            compression: batching.compression,
-        };
-        let mut built = match batching::build(pieces, &batching) {
-            Ok(built) => built,
-            Err(BuildFault::Schema(unknown)) => return self.find_out(now, lane, unknown),
-            Err(fault) => {
-                lane.last_fault = Some(fault.to_string().into());
-                return lane.retry_later(now, &mut self.random);
-            }
-        };
-        let intent = intent_of(&built);
-        let density = built.record_bytes.checked_div(built.batch.len());
-        lane.density = density.unwrap_or(lane.density).max(1);
-        if self.holds(now, lane.key, &built) || !lane.admits(&built, gap_start.is_some()) {
-            return;
-        }
-        self.count_loops(now, lane, built.loops);
-        if built.records > 0
-            && let Some(producer) = lane.progress.producer
-        {
-            batching::stamp(&mut built.batch, producer, &intent);
-            let batch = std::mem::take(&mut built.batch);
-            lane.push(intent, batch.into(), built.marked);
-        } else if let Some(start) = gap_start {
-            lane.count_gap(start, first_offset);
-        }
-        lane.handle_looked(now, &built, reading.end_offset, self.options.linger);
-    }
-
-    /// Counts skipped copies. Between two gateways they are normal, so each lane warns once.
-    pub(super) fn count_loops(&mut self, now: &Now, lane: &mut Lane, loops: u64) {
-        self.counters.loops += loops;
-        if loops > 0 && !std::mem::replace(&mut lane.has_reported_loops, true) {
-            let text = format!(
-                "skipping records of topic {} to prevent a loop: their _o header names the centre \
-                 or this gateway; a program that writes new records must not copy that header",
-                lane.topic
-            );
-            self.link.warnings.warn(now, Kind::Loop, &text);
-        }
-    }
-
-    /// Makes the batch of an intent again.
-    fn rebuild(&mut self, now: &Now, lane: &mut Lane, reading: Reading, pieces: &[Bytes]) {
-        let mut intents = lane.progress.in_flight.iter();
-        let place = intents.position(|intent| intent.first_offset == reading.first_offset);
-        let intent = place.and_then(|place| lane.progress.in_flight.get(place).copied());
-        let (Some(place), Some(intent)) = (place, intent) else {
-            return;
-        };
-        let Some(producer) = lane.progress.producer else {
-            // It is read again when the new producer id is there.
-            return;
-        };
-        let batching = self.batching(lane, Some(&intent), now);
-        let compression = batching.compression;
-        let built = match batching::build(pieces, &batching) {
-            Err(BuildFault::Schema(unknown)) => return self.find_out(now, lane, unknown),
-            // A range with lost offsets is cut anew, so that they are announced.
-            built => built.ok().filter(|built| !built.ends_at_loss),
-        };
-        if built
-            .as_ref()
-            .is_some_and(|built| self.holds(now, lane.key, built))
-        {
-            return;
-        }
-        match built {
-            Some(mut built) if built.records == intent.records => {
-                batching::stamp(&mut built.batch, producer, &intent);
-                if let Some(batch) = lane.batches.get_mut(place) {
-                    batch.bytes = Some(built.batch.into());
-                    batch.marked = built.marked;
-                }
-                lane.handle_rebuilt(place, built.max_timestamp);
-                if let Some(intent) = lane.progress.in_flight.get_mut(place) {
-                    intent.compression = compression;
-                }
-            }
-            // Retention, compaction or a transform has changed the source.
-            Some(_) | None if !lane.is_in_doubt() => {
-                // A copy of this directory may still send the intent as it was.
-                lane.retire_producer();
-                lane.recut(now);
-            }
-            other => {
-                if !other.is_some_and(|built| lane.replace_batch(now, built, &mut self.random)) {
-                    lane.recut_after_check();
-                }
-            }
-        }
     }
 }

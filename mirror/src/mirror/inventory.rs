@@ -92,7 +92,7 @@ impl Mirror {
         let unstarted = Lane::new(key, "", String::new(), Progress::starting_at(0));
         let lane = self.lanes.get(&key).unwrap_or(&unstarted);
         let batching = Batching {
-            centre,
+            centre: centre.to_owned(),
             lane: None,
             ..self.batching(lane, None, &self.last_now)
         };

@@ -5,28 +5,52 @@
 //!                   that the broker has set, and timestamps that the centre refuses may change.
 
 use super::Mirror;
-use crate::batching::{Batching, Timestamps};
+use crate::batching::{Batching, SizeLimits, Timestamps};
 use crate::lane::Lane;
+use crate::limits::BATCH_BYTES_DEFAULT;
 use crate::options::PartitionMapping;
 use crate::progress::Intent;
 use crate::time::Now;
 
 impl Mirror {
-    /// Bytes of records in a new batch: as many as pass the link soon once they are compressed.
-    fn batch_bytes(&self, lane: &Lane) -> usize {
-        let on_link = usize::try_from(self.pace.bytes_max()).unwrap_or(usize::MAX);
-        let passing = on_link.saturating_mul(lane.density);
-        let of_month = self.schedule.batch_bytes_max();
-        self.options.batch_bytes.min(passing).min(of_month)
+    /// Bytes of a compressed batch. A size above the default must leave memory for the next ones.
+    pub(super) fn batch_bytes_max(&self) -> usize {
+        let by_memory = self.options.kept_bytes_max.div_euclid(3);
+        (self.options.batch_bytes).min(by_memory.max(BATCH_BYTES_DEFAULT))
+    }
+
+    /// The size of a new batch.
+    pub(super) fn size_limits(&self, lane: &Lane) -> SizeLimits {
+        let uncompressed = |link_bytes: u64| {
+            let link_bytes = usize::try_from(link_bytes).unwrap_or(usize::MAX);
+            link_bytes.saturating_mul(lane.density)
+        };
+        // A batch of so many bytes of records fits the centre even without compression.
+        let base_bytes = self.options.batch_bytes.min(BATCH_BYTES_DEFAULT);
+        let record_bytes = uncompressed(self.pace.large_batch_bytes())
+            .clamp(base_bytes, base_bytes * lane.adaptations.expansion_max())
+            .min(uncompressed(self.pace.bytes_max()))
+            .min(self.schedule.batch_bytes_max());
+        let enough_bytes = if lane.is_transformed && lane.progress.lanes > 1 {
+            // The lanes share the transform's small cache, so they must advance together.
+            0
+        } else if self.crowded.awaited().next().is_some() {
+            // Other lanes wait for this read slot, and their batches fill the link too.
+            base_bytes >> 1
+        } else {
+            record_bytes
+        };
+        SizeLimits {
+            record_bytes,
+            batch_bytes: self.batch_bytes_max(),
+            enough_bytes,
+            // The rest of a read could leave that cache, and would be transformed twice.
+            takes_whole_reads: lane.is_transformed,
+        }
     }
 
     /// How a range of this lane is read and built.
-    pub(super) fn batching<'a>(
-        &'a self,
-        lane: &'a Lane,
-        intent: Option<&Intent>,
-        now: &Now,
-    ) -> Batching<'a> {
+    pub(super) fn batching(&self, lane: &Lane, intent: Option<&Intent>, now: &Now) -> Batching {
         let lanes = lane.progress.lanes;
         let own = (lanes > 1).then_some((lane.key.lane, lanes));
         let first_offset = lane.first_unread();
@@ -34,25 +58,25 @@ impl Mirror {
         let corrections = &self.clocks.own.corrections;
         let is_own = corrections.unset_shift_ms == 0 || first_offset >= lane.own_offset;
         let base = Batching {
-            site: &self.options.site,
-            centre: self.link.metadata.cluster_id(),
-            topic: &lane.topic,
+            site: self.options.site.clone(),
+            centre: self.link.metadata.cluster_id().to_owned(),
+            topic: lane.topic.clone(),
             source: lane.key.source,
             kind: lane.kind,
-            mirror: &self.options.name,
+            mirror: self.options.name.clone(),
             is_by_key: self.options.mapping == PartitionMapping::Key,
             first_offset,
             end_offset: match is_own {
                 true => lane.batch_end(),
                 false => lane.batch_end().min(lane.own_offset),
             },
-            bytes_max: Some(self.batch_bytes(lane)),
+            limits: Some(self.size_limits(lane)),
             records_max: lane.adaptations.records_max().unwrap_or(usize::MAX),
             lane: own,
             timestamps: Timestamps::at(&self.clocks.corrected(now)),
-            refused_times: &lane.adaptations.refused_times,
+            refused_times: lane.adaptations.refused_times.clone(),
             ends_before_pending: intent.is_none() && !self.timing.wait.is_over(),
-            corrections,
+            corrections: corrections.clone(),
             shift_ms: if is_own {
                 corrections.unset_shift_ms
             } else {
@@ -67,7 +91,7 @@ impl Mirror {
             Some(intent) => Batching {
                 first_offset: intent.first_offset,
                 end_offset: intent.end_offset,
-                bytes_max: None,
+                limits: None,
                 records_max: usize::MAX,
                 timestamps: Timestamps::from_built_ms(intent.built_ms),
                 shift_ms: intent.shift_ms,

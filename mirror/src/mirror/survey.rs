@@ -6,10 +6,8 @@
 //!                   each other's topics without end. 2. what need not go is passed over all the
 //!                   same: the lane waits for nothing.
 
-use bytes::Bytes;
-
 use super::Mirror;
-use crate::batching::{self, Batching};
+use crate::batching::Built;
 use crate::lane::{Lane, Reading};
 use crate::time::Now;
 
@@ -39,33 +37,18 @@ impl Mirror {
         now: &Now,
         lane: &mut Lane,
         reading: Reading,
-        pieces: &[Bytes],
+        built: &Built,
     ) {
-        let is_expected = reading.first_offset == lane.first_unread();
-        if !is_expected || !lane.batches.is_empty() {
+        if !lane.batches.is_empty() {
             return;
         }
-        let batching = Batching {
-            records_max: 1,
-            translation: None,
-            ..self.batching(lane, None, now)
-        };
-        let gap = batching
-            .gap_start
-            .map(|start| (start, batching.first_offset));
-        match batching::build(pieces, &batching) {
-            Err(fault) => {
-                lane.last_fault = Some(fault.to_string().into());
-                lane.retry_later(now, &mut self.random);
-            }
-            Ok(built) if built.records > 0 => self.need(now, &lane.target_topic),
-            Ok(built) => {
-                self.count_loops(now, lane, built.loops);
-                if let Some((start, end)) = gap {
-                    lane.count_gap(start, end);
-                }
-                lane.handle_looked(now, &built, reading.end_offset, self.options.linger);
-            }
+        if built.records > 0 {
+            return self.need(now, &lane.target_topic);
         }
+        self.count_loops(now, lane, built.loops);
+        if let Some(start) = lane.gap_start() {
+            lane.count_gap(start, reading.first_offset);
+        }
+        lane.handle_looked(now, built, reading.end_offset, self.options.linger);
     }
 }

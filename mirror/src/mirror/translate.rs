@@ -4,9 +4,9 @@
 //! there. Lanes that need the same result share one request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kafka_lite::order::CollectByInsert;
 
 use super::Mirror;
@@ -24,9 +24,7 @@ pub(super) struct Schemas {
     centre: String,
     /// By target topic. All are durable.
     ids: BTreeMap<String, Ids>,
-    local: BTreeSet<i32>,
-    /// Of the read that is being handled.
-    binary: Binary,
+    local: Arc<BTreeSet<i32>>,
     /// While the local ids are being listed: the high watermark of each lane before that began.
     listing: Option<BTreeMap<LaneKey, i64>>,
     asked: BTreeMap<Wanted, Asked>,
@@ -55,23 +53,8 @@ impl Mirror {
 
     /// The ids of the local registry, as far as this mirror knows them.
     #[must_use]
-    pub const fn local_schema_ids(&self) -> &BTreeSet<i32> {
+    pub fn local_schema_ids(&self) -> &BTreeSet<i32> {
         &self.schemas.local
-    }
-
-    /// As [`Self::handle_read`], for batches in which some keys or values are not to be translated.
-    pub fn handle_examined_read(
-        &mut self,
-        now: &Now,
-        lane: LaneKey,
-        result: Result<(Vec<Bytes>, Binary), String>,
-    ) {
-        let pieces = result.map(|(pieces, binary)| {
-            self.schemas.binary = binary;
-            pieces
-        });
-        self.handle_read(now, lane, pieces);
-        self.schemas.binary.clear();
     }
 
     /// Has each mapping loaded again before its next use, and the waiting batches built again.
@@ -91,6 +74,7 @@ impl Mirror {
     }
 
     fn discard_waiting(&mut self, now: &Now, lanes: Vec<LaneKey>) {
+        self.draft_generation += 1;
         for key in lanes {
             if let Some(lane) = self.lanes.get_mut(&key) {
                 let waiting = lane
@@ -105,7 +89,7 @@ impl Mirror {
     }
 
     /// `None` if the lane's records are not translated. Dead letters already have the centre's ids.
-    pub(super) fn translation(&self, lane: &Lane) -> Option<Translation<'_>> {
+    pub(super) fn translation(&self, lane: &Lane) -> Option<Translation> {
         let options = self.options.schemas.as_ref()?;
         let is_current = self.schemas.centre == self.link.metadata.cluster_id();
         (options.covers(&lane.topic) && !lane.key.source.is_retry()).then(|| Translation {
@@ -113,9 +97,11 @@ impl Mirror {
                 .schemas
                 .ids
                 .get(&lane.target_topic)
-                .filter(|_| is_current),
-            local: &self.schemas.local,
-            binary: &self.schemas.binary,
+                .filter(|_| is_current)
+                .cloned()
+                .unwrap_or_default(),
+            local: Arc::clone(&self.schemas.local),
+            binary: Binary::new(),
             listed_below: lane.schemas_listed_below,
         })
     }
@@ -167,7 +153,7 @@ impl Mirror {
         let listing = self.schemas.listing.take().unwrap_or_default();
         match result {
             Ok(local) => {
-                self.schemas.local = local;
+                self.schemas.local = Arc::new(local);
                 for (key, high_watermark) in listing {
                     if let Some(lane) = self.lanes.get_mut(&key) {
                         lane.schemas_listed_below = high_watermark.min(lane.high_watermark);

@@ -141,6 +141,7 @@ fn read_base64<const BYTES: usize>(text: &[u8]) -> Option<[u8; BYTES]> {
 
 /// Writes the origin headers of one source partition. They differ only in the offset, which is
 /// last so that a codec finds one long match.
+#[derive(Debug)]
 pub(crate) struct OriginWriter {
     format: HeaderFormat,
     value: Vec<u8>,

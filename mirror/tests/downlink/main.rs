@@ -56,6 +56,7 @@ enum Task {
     Created(String, i32),
     Read(SourceKey, i64),
     Compare(SourceKey),
+    Convert(SourceKey, Box<mirror::downlink::Conversion>),
     Append(SourceKey, Bytes),
     Write(SourceKey, Vec<u8>, Vec<u8>),
     Find(Vec<u8>, Found),
@@ -154,6 +155,7 @@ impl World {
                 }
                 DownlinkOutput::Read { lane, first_offset } => Task::Read(lane, first_offset),
                 DownlinkOutput::Compare { lane, .. } => Task::Compare(lane),
+                DownlinkOutput::Convert { lane, conversion } => Task::Convert(lane, conversion),
                 DownlinkOutput::Append { lane, batch } => Task::Append(lane, batch),
                 DownlinkOutput::DeadLetter { .. } => panic!("nothing is refused for good"),
                 DownlinkOutput::Write { lane, key, value } => Task::Write(lane, key, value),
@@ -205,6 +207,9 @@ impl World {
                     high_watermark: log.end,
                 };
                 self.input(|downlink, now| downlink.handle_read(now, key, Ok(read)));
+            }
+            Task::Convert(key, conversion) => {
+                self.input(|downlink, now| downlink.handle_converted(now, key, conversion.run()));
             }
             Task::Compare(key) => {
                 // A returned record that must arrive is a reply.
@@ -315,6 +320,7 @@ impl World {
                 | Task::Created(..)
                 | Task::Read(..)
                 | Task::Compare(_)
+                | Task::Convert(..)
                 | Task::Find(..) => {}
             }
         }

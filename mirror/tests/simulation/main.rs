@@ -13,6 +13,7 @@
 )]
 
 mod append_time;
+mod backlog;
 mod centre;
 mod changes;
 mod cost;

@@ -86,6 +86,12 @@ enum Event {
         lane: LaneKey,
         pieces: Vec<Bytes>,
     },
+    Drafted {
+        life: u64,
+        lane: LaneKey,
+        draft: Box<mirror::Draft>,
+        pieces: Vec<Bytes>,
+    },
     Schema {
         life: u64,
         step: registry::Step,
@@ -148,6 +154,8 @@ pub(crate) struct World {
     is_reloading: bool,
     /// The most records in an append of [`World::start_appends`].
     pub(crate) append_records_max: u64,
+    /// With small reads, each batch takes several.
+    pub(crate) read_bytes_max: usize,
     /// Connections stay open, and what is sent on them is lost.
     pub(crate) is_silent: bool,
     /// Whether the write of a key to the journal fails.
@@ -177,6 +185,7 @@ impl World {
     ) -> Self {
         let mut options = default_options();
         change(&mut options);
+        let read_bytes_max = options.batch_bytes;
         let centre = Centre::new(Random::new(seed, 1), partitions);
         let now = Now {
             monotonic: Duration::ZERO,
@@ -217,6 +226,7 @@ impl World {
             wire_bytes: 0,
             is_reloading: false,
             append_records_max: 40,
+            read_bytes_max,
             is_silent: false,
             fails_write: |_| false,
         };
@@ -377,10 +387,12 @@ impl World {
                 lane,
                 first_offset,
                 end_offset,
-                bytes_max,
+                ..
             } => {
                 let source = &self.sources[&lane.source.partition];
-                let pieces = source.log.read(first_offset, end_offset, bytes_max);
+                let pieces = source
+                    .log
+                    .read(first_offset, end_offset, self.read_bytes_max);
                 let delay = self.random.between(0, 3);
                 self.later(delay, Event::Read { life, lane, pieces });
             }
@@ -546,7 +558,26 @@ impl World {
                 self.mirror.handle_dead_letter(&now, lane, true);
             }
             Event::Read { life, lane, pieces } if life == present => {
-                self.mirror.handle_read(&now, lane, Ok(pieces));
+                if let Some(draft) = self.mirror.take_draft(&now, lane, &pieces, BTreeSet::new()) {
+                    self.later(
+                        self.now_ms % 4,
+                        Event::Drafted {
+                            life,
+                            lane,
+                            draft,
+                            pieces,
+                        },
+                    );
+                }
+            }
+            Event::Drafted {
+                life,
+                lane,
+                mut draft,
+                pieces,
+            } if life == present => {
+                let result = draft.add(&pieces);
+                self.mirror.handle_drafted(&now, lane, draft, result);
             }
             Event::Schema { life, step } => self.handle_schema_step(life == present, step),
             Event::Append => self.append_some(),
@@ -555,6 +586,7 @@ impl World {
             Event::Connected { .. }
             | Event::Lost { .. }
             | Event::DeadLetter { .. }
+            | Event::Drafted { .. }
             | Event::Read { .. } => {}
         }
     }

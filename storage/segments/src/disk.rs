@@ -169,6 +169,16 @@ pub trait Disk: Clone + 'static {
     /// faster where the system can keep it in one piece. Does nothing by default.
     fn prepare_memory(&self, _memory: &mut [u8]) {}
 
+    /// Runs `job`, which compresses or parses about `work_bytes`. The broker gives a large one to
+    /// another thread; by default it runs at once.
+    fn compute<T: Send + 'static>(
+        &self,
+        _work_bytes: usize,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        std::future::ready(job())
+    }
+
     /// Whether [`Disk::raise_format`] has completed on this data directory, in this run or an
     /// earlier one. It does no I/O.
     fn is_format_raised(&self) -> bool;

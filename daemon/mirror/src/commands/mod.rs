@@ -291,10 +291,15 @@ impl Commands {
         let local = source.partition.topic();
         let rule = settings.mqtt_publish_rules.rule(local);
         let has_rule = routes::current(self.shard()).is_published(local);
-        let mut commands = batch::commands(&batch, has_rule)?;
+        let helper = self.shard().helper();
+        let work_bytes = crate::reads::estimated_record_bytes(std::slice::from_ref(&batch));
+        let input = batch.clone();
+        let parse = move || batch::commands(&input, has_rule);
+        let mut commands = helper.compute(work_bytes, parse).await?;
         if rule.is_some_and(OutgoingRule::retains) {
             self.mark_desired(source, &guard, &mut commands).await?;
-            return batch::with_headers(batch, &commands);
+            let rewrite = move || batch::with_headers(batch, &commands);
+            return helper.compute(work_bytes, rewrite).await;
         }
         if let Some(rule) = rule.filter(|rule| rule.topic_source().is_none()) {
             let topics = (guard.centre.0.as_str(), &**local);
@@ -305,7 +310,8 @@ impl Commands {
         }
         self.mark_repeats(source, &guard, rule, &mut commands)
             .await?;
-        batch::with_headers(batch, &commands)
+        let rewrite = move || batch::with_headers(batch, &commands);
+        helper.compute(work_bytes, rewrite).await
     }
 
     /// Desired values are never held for the owner. Bridges skip the marked ones. If the site may

@@ -14,7 +14,7 @@ use cluster::{Admission, Conditions, Refusal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
-    check_produced, recompress, set_clock_tag,
+    set_clock_tag,
 };
 use kafka_lite::wall_clock::{ClockTag, UNCONFIRMED_LAG_MAX_MS};
 use runtime::promise::promise;
@@ -23,6 +23,7 @@ use storage::disk::Clock;
 use storage::{AppendError, Urgency};
 
 use super::Partition;
+use super::codec::Prepared;
 use super::observe::{AppendFault, AppendObserver, AppendResult, CommitWaiter};
 use super::queue::QueuedAppend;
 use crate::append::Callback;
@@ -143,9 +144,9 @@ impl Partition {
             refusals::DISK_SPACE.reached(format_args!("partition {self:?}"));
             let fault = AppendFault::of_log(&AppendError::DiskFull);
             append.observer.handle_append(append.place, Err(fault));
-        } else if must_wait {
+        } else if must_wait || self.needs_compute_thread(&append.request) {
             self.enqueue(append);
-        } else if let Some(resized) = self.append_now(append) {
+        } else if let Some(resized) = self.append_now(append, None) {
             self.enqueue(resized);
         }
     }
@@ -199,9 +200,14 @@ impl Partition {
     /// Checks and appends; the log has space for `stored_bytes`. Returns the append, with its real
     /// size, if the topic's codec makes the batch one for which there is no space yet.
     #[must_use]
-    pub(super) fn append_now(&self, append: QueuedAppend) -> Option<QueuedAppend> {
+    pub(super) fn append_now(
+        &self,
+        append: QueuedAppend,
+        prepared: Option<Result<Prepared, ProduceFault>>,
+    ) -> Option<QueuedAppend> {
         self.stays_full.set(None);
-        let mut checked = self.check(&append.request);
+        let prepared = prepared.unwrap_or_else(|| self.preparation(&append.request).run());
+        let mut checked = self.check(&append.request, prepared);
         // Last, so that a cause which persists is reported and not retried.
         if checked.is_ok() && append.request.is_aborted() {
             checked = Err(AppendFault::with_message(
@@ -238,13 +244,15 @@ impl Partition {
         newest != (epoch, writer_term) || self.replica.is_fenced(fence)
     }
 
-    fn check(&self, request: &AppendRequest) -> Result<Checked, AppendFault> {
+    fn check(
+        &self,
+        request: &AppendRequest,
+        prepared: Result<Prepared, ProduceFault>,
+    ) -> Result<Checked, AppendFault> {
         if request.fence.is_some_and(|fence| self.is_fenced(fence)) {
             return Err(AppendFault::code(ErrorCode::NotLeaderOrFollower));
         }
-        let rules = self.rules(request);
-        let summary =
-            check_produced(&request.batch, &rules).map_err(|fault| self.refuse_batch(&fault))?;
+        let Prepared { summary, stored } = prepared.map_err(|fault| self.refuse_batch(&fault))?;
         let conditions = Conditions {
             term: request.term,
             copies: self.copies(request),
@@ -258,7 +266,7 @@ impl Partition {
                 ))
             }
             Ok(Admission::New) => {
-                let (bytes, summary) = self.with_topic_codec(request, summary, &rules)?;
+                let (bytes, summary) = stored.map_err(|fault| self.refuse_batch(&fault))?;
                 let tag = || Some(self.shard.upgrade()?.clock_tag());
                 let tag = summary.needs_append_time.then(tag).flatten();
                 Ok(Checked::Append(
@@ -307,28 +315,6 @@ impl Partition {
         match request.acks_all {
             true => usize::try_from(self.config.borrow().min_insync_replicas).unwrap_or(1),
             false => 1,
-        }
-    }
-
-    /// The batch with the codec that the topic's `compression.type` asks for.
-    fn with_topic_codec(
-        &self,
-        request: &AppendRequest,
-        summary: BatchSummary,
-        rules: &AppendRules,
-    ) -> Result<(Bytes, BatchSummary), AppendFault> {
-        let target = self.config.borrow().compression;
-        let target = target.filter(|target| target.applies_to(&summary));
-        // A batch that a transform has emptied has nothing to compress.
-        let target = target.filter(|_| summary.header.records_count > 0);
-        match target.map(|target| recompress(&request.batch, &summary, target, rules)) {
-            Some(Ok((bytes, summary))) => Ok((bytes.into(), summary)),
-            Some(Err(fault)) if request.author == Author::Producer => {
-                Err(self.refuse_batch(&fault))
-            }
-            // Only Kafka producers split a batch that became too large. The other writers would
-            // lose it, so theirs keeps its codec.
-            Some(Err(_)) | None => Ok((request.batch.clone(), summary)),
         }
     }
 

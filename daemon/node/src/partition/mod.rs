@@ -6,6 +6,7 @@
 //! Reading order     [`Partition::append`], then `leadership`, then [`set`].
 
 mod append;
+mod codec;
 mod engine;
 pub(crate) mod join;
 mod leadership;

@@ -1,4 +1,4 @@
-//! Appends that wait for room, in the order of arrival.
+//! Appends that wait for space or for the compute thread, in the order of arrival.
 //!
 //! Each holds its frame, whose memory the connection no longer counts when the client has been told
 //! that its time is over; it sends the batch again then. So they have a budget of their own, and
@@ -10,11 +10,13 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_lite::record_batch::ProduceFault;
 use runtime::memory_budget::Reservation;
 use runtime::task;
 
 use super::Partition;
 use super::append::{AppendRequest, Author};
+use super::codec::Prepared;
 use super::observe::{AppendFault, AppendObserver};
 use crate::limits::MQTT_ROOM_PATIENCE;
 use crate::refusals;
@@ -89,21 +91,53 @@ impl Partition {
                 self.refuse_queue(&AppendFault::of_log(&error));
                 continue;
             }
-            if !self.log().has_room(size_bytes) && self.failure().is_none() {
-                continue;
-            }
-            // No await between taking the front and appending it: nobody overtakes.
-            let next = self.queue.borrow_mut().pop_front();
-            if let Some(waiting) = next
-                && let Some(append) = self.append_now(waiting.append)
-            {
-                self.queue
-                    .borrow_mut()
-                    .push_front(WaitingAppend { append, ..waiting });
+            let first = self
+                .queue
+                .borrow()
+                .front()
+                .map(|first| self.needs_compute_thread(&first.append.request));
+            match first {
+                Some(true) => Box::pin(self.prepare_and_append_first()).await,
+                Some(false) => self.append_first(None),
+                None => {}
             }
         }
         self.queue.borrow_mut().shrink_to_fit();
         self.is_draining.set(false);
+    }
+
+    async fn prepare_and_append_first(&self) {
+        let first_request = || Some(self.queue.borrow().front()?.append.request.clone());
+        let Some((shard, request)) = self.shard.upgrade().zip(first_request()) else {
+            return self.append_first(None);
+        };
+        let preparation = self.preparation(&request);
+        let prepared = shard
+            .helper()
+            .compute(usize::MAX, || preparation.run())
+            .await;
+        // The queue may have been refused meanwhile.
+        if first_request().is_some_and(|first| std::ptr::eq(&*first.batch, &*request.batch)) {
+            self.append_first(Some(prepared));
+        }
+    }
+
+    /// Takes the front and appends it in one step, so that no other batch overtakes it.
+    fn append_first(&self, prepared: Option<Result<Prepared, ProduceFault>>) {
+        let has_space = self
+            .first_bytes()
+            .is_some_and(|bytes| self.log().has_room(bytes));
+        if !has_space && self.failure().is_none() {
+            return;
+        }
+        let next = self.queue.borrow_mut().pop_front();
+        if let Some(waiting) = next
+            && let Some(append) = self.append_now(waiting.append, prepared)
+        {
+            self.queue
+                .borrow_mut()
+                .push_front(WaitingAppend { append, ..waiting });
+        }
     }
 
     fn first_needs_newer_format(&self) -> bool {

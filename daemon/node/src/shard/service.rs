@@ -43,8 +43,8 @@ pub struct MirrorRead<'a> {
     pub partition: &'a Rc<Partition>,
     /// The offsets.
     pub range: Range<i64>,
-    /// About how many bytes are wanted; `None` asks for the whole range.
-    pub bytes_max: Option<usize>,
+    /// About how many bytes are wanted.
+    pub bytes_max: usize,
     /// The mirror will not ask for offsets below this one again.
     pub acknowledged_offset: i64,
     /// It sends its own dead letters again.

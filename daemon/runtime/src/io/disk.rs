@@ -348,6 +348,14 @@ impl Disk for FileDisk {
         prefer_huge_pages(memory);
     }
 
+    fn compute<T: Send + 'static>(
+        &self,
+        work_bytes: usize,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        self.inner.helper.compute(work_bytes, job)
+    }
+
     fn is_format_raised(&self) -> bool {
         self.inner.is_format_raised.get()
     }

@@ -2,15 +2,14 @@
 //!
 //! What it is        a few threads made on first need; a job goes in as a closure, its result comes
 //!                   back to the shard as a message through the mailbox.
-//! What it is not    a place for work of the processor: the hashes of MQTT passwords have a helper
-//!                   of their own.
+//!                   Work of the processor has a further thread: [`Helper::compute`].
 //! Invariants        1. at most [`HELPER_JOBS_MAX`] jobs are in flight, so that completions always
 //!                      fit the ring.
 //!                   2. a job runs even if its caller stopped waiting.
 //!                   3. names change, and then are synced, never both at once: ext4 writes another
 //!                      transaction for each directory that is synced while something changes.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -20,10 +19,11 @@ use std::thread;
 use std::time::Duration;
 
 use super::name_changes::{NameChange, make_durable};
-use crate::limits::{HELPER_JOBS_MAX, HELPER_STACK_BYTES, MAIL_RING_SLOTS};
+use crate::limits::{HELPER_JOBS_MAX, HELPER_STACK_BYTES, INLINE_WORK_BYTES_MAX, MAIL_RING_SLOTS};
 use crate::mail::{MailSender, Mailbox, TooManySenders};
 use crate::notify::Notify;
 use crate::promise::promise;
+use crate::sys::process::unpin_thread;
 
 const _: () = assert!(HELPER_JOBS_MAX < MAIL_RING_SLOTS);
 
@@ -63,12 +63,15 @@ struct Local {
     in_flight: Cell<usize>,
     room: Notify,
     shared: Arc<Shared>,
+    /// Its threads stay on the processor of a pinned shard.
+    is_pinned: bool,
+    compute: OnceCell<Helper>,
 }
 
 struct Shared {
     state: Mutex<State>,
     wake: Condvar,
-    completions: Mutex<CompletionSender>,
+    completions: Arc<Mutex<CompletionSender>>,
 }
 
 #[derive(Default)]
@@ -122,12 +125,22 @@ impl Helper {
         wrap: fn(Completion) -> T,
     ) -> Result<Self, TooManySenders> {
         let sender = mailbox.connect(None)?;
+        let completions = Arc::new(Mutex::new(completion_sender(sender, wrap)));
+        Ok(Self::with_sender(name, threads_max, true, completions))
+    }
+
+    fn with_sender(
+        name: String,
+        threads_max: usize,
+        is_pinned: bool,
+        completions: Arc<Mutex<CompletionSender>>,
+    ) -> Self {
         let shared = Shared {
             state: Mutex::new(State::default()),
             wake: Condvar::new(),
-            completions: Mutex::new(completion_sender(sender, wrap)),
+            completions,
         };
-        Ok(Self {
+        Self {
             local: Rc::new(Local {
                 name,
                 threads_max,
@@ -135,8 +148,28 @@ impl Helper {
                 in_flight: Cell::new(0),
                 room: Notify::default(),
                 shared: Arc::new(shared),
+                is_pinned,
+                compute: OnceCell::new(),
             }),
-        })
+        }
+    }
+
+    /// Runs `job`, which compresses or parses about `work_bytes`, without holding the shard. A
+    /// small job runs at once. The others run one at a time, which bounds their memory.
+    pub async fn compute<T: Send + 'static>(
+        &self,
+        work_bytes: usize,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        if work_bytes <= INLINE_WORK_BYTES_MAX {
+            return job();
+        }
+        let helper = self.local.compute.get_or_init(|| {
+            let name = format!("{}-compute", self.local.name);
+            let completions = Arc::clone(&self.local.shared.completions);
+            Self::with_sender(name, 1, false, completions)
+        });
+        helper.run(job).await
     }
 
     /// Runs `job` on a helper thread and returns its result. Waits first while too many jobs are in
@@ -209,10 +242,16 @@ impl Helper {
 
     fn start_thread(&self) {
         let shared = Arc::clone(&self.local.shared);
+        let is_pinned = self.local.is_pinned;
         let started = thread::Builder::new()
             .name(format!("{}-helper", self.local.name))
             .stack_size(HELPER_STACK_BYTES)
-            .spawn(move || work(&shared));
+            .spawn(move || {
+                if !is_pinned {
+                    unpin_thread();
+                }
+                work(&shared);
+            });
         match started {
             Ok(_detached) => self.local.threads.set(self.local.threads.get() + 1),
             // With a thread already there the jobs are only slower; without one they could never
@@ -290,7 +329,7 @@ fn completion_sender<T: Send + 'static>(
 ) -> CompletionSender {
     Box::new(move |completion| {
         let mut message = wrap(completion);
-        // The ring has more slots than there are jobs, so that a refusal can only be passing.
+        // The shard keeps draining the ring, so a refusal is temporary.
         while let Err(returned) = sender.try_send(message) {
             message = returned;
             thread::sleep(Duration::from_millis(1));

@@ -195,6 +195,12 @@ pub fn pin_thread(processor: usize) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
+/// Lets the calling thread run on all processors of the process, if the system allows that.
+pub fn unpin_thread() {
+    let allowed = sched_getaffinity(Some(getpid()));
+    _ = allowed.and_then(|allowed| sched_setaffinity(None, &allowed));
+}
+
 /// The limit of open files that is in force.
 pub fn open_files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)

@@ -28,6 +28,7 @@ impl World {
             | Event::Lost { .. }
             | Event::Written { .. }
             | Event::DeadLetter { .. }
+            | Event::Drafted { .. }
             | Event::Read { .. }
             | Event::Schema { .. }
             | Event::Append

@@ -33,14 +33,14 @@ pub(crate) enum Outcome {
 
 /// The rules of a round.
 #[derive(Debug)]
-pub(crate) struct Filter<'a> {
-    pub(crate) map: &'a KeyMap,
+pub(crate) struct Filter {
+    pub(crate) map: KeyMap,
     /// End of the round, exclusive.
     pub(crate) end_offset: i64,
     pub(crate) clock: WallClock,
     pub(crate) delete_retention_ms: u64,
-    pub(crate) active_producers: &'a BTreeMap<i64, i64>,
-    pub(crate) aborted: &'a AbortedSet,
+    pub(crate) active_producers: BTreeMap<i64, i64>,
+    pub(crate) aborted: AbortedSet,
     /// Producers of which a transactional batch has stayed since their last marker.
     pub(crate) with_batches: BTreeSet<i64>,
     pub(super) horizons: Horizons,
@@ -58,7 +58,7 @@ struct Decision {
     tombstones: bool,
 }
 
-impl Filter<'_> {
+impl Filter {
     /// Decides about one batch.
     pub(crate) fn apply(&mut self, batch: &BatchView<'_>) -> Outcome {
         let header = *batch.header();

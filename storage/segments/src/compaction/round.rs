@@ -8,9 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use kafka_lite::producer::{AbortedSet, AbortedTransaction};
-use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchError, BatchHeader, BatchView, DecompressLimits};
 
 use super::expiry::Horizons;
 use super::filter::{Filter, Outcome};
@@ -82,27 +84,27 @@ pub async fn compact_log<D: Disk, C: Clock>(
     pace: &mut Pace<C>,
     owner: &impl SegmentSwitch,
 ) -> Result<CompactionFigures, SegmentError> {
-    let mut map = KeyMap::new(job.map_bytes);
-    let aborted = AbortedSet::new(job.aborted);
-    let end_offset = fill_map(store, directory, (job, &aborted), &mut map, pace).await?;
-    let mut figures = CompactionFigures {
-        first_dirty_offset: end_offset,
-        map_was_full: end_offset < job.plan.end_offset,
-        ..CompactionFigures::default()
-    };
-    let mut filter = Filter {
-        map: &map,
-        end_offset,
+    let filter = Filter {
+        map: KeyMap::new(job.map_bytes),
+        end_offset: job.plan.end_offset,
         clock: job.clock,
         delete_retention_ms: job.rules.delete_retention_ms,
-        active_producers: job.active_producers,
-        aborted: &aborted,
+        active_producers: job.active_producers.clone(),
+        aborted: AbortedSet::new(job.aborted),
         with_batches: BTreeSet::new(),
         horizons: Horizons::default(),
         unreadable_seen: false,
         records_read: 0,
         records_kept: 0,
         scratch: Vec::new(),
+    };
+    let filter = SharedFilter(Arc::new(Mutex::new(filter)));
+    let end_offset = fill_map(store, directory, job, &filter, pace).await?;
+    filter.lock().end_offset = end_offset;
+    let mut figures = CompactionFigures {
+        first_dirty_offset: end_offset,
+        map_was_full: end_offset < job.plan.end_offset,
+        ..CompactionFigures::default()
     };
     let sources = job
         .closed
@@ -127,7 +129,7 @@ pub async fn compact_log<D: Disk, C: Clock>(
             bytes,
             uses_reserve: job.uses_reserve,
         };
-        let Some(bytes_after) = group.compact(&mut filter, pace, owner).await? else {
+        let Some(bytes_after) = group.compact(&filter, pace, owner).await? else {
             figures.first_dirty_offset = job.plan.first_dirty_offset;
             figures.was_stopped = true;
             break;
@@ -135,25 +137,49 @@ pub async fn compact_log<D: Disk, C: Clock>(
         figures.bytes_before += bytes;
         figures.bytes_after += bytes_after;
     }
+    let filter = filter.lock();
     figures.expiry_ms = filter.horizons.next_round_ms(&job.rules, job.clock);
     figures.records_read = filter.records_read;
     figures.records_kept = filter.records_kept;
     Ok(figures)
 }
 
+/// The filter of a round, which takes a large batch on another thread. The round waits meanwhile,
+/// so the lock is never contended.
+struct SharedFilter(Arc<Mutex<Filter>>);
+
+impl SharedFilter {
+    fn lock(&self) -> MutexGuard<'_, Filter> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        disk: &impl Disk,
+        batch: &Bytes,
+        work: fn(&mut Filter, &BatchView<'_>) -> T,
+    ) -> Result<T, BatchError> {
+        let work_bytes = BatchHeader::decode(batch)?.estimated_record_bytes();
+        let filter = Self(Arc::clone(&self.0));
+        let batch = batch.clone();
+        let job = move || Ok(work(&mut filter.lock(), &BatchView::new(&batch)?));
+        disk.compute(work_bytes, job).await
+    }
+}
+
 /// Notes the keys of the dirty part; returns the end of what the map covers, exclusive.
 async fn fill_map<D: Disk, C: Clock>(
     store: &SegmentStore<D>,
     directory: &Rc<str>,
-    (job, aborted): (&CompactionJob<'_>, &AbortedSet),
-    map: &mut KeyMap,
+    job: &CompactionJob<'_>,
+    filter: &SharedFilter,
     pace: &mut Pace<C>,
 ) -> Result<i64, SegmentError> {
     let plan = &job.plan;
     let is_dirty = |segment: &&ClosedSegment| {
         segment.next_offset > plan.first_dirty_offset && segment.base_offset < plan.end_offset
     };
-    let (mut scratch, mut has_warned) = (Vec::new(), false);
+    let mut has_warned = false;
     for segment in job.closed.iter().filter(is_dirty) {
         let reader = store.reader(directory, segment).await?;
         let start = reader.lookup(plan.first_dirty_offset).await?;
@@ -171,8 +197,8 @@ async fn fill_map<D: Disk, C: Clock>(
                 return Ok(header.base_offset.min(plan.end_offset));
             }
             let count = usize::try_from(header.records_count).unwrap_or(usize::MAX);
-            let fits = map.reserve(count);
-            if !fits && count <= map.batch_records_max() {
+            let fits = filter.lock().map.reserve(count);
+            if !fits && count <= filter.lock().map.batch_records_max() {
                 return Ok(header.base_offset);
             }
             if !fits && !std::mem::replace(&mut has_warned, true) {
@@ -183,8 +209,9 @@ async fn fill_map<D: Disk, C: Clock>(
                     "a batch has too many records to be compacted; lower the producer's batch size"
                 );
             }
-            if fits && !header.is_control() && aborted.find(header).is_none() {
-                note_keys(&batch, map, &mut scratch);
+            if fits && !header.is_control() && filter.lock().aborted.find(header).is_none() {
+                // The batch has just been parsed, so this cannot fail.
+                _ = filter.run(store.disk(), &bytes, note_keys).await;
             }
             pace.spend(bytes.len() as u64).await;
             check_not_stopped(pace)?;
@@ -203,13 +230,13 @@ fn check_not_stopped<C: Clock>(pace: &Pace<C>) -> Result<(), SegmentError> {
 
 /// Notes the keys of one batch; of a batch that does not parse, those before the fault are right
 /// all the same.
-fn note_keys(batch: &BatchView<'_>, map: &mut KeyMap, scratch: &mut Vec<u8>) {
-    let Ok(records) = batch.records(&DecompressLimits::default(), scratch) else {
+fn note_keys(filter: &mut Filter, batch: &BatchView<'_>) {
+    let Ok(records) = batch.records(&DecompressLimits::default(), &mut filter.scratch) else {
         return;
     };
     for record in records.flatten() {
         if let Some(key) = record.key {
-            map.put(key, record.offset);
+            filter.map.put(key, record.offset);
         }
     }
 }
@@ -240,7 +267,7 @@ impl<D: Disk> Group<'_, D> {
     /// A group of one that would not change stays.
     async fn compact<C: Clock>(
         &self,
-        filter: &mut Filter<'_>,
+        filter: &SharedFilter,
         pace: &mut Pace<C>,
         owner: &impl SegmentSwitch,
     ) -> Result<Option<u64>, SegmentError> {
@@ -272,7 +299,7 @@ impl<D: Disk> Group<'_, D> {
     async fn write_and_switch<C: Clock>(
         &self,
         first: &ClosedSegment,
-        filter: &mut Filter<'_>,
+        filter: &SharedFilter,
         pace: &mut Pace<C>,
         owner: &impl SegmentSwitch,
     ) -> Result<Option<u64>, SegmentError> {
@@ -285,7 +312,10 @@ impl<D: Disk> Group<'_, D> {
         let cleaned = writer.finish().await?;
         let size = u64::from(cleaned.size_bytes);
         if changed {
-            let (log, owner) = ((self.store, self.directory), (owner, filter.end_offset));
+            let (log, owner) = (
+                (self.store, self.directory),
+                (owner, filter.lock().end_offset),
+            );
             if !switch(log, self.sources, cleaned, pace, owner).await? {
                 return Ok(None);
             }
@@ -299,7 +329,7 @@ impl<D: Disk> Group<'_, D> {
     async fn copy<C: Clock>(
         &self,
         source: &ClosedSegment,
-        filter: &mut Filter<'_>,
+        filter: &SharedFilter,
         writer: &mut CleanedWriter<D>,
         pace: &mut Pace<C>,
     ) -> Result<bool, SegmentError> {
@@ -313,7 +343,8 @@ impl<D: Disk> Group<'_, D> {
                 reader.corrupt(position, "a record batch", error.to_string())
             };
             let batch = BatchView::new(&bytes).map_err(|error| wrong(&error))?;
-            match filter.apply(&batch) {
+            let outcome = filter.run(self.store.disk(), &bytes, Filter::apply).await;
+            match outcome.map_err(|error| wrong(&error))? {
                 Outcome::Verbatim => writer.append(batch.header(), &bytes).await?,
                 Outcome::Rewritten(bytes) => {
                     changed = true;

@@ -114,8 +114,7 @@ mod tests {
     use kafka_lite::record_batch::{
         BatchBuilder, BatchOptions, BatchView, DecompressLimits, RecordHeader,
     };
-    use mirror::batching::build;
-    use mirror::{Batching, Site, SourceKey};
+    use mirror::{Batching, Draft, Site, SourceKey};
 
     /// What a judge finds when the centre has these offsets, where `(offset, gap start)`.
     fn found(offsets: &[(i64, Option<i64>)]) -> Findings {
@@ -128,32 +127,32 @@ mod tests {
             });
             source.append(0, None, Some(b"x"), &[]).unwrap();
             let batching = Batching {
-                corrections: &kafka_lite::wall_clock::Corrections::default(),
+                corrections: kafka_lite::wall_clock::Corrections::default(),
                 translation: None,
-                centre: "",
+                centre: String::new(),
                 kind: mirror::SourceKind::Clients,
-                mirror: "centre",
+                mirror: "centre".to_owned(),
                 is_by_key: false,
-                site: &site,
-                topic: "readings",
+                site: site.clone(),
+                topic: "readings".to_owned(),
                 source: SourceKey {
                     topic_id: kafka_lite::primitive::Uuid([7; 16]),
                     partition: 0,
                 },
                 first_offset: *offset,
                 end_offset: offset + 1,
-                bytes_max: None,
+                limits: None,
                 records_max: 1,
                 lane: None,
                 timestamps: mirror::Timestamps::Keep,
-                refused_times: &mirror::RefusedTimes::default(),
+                refused_times: mirror::RefusedTimes::default(),
                 ends_before_pending: false,
                 shift_ms: 0,
                 gap_start: *gap_start,
                 compression: kafka_lite::record_batch::Compression::None,
             };
-            let built = build(&[source.finish().unwrap()], &batching).unwrap();
-            take_all(&mut judge, &built.batch);
+            let built = Draft::new(batching).add(&[source.finish().unwrap()]);
+            take_all(&mut judge, &built.unwrap().unwrap().batch);
         }
         judge.findings()
     }

@@ -298,13 +298,15 @@ impl Runner {
                 lane,
                 first_offset,
                 end_offset,
-                bytes_max,
+                ..
             } => {
                 let source = self.source_of(lane);
                 self.spawn(|runner| async move {
                     let offsets = first_offset..end_offset;
-                    let read = source.read(&runner.world, offsets, bytes_max).await;
-                    runner.input(|mirror, now| mirror.handle_read(now, lane, read));
+                    let read = source
+                        .read(&runner.world, offsets, mirror::limits::READ_BYTES_MAX)
+                        .await;
+                    runner.input(|mirror, now| build(mirror, now, lane, read));
                 });
             }
             Output::Write {
@@ -322,5 +324,16 @@ impl Runner {
             }),
             Output::DeadLetter { lane, .. } => panic!("[mirror loss] a dead letter of {lane:?}"),
         }
+    }
+}
+
+fn build(mirror: &mut Mirror, now: &Now, lane: LaneKey, read: Result<Vec<bytes::Bytes>, String>) {
+    let pieces = match read {
+        Ok(pieces) => pieces,
+        Err(reason) => return mirror.handle_read_failed(now, lane, &reason),
+    };
+    if let Some(mut draft) = mirror.take_draft(now, lane, &pieces, mirror::schemas::Binary::new()) {
+        let result = draft.add(&pieces);
+        mirror.handle_drafted(now, lane, draft, result);
     }
 }

@@ -16,7 +16,7 @@ use crate::time::Now;
 const NO_TIMESTAMP: i64 = -1;
 
 /// What refusals have shown about the centre's limits. These may change, so it expires.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Limits {
     /// The lowest age that was refused.
     age_ms: Option<i64>,
@@ -29,16 +29,17 @@ struct Limits {
 
 /// A batch that the centre has refused with `INVALID_TIMESTAMP`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RefusedBatch<'a> {
-    pub(crate) timestamps: &'a [i64],
+pub struct RefusedBatch<'a> {
+    /// Those of its records, in order.
+    pub timestamps: &'a [i64],
     /// The present time when it was built, if the clock was set.
-    pub(crate) built_ms: Option<i64>,
+    pub built_ms: Option<i64>,
     /// The gateway's corrected time is known to be that of the centre.
-    pub(crate) is_clock_confirmed: bool,
+    pub is_clock_confirmed: bool,
 }
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct RefusedTimes {
     /// The indexes of the records that the last response has named.
     named: Vec<i32>,
@@ -50,13 +51,14 @@ pub struct RefusedTimes {
 }
 
 impl RefusedTimes {
-    pub(crate) fn set_named(&mut self, indexes: Vec<i32>) {
+    /// Notes the indexes of the records that a response has named.
+    pub fn set_named(&mut self, indexes: Vec<i32>) {
         self.named = indexes;
     }
 
     /// Returns how many records of the batch to send again. `None` if it must be halved first, or
     /// if a record is refused even without a timestamp.
-    pub(crate) fn handle_refusal(&mut self, now: &Now, batch: RefusedBatch<'_>) -> Option<usize> {
+    pub fn handle_refusal(&mut self, now: &Now, batch: RefusedBatch<'_>) -> Option<usize> {
         let mut count = batch.timestamps.len();
         let named = std::mem::take(&mut self.named).into_iter();
         let mut indexes = Vec::from_iter(named.filter_map(|index| usize::try_from(index).ok()));
@@ -96,7 +98,8 @@ impl RefusedTimes {
         is_replaceable.then_some(count)
     }
 
-    pub(crate) fn handle_acknowledged(&mut self) {
+    /// The centre has stored a batch.
+    pub fn handle_acknowledged(&mut self) {
         if self.timestamps.is_empty() {
             self.unnamed_count = 0;
         }
@@ -104,19 +107,19 @@ impl RefusedTimes {
     }
 
     /// Forgets limits that no recent refusal has shown; to be called before a batch is built.
-    pub(crate) fn expire(&mut self, now: &Now) {
+    pub fn expire(&mut self, now: &Now) {
         if now.monotonic >= self.limits.until && self.timestamps.is_empty() {
             self.limits = Limits::default();
         }
     }
 
     /// The clock was corrected, so the centre may accept its time again.
-    pub(crate) fn handle_corrected(&mut self) {
+    pub fn handle_corrected(&mut self) {
         self.limits = Limits::default();
     }
 
     /// What a record gets instead of this timestamp, if the centre refuses it.
-    pub(crate) fn replacement(&self, timestamp: i64, built_ms: Option<i64>) -> Option<i64> {
+    pub fn replacement(&self, timestamp: i64, built_ms: Option<i64>) -> Option<i64> {
         let is_refused = self.timestamps.contains(&timestamp)
             || built_ms
                 .is_some_and(|built_ms| self.limits.excludes(timestamp.saturating_sub(built_ms)));
@@ -153,7 +156,7 @@ impl Limits {
 }
 
 /// The timestamps of a batch that the mirror has built.
-pub(crate) fn timestamps_of(batch: &[u8]) -> Option<Vec<i64>> {
+pub fn timestamps_of(batch: &[u8]) -> Option<Vec<i64>> {
     let view = BatchView::new(batch).ok()?;
     let mut scratch = Vec::new();
     let records = view

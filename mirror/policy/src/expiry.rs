@@ -10,7 +10,7 @@ use std::time::Duration;
 use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 
 /// The configs that [`Retention::of`] reads.
-pub(crate) const RETENTION_CONFIGS: [&str; 2] = ["retention.ms", "retention.bytes"];
+pub const RETENTION_CONFIGS: [&str; 2] = ["retention.ms", "retention.bytes"];
 
 /// A deletion this soon counts as one on arrival. Kafka applies retention every five minutes.
 const PROMPT_DELETION: Duration = Duration::from_secs(15 * 60);
@@ -19,7 +19,7 @@ const PROMPT_DELETION: Duration = Duration::from_secs(15 * 60);
 const FRESH_MS: i64 = 60_000;
 
 /// Few centres have a shorter retention, so younger records cause no request.
-pub(crate) const OLD_MS: i64 = 3_600_000;
+pub const OLD_MS: i64 = 3_600_000;
 
 /// Arrivals are forgotten after this time.
 const ARRIVAL_LIFETIME: Duration = Duration::from_secs(86_400);
@@ -29,17 +29,23 @@ const ARRIVALS_MAX: usize = 8;
 
 /// The retention of a topic at the centre.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retention {
+pub enum Retention {
     /// The centre does not describe the topic.
     Unknown,
     /// Records do not expire by time.
     Unlimited,
     /// They expire after this many milliseconds, and perhaps earlier by size.
-    Limited { time_ms: i64, is_by_size: bool },
+    Limited {
+        /// `retention.ms`.
+        time_ms: i64,
+        /// `retention.bytes` is set.
+        is_by_size: bool,
+    },
 }
 
 impl Retention {
-    pub(crate) fn of(response: &DescribeConfigsResponse<'_>) -> Self {
+    /// Reads the response for one topic.
+    pub fn of(response: &DescribeConfigsResponse<'_>) -> Self {
         let [time_ms, bytes] = RETENTION_CONFIGS.map(|name| {
             let mut configs = response.results.iter().flat_map(|result| &result.configs);
             let config = configs.find(|config| config.name == name)?;
@@ -58,34 +64,38 @@ impl Retention {
 
 /// The best known time at the centre.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CentreTime {
-    pub(crate) monotonic: Duration,
-    pub(crate) wall_ms: i64,
+pub struct CentreTime {
+    /// When it was that time.
+    pub monotonic: Duration,
+    /// Milliseconds since 1970.
+    pub wall_ms: i64,
     /// The centre or a time service has confirmed it.
-    pub(crate) is_confirmed: bool,
+    pub is_confirmed: bool,
 }
 
 /// Records that the centre has acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Arrival {
-    pub(crate) source_offsets: Range<i64>,
+pub struct Arrival {
+    /// Their offsets at the gateway.
+    pub source_offsets: Range<i64>,
     /// The offset of the last record at the centre.
-    pub(crate) target_offset: i64,
+    pub target_offset: i64,
     /// The largest timestamp as it was sent.
-    pub(crate) max_timestamp: i64,
-    pub(crate) acknowledged_at: Duration,
+    pub max_timestamp: i64,
+    /// In monotonic time.
+    pub acknowledged_at: Duration,
 }
 
 impl Arrival {
     /// The age of the youngest record when the last one arrived.
-    pub(crate) fn age_ms(&self, now: CentreTime) -> i64 {
+    pub fn age_ms(&self, now: CentreTime) -> i64 {
         let since = now.monotonic.saturating_sub(self.acknowledged_at);
         let since_ms = i64::try_from(since.as_millis()).unwrap_or(i64::MAX);
         (now.wall_ms.saturating_sub(since_ms)).saturating_sub(self.max_timestamp)
     }
 
     /// Whether it is an expiry on arrival if the centre has deleted the records by now.
-    pub(crate) fn is_expired(&self, now: CentreTime, retention: Retention) -> bool {
+    pub fn is_expired(&self, now: CentreTime, retention: Retention) -> bool {
         let since = now.monotonic.saturating_sub(self.acknowledged_at);
         let is_prompt = since <= PROMPT_DELETION;
         match retention {
@@ -103,17 +113,18 @@ impl Arrival {
     }
 
     /// Whether no retention could make [`Self::is_expired`] true.
-    pub(crate) fn is_harmless(&self, now: CentreTime) -> bool {
+    pub fn is_harmless(&self, now: CentreTime) -> bool {
         self.age_ms(now) <= FRESH_MS && !self.is_expired(now, Retention::Unknown)
     }
 }
 
 /// The recent arrivals of one lane, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Arrivals(pub(crate) Vec<Arrival>);
+pub struct Arrivals(pub Vec<Arrival>);
 
 impl Arrivals {
-    pub(crate) fn push(&mut self, new: Arrival) {
+    /// Adds the newest arrival.
+    pub fn push(&mut self, new: Arrival) {
         // A centre that has lost its end assigns those offsets again.
         self.0.retain(|old| {
             old.target_offset < new.target_offset

@@ -1,0 +1,74 @@
+//! The part of an append that reads a batch's records: their checks, and the topic's codec.
+//!
+//! A large batch that needs a codec for this waits in the partition's queue, which keeps the order,
+//! and is prepared on the compute thread.
+
+use bytes::Bytes;
+use kafka_lite::record_batch::{
+    AppendRules, BatchHeader, BatchSummary, Compression, ProduceFault, RecordWalk,
+    TargetCompression, check_produced, recompress,
+};
+use runtime::limits::INLINE_WORK_BYTES_MAX;
+
+use super::Partition;
+use super::append::{AppendRequest, Author};
+
+/// A valid batch.
+pub(super) struct Prepared {
+    /// Of the batch as it came.
+    pub(super) summary: BatchSummary,
+    /// The batch with the topic's codec. An error does not refuse a duplicate.
+    pub(super) stored: Result<(Bytes, BatchSummary), ProduceFault>,
+}
+
+/// All that is needed to prepare a batch, on any thread.
+pub(super) struct Preparation {
+    batch: Bytes,
+    author: Author,
+    rules: AppendRules,
+    target: Option<TargetCompression>,
+}
+
+impl Preparation {
+    pub(super) fn run(self) -> Result<Prepared, ProduceFault> {
+        let summary = check_produced(&self.batch, &self.rules)?;
+        let target = self.target.filter(|target| target.applies_to(&summary));
+        // A batch that a transform has emptied has nothing to compress.
+        let target = target.filter(|_| summary.header.records_count > 0);
+        let rewritten = target.map(|target| recompress(&self.batch, &summary, target, &self.rules));
+        let stored = match rewritten {
+            Some(Ok((bytes, summary))) => Ok((bytes.into(), summary)),
+            Some(Err(fault)) if self.author == Author::Producer => Err(fault),
+            // Only Kafka producers split a batch that became too large. The other writers would
+            // lose it, so theirs keeps its codec.
+            Some(Err(_)) | None => Ok((self.batch, summary)),
+        };
+        Ok(Prepared { summary, stored })
+    }
+}
+
+impl Partition {
+    pub(super) fn preparation(&self, request: &AppendRequest) -> Preparation {
+        Preparation {
+            batch: request.batch.clone(),
+            author: request.author,
+            rules: self.rules(request),
+            target: self.config.borrow().compression,
+        }
+    }
+
+    /// Whether preparing the batch would hold the shard.
+    pub(super) fn needs_compute_thread(&self, request: &AppendRequest) -> bool {
+        let Ok(header) = BatchHeader::decode(&request.batch) else {
+            return false;
+        };
+        if header.estimated_record_bytes() <= INLINE_WORK_BYTES_MAX {
+            return false;
+        }
+        let codec = header.compression().unwrap_or_default();
+        let rules = self.rules(request);
+        let is_read = rules.is_compacted || rules.record_walk == RecordWalk::Always;
+        let target = self.config.borrow().compression;
+        target.is_some_and(|target| target.codec != codec) || is_read && codec != Compression::None
+    }
+}

@@ -1,0 +1,142 @@
+"""Large compressed batches: who can read them, and which thread makes them."""
+
+import asyncio
+import json
+import subprocess
+from pathlib import Path
+
+import aiokafka
+import kafka
+import pytest
+
+from support import Broker, sensors, wait_until
+from support.backlog import store_readings
+from support.kafka import LATEST, Connection
+from support.mirror import Mirrored, create_topic, mirror_command, read_messages, status
+
+COUNT = 60_000
+# The readings of 1 MB before compression, at most.
+SMALL_BATCH_RECORDS = 7_000
+LARGE_BATCHES = {"batch.size": 900_000, "linger.ms": 500}
+REDACTION = """[[transform]]
+name = "redact"
+builtin = "redact"
+input.topic = "readings"
+mirror = "hq"
+var.FIELDS = "state"
+"""
+
+
+def compute_share(broker):
+    """The compute thread's part of the CPU time that it and the shard have used."""
+    used = {"shard-0": 0, "shard-0-compute": 0}
+    for thread in Path(f"/proc/{broker.process.pid}/task").iterdir():
+        name = (thread / "comm").read_text().strip()
+        if name in used:
+            used[name] += int((thread / "schedstat").read_text().split()[0])
+    return used["shard-0-compute"] / sum(used.values())
+
+
+def numbers(values):
+    return [json.loads(value)["sequence"] for value in values]
+
+
+def stored_numbers(broker, topic=sensors.TOPIC):
+    return numbers(message.value() for message in read_messages(broker.bootstrap, topic))
+
+
+@pytest.mark.default
+@pytest.mark.parametrize("tables", ["", REDACTION], ids=["old", "transformed"])
+def test_a_backlog_is_sent_in_large_batches_that_the_shard_does_not_compress(tmp_path, tables):
+    with Broker(tmp_path / "centre") as centre:
+        gateway = Broker(tmp_path / "gateway")
+        gateway.tables = sensors.mirror_table(centre) + tables
+        with gateway:
+            gateway.cli("mirror", "pause", "hq")
+            store_readings(gateway.bootstrap, sensors.TOPIC, COUNT)
+            gateway.cli("mirror", "resume", "hq")
+            wait_until(lambda: sensors.mirrored(centre) == COUNT, "the backlog")
+            assert compute_share(gateway) > 0.1
+        assert max(sensors.batch_sizes(centre)) > SMALL_BATCH_RECORDS
+        assert stored_numbers(centre) == list(range(COUNT))
+
+
+@pytest.mark.default
+def test_batches_that_get_the_topics_codec_on_the_compute_thread_keep_their_order(tmp_path):
+    with Broker(tmp_path) as broker:
+        create_topic(broker, sensors.TOPIC, {"compression.type": "gzip"}, 1)
+        # The last batch is small, and must not overtake the others.
+        settings = LARGE_BATCHES | {"batch.num.messages": 5_000, "enable.idempotence": False}
+        store_readings(broker.bootstrap, sensors.TOPIC, 20_010, settings)
+        assert compute_share(broker) > 0.1
+        assert stored_numbers(broker) == list(range(20_010))
+
+
+def test_a_downlink_converts_large_batches_on_the_compute_thread(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        store_readings(centre.bootstrap, "down", COUNT, LARGE_BATCHES | {"compression.type": "gzip"})
+        gateway = Broker(tmp_path / "gateway")
+        downlink = 'downlink.topics = ["down"]\ndownlink.start = "earliest"\n'
+        gateway.tables = sensors.mirror_table(centre) + downlink
+        with gateway, Connection(gateway.bootstrap) as connection:
+            copied = "sluice_mirror_downlink_records_total"
+            wait_until(lambda: gateway.metrics().total(copied) == COUNT, "the copies")
+            assert connection.offset("down", 0, LATEST) == COUNT
+            assert compute_share(gateway) > 0.3
+            assert stored_numbers(gateway, "down") == list(range(COUNT))
+
+
+def read_with_kafka_python(bootstrap, count):
+    consumer = kafka.KafkaConsumer(
+        "events", bootstrap_servers=bootstrap, auto_offset_reset="earliest"
+    )
+    try:
+        return [next(consumer).value for _ in range(count)]
+    finally:
+        consumer.close()
+
+
+async def read_with_aiokafka(bootstrap, count):
+    async with aiokafka.AIOKafkaConsumer(
+        "events", bootstrap_servers=bootstrap, auto_offset_reset="earliest"
+    ) as consumer:
+        return [(await consumer.getone()).value for _ in range(count)]
+
+
+def drain(site, count, target_settings):
+    site.start()
+    create_topic(site.centre, "events", target_settings, 1)
+    mirror_command(site.gateway, "pause", "hq")
+    store_readings(site.gateway.bootstrap, "events", count)
+    mirror_command(site.gateway, "resume", "hq")
+    wait_until(lambda: status(site.gateway)["records"] == count, "the backlog")
+    assert stored_numbers(site.centre, "events") == list(range(count))
+
+
+@pytest.mark.parametrize("codec", ["gzip", "zstd", "lz4", "snappy"])
+def test_apache_kafka_takes_large_batches_and_consumers_read_them_with_defaults(tmp_path, codec):
+    count = 3 * COUNT
+    site = Mirrored(tmp_path, "kafka", compression=codec, headers="text")
+    try:
+        drain(site, count, {})
+        assert max(sensors.batch_sizes(site.centre, "events")) > 2 * SMALL_BATCH_RECORDS
+        assert site.gateway.metrics().total("sluice_mirror_retries_total") == 0
+        bootstrap = site.centre.bootstrap
+        kcat = subprocess.check_output(["kcat", "-Ceq", "-b", bootstrap, "-t", "events"])
+        assert numbers(kcat.splitlines()) == list(range(count))
+        assert numbers(read_with_kafka_python(bootstrap, count)) == list(range(count))
+        assert numbers(asyncio.run(read_with_aiokafka(bootstrap, count))) == list(range(count))
+    finally:
+        site.end()
+
+
+@pytest.mark.parametrize(
+    "settings", [{"compression.type": "uncompressed"}, {"max.message.bytes": "200000"}]
+)
+def test_a_centre_that_refuses_large_batches_gets_few_of_them(tmp_path, settings):
+    site = Mirrored(tmp_path, "sluice", relay=True)
+    try:
+        drain(site, 8 * COUNT, settings)
+        assert site.relay.to_centre_bytes < 1.5 * status(site.gateway)["batch_bytes"]
+    finally:
+        site.end()
