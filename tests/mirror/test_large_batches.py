@@ -22,6 +22,7 @@ REDACTION = """[[transform]]
 name = "redact"
 builtin = "redact"
 input.topic = "readings"
+on = "mirror"
 mirror = "hq"
 var.FIELDS = "state"
 """
@@ -80,6 +81,7 @@ def test_a_downlink_converts_large_batches_on_the_compute_thread(tmp_path):
         gateway.tables = sensors.mirror_table(centre) + downlink
         with gateway, Connection(gateway.bootstrap) as connection:
             copied = "sluice_mirror_downlink_records_total"
+            wait_until(lambda: copied in gateway.metrics().text, "the downlink")
             wait_until(lambda: gateway.metrics().total(copied) == COUNT, "the copies")
             assert connection.offset("down", 0, LATEST) == COUNT
             assert compute_share(gateway) > 0.3

@@ -271,7 +271,7 @@ async fn store(
     let (shard, timeout) = (Rc::clone(shard), COMMIT_TIMEOUT);
     let storing = task::spawn_joinable(async move {
         let (shard, topic) = (&shard, &*topic);
-        let appends = batches.into_iter().map(|(partition, batch)| async move {
+        let mut appends = batches.into_iter().map(|(partition, batch)| async move {
             let outcome = match mark {
                 Some(mark) => {
                     Box::pin(idempotent::append(
@@ -287,7 +287,14 @@ async fn store(
             };
             (partition, outcome)
         });
-        (join_all(appends).await.into_iter().collect(), memory)
+        let mut outcomes = Outcomes::new();
+        // Most requests have one batch, which needs no list of futures.
+        if appends.len() > 1 {
+            outcomes.extend(join_all(appends).await);
+        } else if let Some(only) = appends.next() {
+            outcomes.extend([only.await]);
+        }
+        (outcomes, memory)
     });
     task::timeout(timeout, storing).await.map_err(|_| {
         Refusal::new(

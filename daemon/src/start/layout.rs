@@ -22,6 +22,9 @@ use super::prepare::Sizes;
 /// A heap's address range is this multiple of its shard's part of `memory`, for fragmentation.
 const HEAP_RANGE_FACTOR: usize = 2;
 
+/// The largest block of the heaps of a gateway.
+const SMALL_BLOCK_BYTES_MAX: usize = 4096;
+
 /// Returns the place of each shard, whose heaps are then reserved if they need them.
 pub(super) fn prepare(config: &Config, sizes: &Sizes, is_memory_locked: bool) -> Vec<Place> {
     let memory_bytes = usize::try_from(sizes.memory_bytes).unwrap_or(usize::MAX);
@@ -53,6 +56,10 @@ pub(super) fn prepare(config: &Config, sizes: &Sizes, is_memory_locked: bool) ->
                 layout.problems.push(problem);
             }
         }
+    } else if cfg!(target_env = "musl")
+        && let Err(error) = reserve_small_heaps(memory_bytes, shard_count)
+    {
+        info!(%error, "no address space for a heap per shard; messages take more CPU time");
     }
     if let Some(reason) = &layout.unbound_reason {
         info!(
@@ -92,7 +99,19 @@ fn reserve_heaps(memory_bytes: usize, shard_count: usize) -> io::Result<()> {
     // They must not take the address space that the C library needs.
     memory::check_address_space(memory_bytes.saturating_mul(HEAP_RANGE_FACTOR + 1))?;
     let part_bytes = memory_bytes.div_euclid(shard_count);
-    allocator::reserve_heaps(shard_count, part_bytes.saturating_mul(HEAP_RANGE_FACTOR))
+    allocator::reserve_heaps(
+        shard_count,
+        part_bytes.saturating_mul(HEAP_RANGE_FACTOR),
+        usize::MAX,
+    )
+}
+
+/// musl's allocator takes a lock and checks its metadata in every call. So the small blocks, of
+/// which each message needs several, come from heaps with a quarter of the memory.
+fn reserve_small_heaps(memory_bytes: usize, shard_count: usize) -> io::Result<()> {
+    memory::check_address_space(memory_bytes.saturating_mul(2))?;
+    let part_bytes = memory_bytes.div_euclid(4 * shard_count);
+    allocator::reserve_heaps(shard_count, part_bytes, SMALL_BLOCK_BYTES_MAX)
 }
 
 /// Without this a page is on the node of the thread that first writes it, which is nearly always

@@ -167,11 +167,15 @@ impl<'a> Collector<'a> {
             if let Some((producer_id, counter)) = mark {
                 set_producer(&mut batch, Watermark::fields(producer_id, counter, count))?;
             }
-            Ok((partition, batch))
+            Ok::<_, BuildError>((partition, batch))
         };
-        let batches: Result<_, BuildError> = self.builders.into_iter().map(finish).collect();
+        let mut batches = BTreeMap::new();
+        for finished in self.builders.into_iter().map(finish) {
+            let (partition, batch) = finished.map_err(not_built)?;
+            batches.insert(partition, batch);
+        }
         Ok(Batches {
-            batches: batches.map_err(not_built)?,
+            batches,
             records: self.records,
             echo,
             mark,

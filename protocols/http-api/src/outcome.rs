@@ -105,25 +105,16 @@ impl Summary {
 
     /// Adds a part. One without outcomes was not sent, because an earlier one has failed.
     pub fn add(&mut self, write: &Write, part: Batches, outcomes: &Outcomes) {
-        let results = BTreeMap::from_iter(
-            outcomes
-                .iter()
-                .map(|(partition, one)| (*partition, one.base_offset())),
-        );
-        let failed = results.iter().filter_map(|(partition, result)| {
-            Some(
-                result
-                    .clone()
-                    .err()?
-                    .at(format_args!("partition {partition}")),
-            )
+        let failed = outcomes.iter().filter_map(|(partition, outcome)| {
+            let refusal = outcome.base_offset().err()?;
+            Some(refusal.at(format_args!("partition {partition}")))
         });
         // An unknown outcome comes first, then what a retry can still store.
         self.failure = failed
             .chain(self.failure.take())
             .max_by_key(|one| one.status);
         for (partition, index) in part.records {
-            let offset = match results.get(&partition) {
+            let offset = match outcomes.get(&partition).map(Outcome::base_offset) {
                 Some(Ok(-1)) => Ok(-1),
                 Some(Ok(base)) => Ok(base + i64::from(index)),
                 Some(Err(refusal)) => Err(refusal.error_code),

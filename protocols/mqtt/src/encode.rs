@@ -193,19 +193,23 @@ pub fn publish_head(
         | (u8::from(delivery.dup) << 3)
         | (delivery.qos.level() << 1)
         | u8::from(delivery.retain);
-    let mut head = Vec::with_capacity(message.topic.len() + 16);
-    put_string(&mut head, message.topic.as_bytes());
-    if delivery.qos != Qos::AtMostOnce {
-        head.extend_from_slice(&delivery.packet_id.to_be_bytes());
-    }
+    let mut properties = Vec::new();
     if version == Version::V5 {
-        put_properties(&mut head, |body| {
+        put_properties(&mut properties, |body| {
             put_publish_properties(body, message, delivery)
         });
     }
+    let packet_id: &[u8] = match delivery.qos {
+        Qos::AtMostOnce => &[],
+        Qos::AtLeastOnce | Qos::ExactlyOnce => &delivery.packet_id.to_be_bytes(),
+    };
+    let topic_bytes = message.topic.len().min(u16::MAX.into());
+    let head_bytes = size_of::<u16>() + topic_bytes + packet_id.len() + properties.len();
     out.push(first);
-    put_variable(out, head.len() + message.payload.len() + tail_bytes);
-    out.extend_from_slice(&head);
+    put_variable(out, head_bytes + message.payload.len() + tail_bytes);
+    put_string(out, message.topic.as_bytes());
+    out.extend_from_slice(packet_id);
+    out.extend_from_slice(&properties);
     out.extend_from_slice(&message.payload);
 }
 

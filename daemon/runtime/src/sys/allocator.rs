@@ -41,6 +41,7 @@ pub(super) struct Allocator;
 struct Ranges {
     start: usize,
     range_bytes: usize,
+    block_bytes_max: usize,
     shared: Box<[Shared]>,
 }
 
@@ -68,11 +69,12 @@ struct OwnHeap {
     dirty_bytes_max: Cell<usize>,
 }
 
-/// Maps `count` ranges of at least `bytes` each. They take no memory until they are used.
+/// Maps `count` ranges of at least `bytes` each. They take no memory until they are used. The
+/// C library serves allocations above `block_bytes_max`.
 ///
 /// # Errors
 /// The process has no address space for them, or has called this before.
-pub fn reserve_heaps(count: usize, bytes: usize) -> io::Result<()> {
+pub fn reserve_heaps(count: usize, bytes: usize, block_bytes_max: usize) -> io::Result<()> {
     let range_bytes = bytes.max(1).checked_next_multiple_of(HUGE_PAGE_BYTES);
     let range_bytes = range_bytes.ok_or(io::ErrorKind::OutOfMemory)?;
     let total_bytes = range_bytes.saturating_mul(count);
@@ -85,6 +87,7 @@ pub fn reserve_heaps(count: usize, bytes: usize) -> io::Result<()> {
     let ranges = Ranges {
         start: mapped.expose_provenance().next_multiple_of(HUGE_PAGE_BYTES),
         range_bytes,
+        block_bytes_max,
         shared: (0..count).map(|_| Shared::default()).collect(),
     };
     (RANGES.set(ranges)).map_err(|_| io::ErrorKind::AlreadyExists.into())
@@ -207,7 +210,9 @@ impl Ranges {
 /// A block of this thread's heap, and whether it is zeroed.
 #[inline]
 fn allocate_own(layout: Layout) -> Option<(*mut u8, bool)> {
-    RANGES.get()?;
+    if layout.size() > RANGES.get()?.block_bytes_max {
+        return None;
+    }
     OWN.get()?.allocate(layout)
 }
 
@@ -297,7 +302,7 @@ mod tests {
 
     #[test]
     fn memory_that_another_thread_frees_returns_to_its_heap() {
-        reserve_heaps(2, HEAP_BYTES).unwrap();
+        reserve_heaps(2, HEAP_BYTES, usize::MAX).unwrap();
         let allocate = || {
             adopt_heap(0);
             // In sum several times the heap, so it overflows unless the blocks come back.

@@ -23,6 +23,8 @@ mod ticket;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use self::claims::{Claim, Claims};
 pub use self::cut::{Boundary, CutId, EarlierBatch, OpenCuts};
 use self::late::UnclaimedReads;
@@ -233,7 +235,7 @@ impl<M> LiveQueue<M> {
         &mut self,
         now_ms: u64,
         cursor: impl Fn(PartitionName) -> Option<i64>,
-    ) -> Vec<Arc<Announcement<M>>> {
+    ) -> SmallVec<[Arc<Announcement<M>>; 2]> {
         self.front.has_happened |= self
             .entries
             .front()
@@ -241,7 +243,7 @@ impl<M> LiveQueue<M> {
         self.front.handle_poll(now_ms);
         self.sent.handle_poll(now_ms);
         let cutoff_ms = self.cutoff_ms(now_ms);
-        let mut sendable = Vec::new();
+        let mut sendable = SmallVec::new();
         let mut obsolete = Vec::new();
         let mut waiting: Vec<&Entry<M>> = Vec::new();
         for (position, entry) in self.entries.iter().enumerate() {

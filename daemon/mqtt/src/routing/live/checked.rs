@@ -204,7 +204,10 @@ fn announce_renamed(shard: &Shard, publisher: &mut Publisher, id: BatchId, store
     if let Some(content) = message.content.get() {
         announced.add_fingerprint(shard, &content.stored);
     }
-    publisher.targets.clone_from(&announced.shards);
+    announced
+        .shards
+        .as_slice()
+        .clone_into(&mut publisher.targets);
     publisher.queue(&Arc::new(message));
     request_flush(shard);
 }

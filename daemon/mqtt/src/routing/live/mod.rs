@@ -27,6 +27,7 @@ use mqtt::routing::SubscriberId;
 use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
+use smallvec::SmallVec;
 
 use self::inbox::{Inbox, InboxReader};
 use self::publisher::Publisher;
@@ -181,7 +182,7 @@ pub(crate) fn receive(shard: &Rc<Shard>) {
 /// The new messages of one subscriber.
 struct Offer<'a> {
     receiver: Rc<dyn Receiver>,
-    messages: Vec<&'a Arc<Announcement>>,
+    messages: SmallVec<[&'a Arc<Announcement>; 2]>,
 }
 
 /// Subscribers for which there is more than one turn's work change to the log, whose reads yield
@@ -201,7 +202,7 @@ fn match_subscribers<'a>(
         };
         let offer = offers.entry(id).or_insert_with(|| Offer {
             receiver: Rc::clone(receiver),
-            messages: Vec::new(),
+            messages: SmallVec::new(),
         });
         // Several of its filters may match.
         if offer.messages.last().copied().map(Arc::as_ptr) == run.last().map(Arc::as_ptr) {
@@ -211,7 +212,7 @@ fn match_subscribers<'a>(
         if total_count > MQTT_LIVE_OFFERS_MAX
             && offer.messages.len() + run.len() > MQTT_LIVE_OWN_OFFERS
         {
-            offer.messages = Vec::new();
+            offer.messages = SmallVec::new();
             receiver.live().fall_back(shard);
         } else {
             offer.messages.extend(run);

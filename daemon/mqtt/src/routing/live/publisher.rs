@@ -25,6 +25,7 @@ use node::append::Location;
 use node::ingest::{DISCARDED_OFFSET, judges_records};
 use node::partition::{AppendFault, AppendResult, Author};
 use node::shard::{Shard, ShardId};
+use smallvec::SmallVec;
 
 use super::inbox::Complete;
 use super::{
@@ -120,7 +121,7 @@ pub(super) struct Batch {
 /// The part of a batch that exists once a subscriber knows of it.
 pub(super) struct Announced {
     pub(super) ticket: Arc<Ticket>,
-    pub(super) shards: Vec<ShardId>,
+    pub(super) shards: SmallVec<[ShardId; 4]>,
     /// Only in a cluster, where outcomes can be unknown while the node runs on.
     fingerprints: Vec<Fingerprint>,
     /// The message that gets its content when the batch is accepted.
@@ -172,7 +173,7 @@ impl Batch {
             let ticket = Ticket::new(id.0, name_of(self.place), self.offset_min, self.last_cut);
             Box::new(Announced {
                 ticket: Arc::new(ticket),
-                shards: Vec::new(),
+                shards: SmallVec::new(),
                 fingerprints: Vec::new(),
                 unaccepted: None,
             })
