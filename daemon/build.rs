@@ -20,6 +20,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     if env::var("PROFILE")? != "release" {
         return Ok(());
     }
+    if env::var("TARGET")? == "x86_64-unknown-linux-musl" {
+        // See daemon/runtime/src/sys/copy.rs.
+        println!("cargo::rustc-link-arg-bins=-Wl,--wrap=memcpy");
+    }
     let directory = PathBuf::from(env::var("OUT_DIR")?);
     if !mangling_matches(&directory)? {
         println!(

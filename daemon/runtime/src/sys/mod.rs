@@ -14,6 +14,8 @@
 pub mod allocator;
 pub mod buffer;
 pub mod clock;
+#[cfg(all(target_arch = "x86_64", any(test, target_env = "musl"), not(miri)))]
+mod copy;
 #[cfg(feature = "count-allocations")]
 pub mod counting_allocator;
 pub(crate) mod credentials;
