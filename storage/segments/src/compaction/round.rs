@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kafka_lite::producer::{AbortedSet, AbortedTransaction};
@@ -98,9 +97,9 @@ pub async fn compact_log<D: Disk, C: Clock>(
         records_kept: 0,
         scratch: Vec::new(),
     };
-    let filter = SharedFilter(Arc::new(Mutex::new(filter)));
-    let end_offset = fill_map(store, directory, job, &filter, pace).await?;
-    filter.lock().end_offset = end_offset;
+    let mut filter = MovableFilter(Some(Box::new(filter)));
+    let end_offset = fill_map(store, directory, job, &mut filter, pace).await?;
+    filter.get().end_offset = end_offset;
     let mut figures = CompactionFigures {
         first_dirty_offset: end_offset,
         map_was_full: end_offset < job.plan.end_offset,
@@ -129,7 +128,7 @@ pub async fn compact_log<D: Disk, C: Clock>(
             bytes,
             uses_reserve: job.uses_reserve,
         };
-        let Some(bytes_after) = group.compact(&filter, pace, owner).await? else {
+        let Some(bytes_after) = group.compact(&mut filter, pace, owner).await? else {
             figures.first_dirty_offset = job.plan.first_dirty_offset;
             figures.was_stopped = true;
             break;
@@ -137,33 +136,41 @@ pub async fn compact_log<D: Disk, C: Clock>(
         figures.bytes_before += bytes;
         figures.bytes_after += bytes_after;
     }
-    let filter = filter.lock();
+    let filter = filter.get();
     figures.expiry_ms = filter.horizons.next_round_ms(&job.rules, job.clock);
     figures.records_read = filter.records_read;
     figures.records_kept = filter.records_kept;
     Ok(figures)
 }
 
-/// The filter of a round, which takes a large batch on another thread. The round waits meanwhile,
-/// so the lock is never contended.
-struct SharedFilter(Arc<Mutex<Filter>>);
+/// The filter of a round, which moves to another thread for a large batch.
+struct MovableFilter(Option<Box<Filter>>);
 
-impl SharedFilter {
-    fn lock(&self) -> MutexGuard<'_, Filter> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl MovableFilter {
+    #[expect(
+        clippy::expect_used,
+        reason = "the round waits until the filter is back"
+    )]
+    fn get(&mut self) -> &mut Filter {
+        self.0.as_mut().expect("the filter is on this thread")
     }
 
     async fn run<T: Send + 'static>(
-        &self,
+        &mut self,
         disk: &impl Disk,
         batch: &Bytes,
         work: fn(&mut Filter, &BatchView<'_>) -> T,
     ) -> Result<T, BatchError> {
         let work_bytes = BatchHeader::decode(batch)?.estimated_record_bytes();
-        let filter = Self(Arc::clone(&self.0));
+        let mut moved = Self(self.0.take());
         let batch = batch.clone();
-        let job = move || Ok(work(&mut filter.lock(), &BatchView::new(&batch)?));
-        disk.compute(work_bytes, job).await
+        let job = move || {
+            let result = BatchView::new(&batch).map(|view| work(moved.get(), &view));
+            (moved, result)
+        };
+        let (returned, result) = disk.compute(work_bytes, job).await;
+        *self = returned;
+        result
     }
 }
 
@@ -172,7 +179,7 @@ async fn fill_map<D: Disk, C: Clock>(
     store: &SegmentStore<D>,
     directory: &Rc<str>,
     job: &CompactionJob<'_>,
-    filter: &SharedFilter,
+    filter: &mut MovableFilter,
     pace: &mut Pace<C>,
 ) -> Result<i64, SegmentError> {
     let plan = &job.plan;
@@ -197,8 +204,8 @@ async fn fill_map<D: Disk, C: Clock>(
                 return Ok(header.base_offset.min(plan.end_offset));
             }
             let count = usize::try_from(header.records_count).unwrap_or(usize::MAX);
-            let fits = filter.lock().map.reserve(count);
-            if !fits && count <= filter.lock().map.batch_records_max() {
+            let fits = filter.get().map.reserve(count);
+            if !fits && count <= filter.get().map.batch_records_max() {
                 return Ok(header.base_offset);
             }
             if !fits && !std::mem::replace(&mut has_warned, true) {
@@ -209,7 +216,7 @@ async fn fill_map<D: Disk, C: Clock>(
                     "a batch has too many records to be compacted; lower the producer's batch size"
                 );
             }
-            if fits && !header.is_control() && filter.lock().aborted.find(header).is_none() {
+            if fits && !header.is_control() && filter.get().aborted.find(header).is_none() {
                 // The batch has just been parsed, so this cannot fail.
                 _ = filter.run(store.disk(), &bytes, note_keys).await;
             }
@@ -267,7 +274,7 @@ impl<D: Disk> Group<'_, D> {
     /// A group of one that would not change stays.
     async fn compact<C: Clock>(
         &self,
-        filter: &SharedFilter,
+        filter: &mut MovableFilter,
         pace: &mut Pace<C>,
         owner: &impl SegmentSwitch,
     ) -> Result<Option<u64>, SegmentError> {
@@ -299,7 +306,7 @@ impl<D: Disk> Group<'_, D> {
     async fn write_and_switch<C: Clock>(
         &self,
         first: &ClosedSegment,
-        filter: &SharedFilter,
+        filter: &mut MovableFilter,
         pace: &mut Pace<C>,
         owner: &impl SegmentSwitch,
     ) -> Result<Option<u64>, SegmentError> {
@@ -314,7 +321,7 @@ impl<D: Disk> Group<'_, D> {
         if changed {
             let (log, owner) = (
                 (self.store, self.directory),
-                (owner, filter.lock().end_offset),
+                (owner, filter.get().end_offset),
             );
             if !switch(log, self.sources, cleaned, pace, owner).await? {
                 return Ok(None);
@@ -329,7 +336,7 @@ impl<D: Disk> Group<'_, D> {
     async fn copy<C: Clock>(
         &self,
         source: &ClosedSegment,
-        filter: &SharedFilter,
+        filter: &mut MovableFilter,
         writer: &mut CleanedWriter<D>,
         pace: &mut Pace<C>,
     ) -> Result<bool, SegmentError> {
