@@ -36,7 +36,7 @@ def test_large_records_outside_the_sample_need_consent(tmp_path):
         mirror = table("mirror", {"name": "hq", "bootstrap": centre.bootstrap, "linger.ms": 10})
         with Broker(tmp_path / "gateway", tables=mirror) as gateway:
             gateway.status_text()
-            produce(gateway, "camera", 40, 100_000)
+            produce(gateway, "camera", 40, 200_000)
             assert verify(gateway) == {"present": 40}
             produce(gateway, "camera", 1000, 1)
             stopped = gateway.cli("mirror", "verify", "hq", check=False)

@@ -49,6 +49,33 @@ def test_a_site_grows_and_shrinks_and_a_neighbours_bundle_is_replaced(tmp_path):
     assert "cluster.seeds" in (tmp_path / "etc/sluice/conf.d/10-site.toml").read_text()
 
 
+def test_only_names_that_were_never_given_together_become_one_gateway_again(tmp_path):
+    for runs, is_cluster in [(["a", "b", "c"], False), (["a,b,c"], True)]:
+        site = tmp_path / f"plant-{len(runs)}"
+        notes = [run_sluice("site", "init", site, "--nodes", nodes).stderr for nodes in runs]
+        assert ("--nodes c --remove a,b" in notes[-1]) != is_cluster
+        run_sluice("site", "init", site, "--nodes=c", "--remove=a,b")
+        assert (b"cluster.seeds" in (site / "c.tar").read_bytes()) == is_cluster
+
+
+def test_a_rename_that_drops_the_address_says_so(tmp_path):
+    init = ("site", "init", tmp_path / "plant")
+    run_sluice(*init, "--nodes=a=10.0.0.1")
+    assert not run_sluice(*init, "--nodes=b=10.0.0.1", "--remove=a").stderr
+    assert "--nodes c=10.0.0.1" in run_sluice(*init, "--nodes=c", "--remove=b").stderr
+
+
+def test_the_administrators_password_leaves_the_bundle_with_the_corrected_flag(tmp_path):
+    with Site(tmp_path / "centre", {"super.users": "User:admin"}) as centre:
+        centre.add_user("admin")
+        site = tmp_path / "plant"
+        flags = ("--centre", centre.address("sasl"), "--centre-ca", centre.authority)
+        for flag in ("--centre-username", "--centre-admin"):
+            run_sluice("site", "init", site, "--nodes=a", *flags, flag, "admin", stdin=PASSWORD)
+            has_password = PASSWORD.encode() in (site / "a.tar").read_bytes()
+            assert has_password == (flag == "--centre-username")
+
+
 def test_a_user_that_no_listener_takes_draws_a_warning(tmp_path):
     passwords = tmp_path / "passwords"
     run_sluice("mqtt", "password", passwords, "boiler", stdin="secret\n")
@@ -78,6 +105,8 @@ def test_only_an_acl_for_an_unknown_user_draws_a_warning(tmp_path):
         ("raspberrypi", [], True),
         ("raspberrypi4-64", [], True),
         ("localhost.localdomain", [], True),
+        ("nanopi-r4s", [], True),
+        ("raspberrypi-117", [], False),
         ("raspberrypi-north", [], False),
         ("raspberrypi", ["--site", "north"], False),
     ],

@@ -225,6 +225,16 @@ impl Client {
         self.record(shard, Kind::Denied, Some(user), &fields);
     }
 
+    /// `admin.remote.changes` has refused its request. No ACL would allow it.
+    pub fn report_remote_change(&self, shard: &Rc<Shard>, request: &str) {
+        let fields = [
+            ("request", request),
+            ("operation", Operation::Alter.name()),
+            ("resource", "admin.remote.changes"),
+        ];
+        self.record(shard, Kind::Denied, Some(self.name()), &fields);
+    }
+
     /// It has asked for an administrative change. `fields` are resource, detail and result.
     pub fn report_change(
         &self,

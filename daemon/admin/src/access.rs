@@ -226,8 +226,8 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
         detail: Arc::default(),
     };
     if !is_read && caller.user().is_none() && !peer.is_local && !guard.allows_remote_changes {
-        let (status, _) = caller.deny(Operation::Alter, Resource::CLUSTER.to_string());
-        return (status, NO_REMOTE_CHANGES).into_response();
+        caller.report(|shard, client, request| client.report_remote_change(shard, request));
+        return (StatusCode::FORBIDDEN, NO_REMOTE_CHANGES).into_response();
     }
     if !is_read && caller.client.is_restricted() {
         let Some(access) = guard.confirm_rights(caller.client.clone()).await else {

@@ -8,16 +8,32 @@ const STOCK_NAMES: &str = "(none) alarm alarmpi alpine archlinux armbian bananap
     nanopi nixos odroid openwrt orangepi orangepizero raspberry raspberrypi revpi rockpi \
     tegra-ubuntu ubuntu ubuntu-server";
 
+/// Boards whose images name the host after the model.
+const BOARDS: &str = "bananapi nanopi odroid orangepi raspberrypi rock rockpi rockpro";
+
+/// Whether the text is the model of a board, such as `c4`, `-r4s`, `0-2w` or `zero3`.
+fn is_model(text: &str) -> bool {
+    let text = text
+        .trim_start_matches('-')
+        .replace("zero", "z")
+        .replace("plus", "p");
+    let has_digit = text.contains(|sign: char| sign.is_ascii_digit());
+    text.len() <= 4 && has_digit && text.contains(char::is_alphabetic)
+}
+
 /// Yocto and Armbian append the model, as in `raspberrypi4-64` and `orangepi5`.
 fn is_stock(host_name: &str) -> bool {
     let host_name = host_name.to_ascii_lowercase();
     let (name, domain) = host_name.split_once('.').unwrap_or((&host_name, ""));
     let name = name.trim_end_matches("-64");
+    let is_board = BOARDS
+        .split(' ')
+        .any(|board| name.strip_prefix(board).is_some_and(is_model));
     let name = name
         .strip_suffix(|sign: char| sign.is_ascii_digit())
         .unwrap_or(name);
     let is_local = ["", "local", "localdomain", "lan", "home"].contains(&domain);
-    is_local && STOCK_NAMES.split(' ').any(|stock| stock == name)
+    is_local && (is_board || STOCK_NAMES.split(' ').any(|stock| stock == name))
 }
 
 /// A warning for each mirror and bridge that identifies itself by a stock host name.

@@ -21,7 +21,8 @@ const HOST_NAME_NOTE: &str = "keep the host name, or all records are sent again 
 
 const LOOPBACK_NOTE: &str = "\
 NOTE: only programs on this machine can connect, because the listeners are on loopback.
-  For sensors on other machines, use --mqtt-listen 0.0.0.0:1883 or `sluice site init`.
+  For sensors on other machines, use `sluice site init`, or --mqtt-listen 0.0.0.0:1883
+  with --mqtt-password-file.
 ";
 
 /// Says on standard output where the broker listens and what to try.
@@ -99,7 +100,7 @@ fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
     let mut text = String::new();
     let mut for_clients = config
         .listen_addresses()
-        .filter(|(key, _)| !["admin.listen", "rpc.listen"].contains(&key.as_str()));
+        .filter(|(key, _)| key.as_str() != "rpc.listen");
     if for_clients.all(|(_, address)| address.is_loopback()) {
         text.push_str(LOOPBACK_NOTE);
     }

@@ -3,7 +3,7 @@
 //! The estimate comes from a sample, and the records elsewhere in a topic may be far larger.
 
 /// An excess below this is never worth a question.
-const MARGIN_BYTES: u64 = 1 << 20;
+const MARGIN_BYTES: u64 = 4 << 20;
 
 /// The download, measured against the size that the user was last given.
 #[derive(Debug, Default)]

@@ -82,7 +82,7 @@ fn with_rights(mut admin: Finding, open: Option<OpenAdmin>) -> Finding {
     match open {
         None => admin,
         Some(OpenAdmin::ReadOnly) => {
-            admin.detail += "; other machines cannot make changes without a login";
+            admin.detail += "; other machines cannot make changes through this port";
             admin
         }
         Some(OpenAdmin::Changeable) => {

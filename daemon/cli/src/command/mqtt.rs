@@ -288,7 +288,18 @@ impl PasswordArguments {
             let line = format!("{}: there is no user {}", self.file.display(), self.user);
             return Err(ClientError::Other(line).into());
         }
-        replace_file(&self.file, &changed).map_err(cannot)
+        replace_file(&self.file, &changed).map_err(cannot)?;
+        if text.is_empty()
+            && Path::new(fleet::bundle::DIRECTORY)
+                .join(fleet::bundle::MANIFEST)
+                .exists()
+        {
+            super::complain(
+                "the listeners of a site do not read password files; for port 8883, use `sluice \
+                 user create`",
+            );
+        }
+        Ok(())
     }
 
     fn line(&self) -> Result<String, CommandError> {

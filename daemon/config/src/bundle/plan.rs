@@ -117,6 +117,10 @@ pub fn host(text: &str) -> Result<String, String> {
 }
 
 /// A site, as `site.json` stores it.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about one site"
+)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The prefix of its topics at the centre.
@@ -131,6 +135,8 @@ pub struct Plan {
     pub limits_disk: bool,
     /// Its nodes get [`NO_REMOTE_CHANGES`]. The scripts of a site from before 0.6.0 keep working.
     pub restricts_admin: bool,
+    /// No run has named two nodes, so all may be names of one machine.
+    pub may_be_one_machine: bool,
     /// The public keys whose orders its gateways obey.
     pub fleet_keys: Vec<PublicKey>,
     /// The serial of its bundles.
@@ -168,6 +174,7 @@ impl Plan {
             "cluster": self.is_cluster,
             "limits_disk": self.limits_disk,
             "restricts_admin": self.restricts_admin,
+            "may_be_one_machine": self.may_be_one_machine,
             "fleet_keys": key_texts(&self.fleet_keys),
             "serial": self.serial,
             "logins": self.logins,
@@ -200,6 +207,7 @@ impl Plan {
             },
             is_cluster: document.get("cluster")?.as_bool()?,
             restricts_admin: document.get("restricts_admin") == Some(&Value::Bool(true)),
+            may_be_one_machine: document.get("may_be_one_machine") == Some(&Value::Bool(true)),
             limits_disk: document.get("limits_disk") == Some(&Value::Bool(true)),
         };
         (document.get("format")?.as_u64() == Some(1)).then_some(plan)
@@ -225,7 +233,10 @@ impl Plan {
         gateways: &[Node],
         witness: Option<&Node>,
     ) -> Result<(), String> {
-        if self.completes_rename(removed, gateways) {
+        let names_several = gateways.len() > 1 || witness.is_some();
+        self.may_be_one_machine = (self.may_be_one_machine || !self.is_cluster) && !names_several;
+        // This completes a rename. The site stays a cluster if several nodes remain.
+        if self.may_be_one_machine && !gateways.is_empty() && !removed.is_empty() {
             self.is_cluster = false;
         }
         for name in removed {
@@ -258,28 +269,20 @@ impl Plan {
             node.update(named);
         }
         self.is_cluster |= self.nodes().count() > 1;
+        // A cluster that has shrunk to one node was a real one.
+        self.may_be_one_machine &= !self.is_cluster || self.nodes().count() > 1;
         self.check()
     }
 
-    /// Whether `--nodes NEW --remove OLD` follows a `--nodes NEW` that was meant to rename the only
-    /// gateway.
-    fn completes_rename(&self, removed: &[String], named: &[Node]) -> bool {
-        let ([old, new], [removed], [named]) = (self.gateways.as_slice(), removed, named) else {
-            return false;
-        };
-        self.witness.is_none() && old.name == *removed && new.name == named.name
-    }
-
-    /// The gateway that a `--nodes` with these nodes leaves out, and the one that it adds, if that
+    /// The gateways that a `--nodes` with these nodes leaves out, and the one that it adds, if that
     /// looks like a corrected name.
-    pub fn possible_rename<'a>(&'a self, named: &'a [Node]) -> Option<(&'a Node, &'a Node)> {
-        let only_in = |these: &'a [Node], others: &[Node]| {
-            these
-                .iter()
-                .find(|node| others.iter().all(|other| other.name != node.name))
-        };
-        let pair = only_in(&self.gateways, named).zip(only_in(named, &self.gateways));
-        pair.filter(|_| named.len() == self.gateways.len())
+    pub fn possible_rename<'a>(&'a self, named: &'a [Node]) -> Option<(Vec<&'a Node>, &'a Node)> {
+        let lacks = |nodes: &[Node], node: &Node| nodes.iter().all(|other| other.name != node.name);
+        let new = named.iter().find(|node| lacks(&self.gateways, node))?;
+        let old = Vec::from_iter(self.gateways.iter().filter(|node| lacks(named, node)));
+        let names_all =
+            named.len() == self.gateways.len() || self.may_be_one_machine && named.len() == 1;
+        (names_all && !old.is_empty()).then_some((old, new))
     }
 
     fn check(&self) -> Result<(), String> {

@@ -120,9 +120,9 @@ pub fn certificate_problem(cause: &CertificateError, extension: &str, authoritie
             format!("is X.509 version 1, and version 3 is required: {reissue}")
         }
         _ if opaque.contains("CaUsedAsEndEntity") => format!(
-            "is that of an authority (CA:TRUE): a chain must begin with the certificate of its \
-             owner; reverse the chain, or create such a certificate and {reissue}; a server's \
-             self-signed one needs a subjectAltName, and must itself be in the client's CA file"
+            "is that of an authority (CA:TRUE). A server's self-signed certificate needs a \
+             subjectAltName, and must itself be in the client's CA file ({authorities}). Otherwise \
+             reverse the chain, or create a certificate for its owner and {reissue}"
         ),
         _ if opaque.contains("InvalidPurpose") => {
             format!("is for another purpose ({cause}): {reissue}")

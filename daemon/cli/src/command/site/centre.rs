@@ -209,7 +209,15 @@ impl CentreArguments {
         default_mechanism: &str,
     ) -> Result<(), String> {
         let mut mechanism = self.centre_sasl_mechanism.as_deref();
-        let needs_user = self.centre_admin.is_some() && mirror.get("sasl.username").is_none();
+        let stored_user = mirror.get("sasl.username");
+        let is_administrator = stored_user.is_some() && stored_user == self.centre_admin;
+        if is_administrator {
+            complain(
+                "an earlier run has given the site the administrator's login. Its bundles and the \
+                 folder `previous` have that password: change it if they have left this machine",
+            );
+        }
+        let needs_user = is_administrator || self.centre_admin.is_some() && stored_user.is_none();
         let default_username = needs_user.then_some(site);
         if let Some(username) = self.centre_username.as_deref().or(default_username) {
             mirror.set("sasl.username", &quoted(username));

@@ -137,16 +137,27 @@ impl InitArguments {
 
     fn rename_note(&self, plan: &Plan) -> Option<String> {
         let (old, new) = plan.possible_rename(&self.nodes)?;
-        (self.remove.is_empty() && self.witness.is_none()).then(|| {
-            format!(
-                "--nodes only adds, so {old} and {new} are now two machines of a cluster. If you \
-                 meant to rename {old}, install no bundle yet, and run `sluice site init {} \
-                 --nodes {new} --remove {old}`",
-                self.directory.display(),
-                old = old.name,
+        if !self.remove.is_empty() {
+            let has_address = |node: &Node| node.address() != node.name;
+            let old = old
+                .iter()
+                .find(|old| has_address(old) && !has_address(new))?;
+            return Some(format!(
+                "the certificate of {new} lacks the address of {}; if it is the same machine, run \
+                 this again with only `--nodes {new}={}`",
+                old.name,
+                old.address(),
                 new = new.name,
-            )
-        })
+            ));
+        }
+        let old = Vec::from_iter(old.iter().map(|node| node.name.as_str())).join(",");
+        Some(format!(
+            "--nodes only adds, so {old} and {new} are now machines of one cluster. If you meant \
+             to rename {old}, install no bundle yet, and run `sluice site init {} --nodes {new} \
+             --remove {old}`",
+            self.directory.display(),
+            new = new.name,
+        ))
     }
 
     /// The list of stolen nodes belongs to one change of the cluster secret.

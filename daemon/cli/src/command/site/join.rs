@@ -134,8 +134,8 @@ impl JoinArguments {
         };
         if replaces(SECRET) && !has_renewed_secret(&self.path(&config.data_dir), bundle) {
             return Err(
-                "this machine has the secret of another site, and would lose its cluster; \
-                        to replace the secret, add --force"
+                "this machine has the secret of another site or of an earlier cluster, and would \
+                 lose its cluster; to replace the secret, add --force"
                     .to_owned(),
             );
         }

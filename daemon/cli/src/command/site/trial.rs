@@ -80,7 +80,11 @@ pub(super) fn with_own_flags(error: &ClientError, user_flag: &str) -> String {
             CLOSED_HANDSHAKE_ADVICE,
             "; if the listener has no TLS, add --centre-plaintext",
         )
-        .replace("add --tls or --tls-ca", "leave out --centre-plaintext")
+        .replace(
+            "add --tls or --tls-ca",
+            "leave out --centre-plaintext, and add --centre-ca FILE or set security.protocol in \
+             the site's mirror.toml",
+        )
         .replace("--tls-", "--centre-")
         .replace("--sasl-", "--centre-sasl-")
         .replace("--username", user_flag)

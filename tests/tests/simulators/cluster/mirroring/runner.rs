@@ -327,7 +327,7 @@ impl Runner {
     }
 }
 
-fn build(mirror: &mut Mirror, now: &Now, lane: LaneKey, read: Result<Vec<bytes::Bytes>, String>) {
+fn build(mirror: &mut Mirror, now: &Now, lane: LaneKey, read: Result<Vec<Bytes>, String>) {
     let pieces = match read {
         Ok(pieces) => pieces,
         Err(reason) => return mirror.handle_read_failed(now, lane, &reason),
