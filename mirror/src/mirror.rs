@@ -66,6 +66,7 @@ pub use keys::Misplaced;
 pub use start::SourceStart;
 use unplaced::Unplaced;
 pub(crate) use verification::configs_request;
+pub use verification::{Download, Polled};
 use waking::Fact;
 
 /// The state machine; see the module.

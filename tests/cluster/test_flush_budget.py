@@ -144,6 +144,22 @@ def visit(node, number):
 
 
 @pytest.mark.timed
+def test_sleeping_devices_without_a_session_share_flushes_at_one_address(site):
+    def run(number):
+        time.sleep(number / 50)
+        for _ in range(10):
+            client = Client(site.nodes[0].mqtt_port)
+            publish(client)
+            client.disconnect()
+            time.sleep(1 + number / 500)
+
+    with ThreadPoolExecutor(50) as pool:
+        runs = pool.map(run, range(50))
+        time.sleep(2)
+        assert flush_rate(site, lambda: list(runs)) <= 20
+
+
+@pytest.mark.timed
 def test_devices_that_connect_for_each_reading_share_flushes(site):
     def wake(number):
         time.sleep(number / 30)

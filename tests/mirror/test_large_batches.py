@@ -142,3 +142,14 @@ def test_a_centre_that_refuses_large_batches_gets_few_of_them(tmp_path, settings
         assert site.relay.to_centre_bytes < 1.5 * status(site.gateway)["batch_bytes"]
     finally:
         site.end()
+
+
+def test_verify_downloads_each_large_batch_once(tmp_path):
+    site = Mirrored(tmp_path, "sluice", relay=True)
+    try:
+        drain(site, 8 * COUNT, {})
+        before = site.relay.from_centre_bytes
+        mirror_command(site.gateway, "verify", "hq")
+        assert site.relay.from_centre_bytes - before < 1.3 * status(site.gateway)["batch_bytes"]
+    finally:
+        site.end()

@@ -87,10 +87,14 @@ async fn serve(connection: &Rc<Connection>, stream: Stream) {
         .writev(true)
         .serve_connection(transport, service);
     let (mut timer, mut stop) = (Timer(None), Some(pin!(shard.stop_begun())));
+    let mut is_first_poll = true;
     let ended = poll_fn(|context| {
-        if stop
-            .take_if(|stop| stop.as_mut().poll(context).is_ready())
-            .is_some()
+        // The first poll registers this task, whose waker does not change.
+        let may_stop = std::mem::take(&mut is_first_poll) || shard.is_stopping();
+        if may_stop
+            && stop
+                .take_if(|stop| stop.as_mut().poll(context).is_ready())
+                .is_some()
         {
             Pin::new(&mut http).graceful_shutdown();
         }

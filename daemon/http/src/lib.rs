@@ -47,6 +47,8 @@ pub struct HttpService {
     uploads: Rc<MemoryBudget>,
     /// Counts event streams, not bytes.
     streams: Rc<MemoryBudget>,
+    /// One large part is parsed at a time, because its memory is known only afterwards.
+    parsing: Rc<MemoryBudget>,
     appending: idempotent::Appending,
     counters: metrics::Counters,
 }
@@ -61,6 +63,7 @@ impl HttpService {
             connections: RefCell::default(),
             uploads: MemoryBudget::new("http_uploads", upload_bytes),
             streams: MemoryBudget::new("http_event_streams", streams_max),
+            parsing: MemoryBudget::new("http_parsing", 1),
             appending: idempotent::Appending::default(),
             counters: metrics::Counters::default(),
         })

@@ -104,7 +104,7 @@ pub(crate) async fn handle(
     context.partition_count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     context.batch_bytes_max = known_bytes_max.unwrap_or_else(|| bytes_max(&topic));
     let mut parts = BodyParts::new(write, &body, context);
-    let mut part = parts.next_part()?;
+    let mut part = next_part(shard, &mut parts).await?;
     check_mqtt_topics(shard, session, &write.topic, &part.batches)?;
     let bytes = memory_bytes(&body, &part);
     if !parts.is_done() || !memory.try_hold(connection, bytes).await? {
@@ -117,7 +117,7 @@ pub(crate) async fn handle(
             false => memory.hold_parts(connection).await?,
         }
         parts = BodyParts::new(write, &body, context);
-        part = parts.next_part()?;
+        part = next_part(shard, &mut parts).await?;
     }
     let client = (connection, session, head);
     let (summary, memory) = store_all(client, (write, &topic), (part, &mut parts), memory).await?;
@@ -125,6 +125,24 @@ pub(crate) async fn handle(
     session.charge(shard, Direction::Produce, inflated_bytes);
     let refusal = summary.refusal().or_else(|| parts.partial_write());
     Ok(respond(connection, (head, write), summary, refusal, memory))
+}
+
+/// Parses a part, and lets the shard serve other clients between the steps.
+async fn next_part(shard: &Shard, parts: &mut BodyParts<'_>) -> Result<Batches, Refusal> {
+    if !parts.has_steps() {
+        return parts.next_part();
+    }
+    let _turn = shard
+        .service::<crate::HttpService>()
+        .parsing
+        .reserve(1)
+        .await;
+    loop {
+        shard.yield_now().await;
+        if let Some(part) = parts.step()? {
+            return Ok(part);
+        }
+    }
 }
 
 fn memory_bytes(body: &Body, part: &Batches) -> usize {
@@ -148,7 +166,8 @@ async fn check(
 ) -> Result<usize, Refusal> {
     while !parts.is_done() {
         shard.yield_now().await;
-        check_mqtt_topics(shard, session, &write.topic, &parts.next_part()?.batches)?;
+        let part = next_part(shard, &mut parts).await?;
+        check_mqtt_topics(shard, session, &write.topic, &part.batches)?;
     }
     Ok(parts.record_count())
 }
@@ -190,7 +209,7 @@ async fn store_all(
             return Ok((summary, memory));
         }
         shard.yield_now().await;
-        part = rest.next_part()?;
+        part = next_part(shard, rest).await?;
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
 use kafka_lite::record_batch::BatchReadError;
 use mirror::Mirror;
+use mirror::mirror::Polled;
 use mirror::verify::{Class, Fingerprints, Plan, Query, Request, Response};
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
@@ -158,12 +159,20 @@ impl Runner {
 
     async fn query(self: &Rc<Self>, topic: &str, query: &Query) -> Response {
         loop {
-            let mut response = Response::Pending;
-            self.input(|mirror, now| response = mirror.poll_query(now, topic, query));
-            if response != Response::Pending {
-                return response;
+            let mut polled = Polled::Response(Response::Pending);
+            self.input(|mirror, now| polled = mirror.poll_query(now, topic, query));
+            match polled {
+                Polled::Response(Response::Pending) => task::sleep(MIRROR_WATCH_PAUSE).await,
+                Polled::Response(response) => return response,
+                Polled::Download(download) => {
+                    let helper = self.shard().helper();
+                    let (response, rest) = helper.compute(usize::MAX, || download.read()).await;
+                    if let Some(rest) = rest {
+                        self.input(|mirror, now| mirror.keep_download(now, topic, query, rest));
+                    }
+                    return response;
+                }
             }
-            task::sleep(MIRROR_WATCH_PAUSE).await;
         }
     }
 

@@ -30,8 +30,9 @@ thread_local! {
 #[derive(Debug, Default)]
 pub struct WriteCadence {
     writes: RefCell<Option<Box<Writes>>>,
-    /// When an MQTT client sent its CONNECT.
+    /// When an MQTT client sent a CONNECT that counts as a write.
     connect_at: Cell<Option<Duration>>,
+    is_mqtt: Cell<bool>,
     is_held: Cell<bool>,
 }
 
@@ -96,7 +97,17 @@ pub fn store_positions(shard: &Shard) {
 impl WriteCadence {
     /// The urgency of what a client stores by connecting, as some devices do for each reading.
     /// Keep the second result until the client gets its response.
-    pub fn begin_connect(&self, shard: &Shard, address: IpAddr) -> (Urgency, Option<AddressWrite>) {
+    pub fn begin_connect(
+        &self,
+        shard: &Shard,
+        address: IpAddr,
+        stores_session: bool,
+    ) -> (Urgency, Option<AddressWrite>) {
+        self.is_mqtt.set(true);
+        // Its immediate response would make many sleeping sensors look like one fast client.
+        if !stores_session && may_have_budget(shard) {
+            return (Urgency::Lone, None);
+        }
         self.connect_at.set(Some(shard.clock().now()));
         let (urgency, write) = may_have_budget(shard)
             .then(|| AddressWrite::begin(address, None))
@@ -121,7 +132,7 @@ impl WriteCadence {
         let now = shard.clock().now();
         if writes.writer.cadence.is_new() {
             let connect_age = self.connect_at.get().map(|at| now.saturating_sub(at));
-            if connect_age.is_some() {
+            if self.is_mqtt.get() {
                 writes.writer.watch_window();
             }
             let (of_address, first) = AddressWrite::begin(address, connect_age);

@@ -164,11 +164,13 @@ async fn transform(
                 }
                 Err(error) => return Err(unavailable(topic, &error.to_string())),
             }
-            let verdict = match index + 1 == chain.len() {
-                true => Some(ingest.finish()),
-                false => ingest.next_transform().err(),
-            };
-            if let Some(verdict) = verdict {
+            if index + 1 == chain.len() {
+                let header = BatchHeader::decode(&request.batch);
+                let work_bytes = header.map_or(0, |header| header.estimated_record_bytes());
+                let verdict = shard.helper().compute(work_bytes, move || ingest.finish());
+                return outcome(running, verdict.await);
+            }
+            if let Err(verdict) = ingest.next_transform() {
                 return outcome(running, verdict);
             }
         }

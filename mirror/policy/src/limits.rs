@@ -29,10 +29,10 @@ pub const BATCH_BYTES_DEFAULT: usize = 1_000_000;
 
 /// A batch's records take at most this multiple of `batch.bytes`, or of its default, before
 /// compression. Every consumer holds them at once, and a centre with 130 MB decompresses 13 MB.
-pub const BATCH_EXPANSION_MAX: usize = 8;
+pub const BATCH_EXPANSION_MAX: usize = 10;
 
 /// Reads from which one new batch is built. At the bound: the batch ends, and frees its read slot.
-pub const BATCH_READS_MAX: u32 = 16;
+pub const BATCH_READS_MAX: u32 = 20;
 
 /// Time, and number of round trips, in which a link must carry a batch whose records exceed
 /// `batch.bytes`; the longer counts. A larger batch would add little throughput, delay other

@@ -233,6 +233,7 @@ impl Draft {
         let mut headers: Vec<RecordHeader<'_>> = headers;
         let converted = format.convert(&headers);
         converted.apply(&mut headers);
+        let own_count = headers.len();
         let original;
         if timestamp != record.timestamp {
             original = format.timestamp(record.timestamp);
@@ -244,6 +245,9 @@ impl Draft {
         }
         if let Some(gap) = &gap {
             headers.push(header(GAP_HEADER, gap));
+        }
+        for added in headers.iter().skip(own_count) {
+            self.bytes += added.key.len() + added.value.map_or(0, <[u8]>::len);
         }
         headers.push(header(ORIGIN_HEADER, self.origin.value(record.offset)));
         let [key, value] = &mut self.translated;

@@ -11,12 +11,14 @@ use kafka_lite::api::describe_configs::{
 };
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::fetch_outcome::FetchOutcome;
 
 use super::Mirror;
 use super::place::{EARLIEST, LATEST};
-use crate::fetched::{WITHHELD, first_offset, is_withheld, listed_offset, visit_records};
+use crate::fetched::{WITHHELD, first_offset, listed_offset, visit_records};
 use crate::limits::{FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT};
 use crate::link::{Answer, Purpose, SendFault};
+use crate::origin::Site;
 use crate::schedule::Gate;
 use crate::tail::is_elsewhere;
 use crate::time::Now;
@@ -32,6 +34,64 @@ struct Entry {
     expires_at: Duration,
     is_sent: bool,
     response: Option<Response>,
+    /// Records that take the place of the response.
+    download: Option<Download>,
+}
+
+/// The state of a query.
+#[derive(Debug)]
+pub enum Polled {
+    /// Its result, or [`Response::Pending`].
+    Response(Response),
+    /// The caller gets the result with [`Download::read`].
+    Download(Download),
+}
+
+/// Fetched records, which the caller may read on another thread.
+#[derive(Debug)]
+pub struct Download {
+    site: Site,
+    answer: Answer,
+    /// Where the next read begins.
+    offset: i64,
+    /// Downloaded, and not reported yet.
+    bytes: u64,
+}
+
+impl Download {
+    /// The gateway's records in it. If they exceed one response, it also returns the rest, for
+    /// [`Mirror::keep_download`].
+    #[must_use]
+    pub fn read(mut self) -> (Response, Option<Self>) {
+        let mut origins = Origins {
+            bytes: std::mem::take(&mut self.bytes),
+            ..Origins::default()
+        };
+        let mut has_rest = false;
+        let next_offset = self.answer.read().and_then(|fetched: FetchResponse<'_>| {
+            origins.first_offset = first_offset(&fetched).unwrap_or(self.offset);
+            let visited = visit_records(&fetched, self.offset, |batch, record| {
+                let has_space = origins.add_copy(&self.site, batch, record);
+                has_rest = !has_space && record.offset < batch.last_offset();
+                has_space
+            });
+            visited.map_err(|code| code.name().to_owned())
+        });
+        match next_offset {
+            Ok(next_offset) => {
+                origins.next_offset = next_offset;
+                self.offset = next_offset;
+                (Response::Origins(origins), has_rest.then_some(self))
+            }
+            Err(reason) => {
+                let reason = format!(
+                    "failed to read offset {} at the centre: {reason}",
+                    self.offset
+                );
+                (Response::Refused(reason), None)
+            }
+        }
+    }
 }
 
 /// The queries whose results have not been collected.
@@ -40,6 +100,8 @@ pub(super) struct Queries {
     /// The latest runs that have begun.
     runs: VecDeque<u64>,
     entries: BTreeMap<u64, Entry>,
+    /// A download that the last response has not finished.
+    rest: Option<Entry>,
     next_id: u64,
 }
 
@@ -49,11 +111,13 @@ impl Queries {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
-        self.entries.values().map(|one| one.expires_at).min()
+        let entries = self.entries.values().chain(&self.rest);
+        entries.map(|entry| entry.expires_at).min()
     }
 
     pub(super) fn expire(&mut self, now: &Now) {
         self.entries.retain(|_, one| one.expires_at > now.monotonic);
+        self.rest.take_if(|rest| rest.expires_at <= now.monotonic);
     }
 
     pub(super) fn handle_lost(&mut self, id: u64) {
@@ -61,6 +125,23 @@ impl Queries {
             id,
             Response::Unavailable("the connection to the centre was lost".to_owned()),
         );
+    }
+
+    fn take_download(&mut self, topic: &str, query: &Query) -> Option<Download> {
+        let Subject::Records(offset, _) = query.subject else {
+            return None;
+        };
+        let is_wanted = |entry: &Entry| {
+            entry.topic == topic
+                && entry.query.run == query.run
+                && entry.query.partition == query.partition
+                && entry.download.as_ref().map(|download| download.offset) == Some(offset)
+        };
+        if let Some(rest) = self.rest.take_if(|rest| is_wanted(rest)) {
+            return rest.download;
+        }
+        let (&id, _) = self.entries.iter().find(|(_, entry)| is_wanted(entry))?;
+        self.entries.remove(&id)?.download
     }
 
     fn complete(&mut self, id: u64, response: Response) {
@@ -94,7 +175,26 @@ impl Mirror {
     }
 
     /// Starts a query about the target of a local topic, or collects its result.
-    pub fn poll_query(&mut self, now: &Now, topic: &str, query: &Query) -> Response {
+    pub fn poll_query(&mut self, now: &Now, topic: &str, query: &Query) -> Polled {
+        match self.queries.take_download(&self.target_of(topic), query) {
+            Some(download) => Polled::Download(download),
+            None => Polled::Response(self.poll_response(now, topic, query)),
+        }
+    }
+
+    /// Keeps the rest of a download for the next query, so that no batch is fetched twice.
+    pub fn keep_download(&mut self, now: &Now, topic: &str, query: &Query, rest: Download) {
+        self.queries.rest = Some(Entry {
+            topic: self.target_of(topic),
+            query: query.clone(),
+            expires_at: now.monotonic + VERIFY_QUERY_TIMEOUT,
+            is_sent: true,
+            response: None,
+            download: Some(rest),
+        });
+    }
+
+    fn poll_response(&mut self, now: &Now, topic: &str, query: &Query) -> Response {
         if !self.queries.runs.contains(&query.run) {
             return Response::NotBegun;
         }
@@ -128,6 +228,7 @@ impl Mirror {
                 expires_at,
                 is_sent: false,
                 response: None,
+                download: None,
             };
             entries.insert(self.queries.next_id, entry);
             self.queries.next_id += 1;
@@ -222,7 +323,19 @@ impl Mirror {
             Subject::Policy | Subject::Topic => {
                 Ok(Response::MayCompact(may_compact(&answer.read()?)))
             }
-            Subject::Records(offset, _) => self.read_origins(now, &answer.read()?, offset, bytes),
+            Subject::Records(offset, _) => {
+                let download = Download {
+                    site: self.options.site.clone(),
+                    answer: Answer {
+                        purpose: Purpose::Verify(id),
+                        version: answer.version,
+                        frame: answer.frame.clone(),
+                    },
+                    offset,
+                    bytes,
+                };
+                self.accept_download(now, id, &answer.read()?, download)
+            }
         };
         let response = result.unwrap_or_else(|code| {
             let reason = format!(
@@ -242,30 +355,27 @@ impl Mirror {
         Ok(())
     }
 
-    /// The gateway's records in a fetch from `offset`, whose response has `bytes`.
-    fn read_origins(
+    /// Keeps a response for its query if it has records.
+    fn accept_download(
         &mut self,
         now: &Now,
+        id: u64,
         fetched: &FetchResponse<'_>,
-        offset: i64,
-        bytes: u64,
+        download: Download,
     ) -> Result<Response, ErrorCode> {
         self.handle_throttle(now, fetched.throttle_time_ms);
-        if is_withheld(fetched, offset) {
-            return Ok(match fetched.throttle_time_ms > 0 {
-                true => Response::Pending,
-                false => Response::Unavailable(WITHHELD.to_owned()),
-            });
+        match FetchOutcome::of_single(fetched, download.offset) {
+            FetchOutcome::Withheld if fetched.throttle_time_ms > 0 => Ok(Response::Pending),
+            FetchOutcome::Withheld => Ok(Response::Unavailable(WITHHELD.to_owned())),
+            FetchOutcome::End => Err(ErrorCode::OffsetNotAvailable),
+            FetchOutcome::Refused(code) => Err(code),
+            FetchOutcome::Records(_) => {
+                if let Some(entry) = self.queries.entries.get_mut(&id) {
+                    entry.download = Some(download);
+                }
+                Ok(Response::Pending)
+            }
         }
-        let mut origins = Origins {
-            first_offset: first_offset(fetched).unwrap_or(offset),
-            bytes,
-            ..Origins::default()
-        };
-        origins.next_offset = visit_records(fetched, offset, |batch, record| {
-            origins.add_copy(&self.options.site, batch, record)
-        })?;
-        Ok(Response::Origins(origins))
     }
 }
 

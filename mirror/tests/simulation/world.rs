@@ -88,9 +88,7 @@ enum Event {
     },
     Drafted {
         life: u64,
-        lane: LaneKey,
-        draft: Box<mirror::Draft>,
-        pieces: Vec<Bytes>,
+        build: source::Build,
     },
     Schema {
         life: u64,
@@ -557,28 +555,8 @@ impl World {
                 self.dead_letters.push(batch);
                 self.mirror.handle_dead_letter(&now, lane, true);
             }
-            Event::Read { life, lane, pieces } if life == present => {
-                if let Some(draft) = self.mirror.take_draft(&now, lane, &pieces, BTreeSet::new()) {
-                    self.later(
-                        self.now_ms % 4,
-                        Event::Drafted {
-                            life,
-                            lane,
-                            draft,
-                            pieces,
-                        },
-                    );
-                }
-            }
-            Event::Drafted {
-                life,
-                lane,
-                mut draft,
-                pieces,
-            } if life == present => {
-                let result = draft.add(&pieces);
-                self.mirror.handle_drafted(&now, lane, draft, result);
-            }
+            Event::Read { life, lane, pieces } if life == present => self.begin_build(lane, pieces),
+            Event::Drafted { life, build } if life == present => self.finish_build(build),
             Event::Schema { life, step } => self.handle_schema_step(life == present, step),
             Event::Append => self.append_some(),
             Event::Cut => self.cut(),

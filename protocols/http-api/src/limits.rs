@@ -20,8 +20,10 @@ pub(crate) const PIECE_BYTES: usize = 512 * 1024;
 /// Bytes of compressed lines that are inflated at once.
 pub(crate) const INFLATE_STEP_BYTES: usize = 256 * 1024;
 
-/// Records of one part, so that it is parsed within one turn of the shard. Further lines begin the
-/// next part.
+/// Bytes of lines or of an envelope that are parsed before the shard serves other clients.
+pub const STEP_BYTES: usize = 64 * 1024;
+
+/// Records of one part. Further lines begin the next part.
 pub const RECORDS_MAX: usize = 10_000;
 
 /// Records of a v2 envelope, whose response lists them. A 2 MB chunk of Fluent Bit has at most

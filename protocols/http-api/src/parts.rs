@@ -8,7 +8,7 @@ use kafka_lite::record_batch::RecordHeader;
 use crate::batches::{Batches, Collector, Context, Echo, NewRecord};
 use crate::json::Json;
 use crate::limits::{
-    BODY_BYTES_MAX, ELEMENT_BYTES_MAX, ENVELOPE_RECORDS_MAX, PARTS_MAX, PIECE_BYTES,
+    BODY_BYTES_MAX, ELEMENT_BYTES_MAX, ENVELOPE_RECORDS_MAX, PARTS_MAX, PIECE_BYTES, STEP_BYTES,
     STORED_BYTES_MAX,
 };
 use crate::list::List;
@@ -27,12 +27,32 @@ pub struct Parts<'a> {
     window: Window<'a>,
     /// The shape of a value that is being split.
     list: Option<List>,
+    /// The part that the last step has left unfinished.
+    unfinished: Option<Collector<'a>>,
+    /// The bytes of text before the current part.
+    part_start: usize,
+    /// Elements of an envelope that have been added.
+    element_count: usize,
     part_count: u32,
     record_count: usize,
     batch_bytes: usize,
     /// The fault of the first InfluxDB line that was left out, and the number of such lines.
     dropped: Option<(Refusal, usize)>,
     is_done: bool,
+}
+
+/// What a step has reached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Step,
+    Part,
+    Body,
+}
+
+impl End {
+    const fn of_part(is_last: bool) -> Self {
+        if is_last { Self::Body } else { Self::Part }
+    }
 }
 
 impl<'a> Parts<'a> {
@@ -57,6 +77,9 @@ impl<'a> Parts<'a> {
             headers: headers.collect(),
             window: Window::new(body, item_bytes_max),
             list: None,
+            unfinished: None,
+            part_start: 0,
+            element_count: 0,
             part_count: 0,
             record_count: 0,
             batch_bytes: 0,
@@ -98,22 +121,50 @@ impl<'a> Parts<'a> {
     /// # Errors
     /// 400, 404 for a partition, or 413, with the line or the record.
     pub fn next_part(&mut self) -> Result<Batches, Refusal> {
+        loop {
+            if let Some(part) = self.step()? {
+                return Ok(part);
+            }
+        }
+    }
+
+    /// Whether a part may take several steps.
+    #[must_use]
+    pub fn has_steps(&self) -> bool {
+        self.body.is_gzip || self.body.bytes.len() >= STEP_BYTES
+    }
+
+    /// Parses about [`STEP_BYTES`] more, and returns the next part if that completes it.
+    ///
+    /// # Errors
+    /// As [`Self::next_part`].
+    pub fn step(&mut self) -> Result<Option<Batches>, Refusal> {
         debug_assert!(!self.is_done);
-        let (mut collector, mut echo) = (Collector::new(self.write, self.context), Echo::default());
-        self.is_done = match self.write.format {
-            Format::Plain => self.add_value(&self.body.bytes, &mut collector)?,
-            Format::Divisible(syntax) => self.add_piece(syntax, &mut collector)?,
+        let unfinished = self.unfinished.take();
+        if unfinished.is_none() {
+            self.begin_part()?;
+        }
+        let mut collector = unfinished.unwrap_or_else(|| Collector::new(self.write, self.context));
+        let mut echo = Echo::default();
+        let end = match self.write.format {
+            Format::Plain => End::of_part(self.add_value(&self.body.bytes, &mut collector)?),
+            Format::Divisible(syntax) => End::of_part(self.add_piece(syntax, &mut collector)?),
             Format::Record => {
                 echo = body::record(
                     Json::parse(body::text(&self.body.bytes)?)?,
                     self.context,
                     &mut collector,
                 )?;
-                true
+                End::Body
             }
             Format::Envelope(encoding) => self.add_elements(encoding, &mut collector)?,
             Format::Ndjson | Format::Influx(_) => self.add_lines(&mut collector)?,
         };
+        if end == End::Step {
+            self.unfinished = Some(collector);
+            return Ok(None);
+        }
+        self.is_done = end == End::Body;
         let part = collector.finish(echo, self.part_count, self.is_done)?;
         self.part_count += 1;
         self.record_count += part.records.len();
@@ -135,7 +186,16 @@ impl<'a> Parts<'a> {
                 None => return Err(Refusal::malformed("the body has no records")),
             }
         }
-        Ok(part)
+        Ok(Some(part))
+    }
+
+    fn begin_part(&mut self) -> Result<(), Refusal> {
+        self.part_start = self.window.consumed_bytes;
+        match self.write.format {
+            Format::Envelope(_) if self.part_count == 0 => body::begin_envelope(&mut self.window),
+            Format::Ndjson | Format::Influx(_) => self.window.skip_byte_order_mark(),
+            Format::Envelope(_) | Format::Plain | Format::Divisible(_) | Format::Record => Ok(()),
+        }
     }
 
     fn record<'b>(&'b self, key: Option<&'b [u8]>, value: &'b [u8]) -> NewRecord<'b> {
@@ -183,41 +243,44 @@ impl<'a> Parts<'a> {
         (self.list.insert(list)).next_piece(&mut self.window, bytes_max)
     }
 
-    /// False if some are left.
     fn add_elements(
         &mut self,
         encoding: Encoding,
         collector: &mut Collector<'_>,
-    ) -> Result<bool, Refusal> {
-        if self.part_count == 0 {
-            body::begin_envelope(&mut self.window)?;
-        }
-        for number in self.record_count + 1..=ENVELOPE_RECORDS_MAX {
+    ) -> Result<End, Refusal> {
+        let step_end = self.window.consumed_bytes + STEP_BYTES;
+        for number in self.element_count + 1..=ENVELOPE_RECORDS_MAX {
+            if self.window.consumed_bytes >= step_end {
+                return Ok(End::Step);
+            }
             let placed = |refusal: Refusal| refusal.at(format_args!("record {number}"));
             let element = self.window.value().map_err(placed)?;
             if !body::envelope_record(element, encoding, collector).map_err(placed)? {
-                return Ok(false);
+                return Ok(End::Part);
             }
+            self.element_count = number;
             let length = element.0.len();
             self.window.advance(length);
             if !self.window.has_next(b']').map_err(placed)? {
-                return body::end_envelope(&mut self.window).map(|()| true);
+                return body::end_envelope(&mut self.window).map(|()| End::Body);
             }
         }
         let message = format!("a request may have {ENVELOPE_RECORDS_MAX} records");
         Err(Refusal::new(413, message))
     }
 
-    /// False if some are left.
-    fn add_lines(&mut self, collector: &mut Collector<'_>) -> Result<bool, Refusal> {
+    fn add_lines(&mut self, collector: &mut Collector<'_>) -> Result<End, Refusal> {
         let is_influx = matches!(self.write.format, Format::Influx(_));
-        let end = self.window.consumed_bytes + BODY_BYTES_MAX;
-        self.window.skip_byte_order_mark()?;
+        let end = self.part_start + BODY_BYTES_MAX;
+        let step_end = self.window.consumed_bytes + STEP_BYTES;
         loop {
             self.window.fill()?;
             let (rest, number) = (self.window.rest(), self.window.line);
             if rest.is_empty() || self.window.consumed_bytes >= end {
-                return Ok(rest.is_empty());
+                return Ok(End::of_part(rest.is_empty()));
+            }
+            if self.window.consumed_bytes >= step_end {
+                return Ok(End::Step);
             }
             let (length, added) = if is_influx {
                 let (length, line) = influx::next_line(rest);
@@ -235,7 +298,7 @@ impl<'a> Parts<'a> {
             let placed = |refusal: Refusal| refusal.at(format_args!("line {number}"));
             match added {
                 Ok(true) => {}
-                Ok(false) => return Ok(false),
+                Ok(false) => return Ok(End::Part),
                 Err(refusal) if is_influx => {
                     self.dropped.get_or_insert_with(|| (placed(refusal), 0)).1 += 1
                 }

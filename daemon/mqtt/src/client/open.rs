@@ -42,10 +42,12 @@ pub(crate) struct Opened {
 pub(crate) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut connect: Box<Connect>) {
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
-        let (urgency, opening) = connection
-            .publishes
-            .cadence
-            .begin_connect(&shard, connection.peer().ip());
+        let stores_session = connect.session_expiry_seconds > 0 || connect.will.is_some();
+        let (urgency, opening) = connection.publishes.cadence.begin_connect(
+            &shard,
+            connection.peer().ip(),
+            stores_session,
+        );
         connection.session_urgency.set(urgency);
         let requested_expiry = connect.session_expiry_seconds;
         let opened = open(&shard, &connection, &mut connect).await;

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, Record};
+use mqtt::history::History;
 use mqtt::record::StoredMessage;
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
@@ -384,9 +385,30 @@ async fn fetch_all(
     let log = LogState::of(shard);
     // A new topic may not have reached this shard's catalog, and its records must not be skipped.
     let topic = topic_of(shard, place).ok_or(Unreadable)?;
-    let name = &*topic.name;
     let history = rules::history(shard);
-    let decoder = rules::decoder(&history, name, name_of(place));
+    // Only decompression counts, so that MQTT's own batches never wait for the compute thread.
+    let work_bytes = batch_headers(&fetched.pieces)
+        .map(|header| header.estimated_record_bytes() - header.size_bytes)
+        .sum();
+    let decode = move || decode_all(fetched, &history, &topic.name, place, from, bytes_max);
+    let read = shard.helper().compute(work_bytes, decode).await;
+    log.reads.count.set(log.reads.count.get() + 1);
+    Ok(Rc::new(Reserved {
+        read,
+        _memory: Some(memory),
+    }))
+}
+
+fn decode_all(
+    fetched: Fetched,
+    history: &History,
+    name: &str,
+    place: Location,
+    from: i64,
+    bytes_max: usize,
+) -> Messages {
+    let gone = Gone::of(&fetched);
+    let decoder = rules::decoder(history, name, name_of(place));
     let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
     let mut payloads = Vec::new();
     // The first batch comes whole, and a small read should not decode all of a large one.
@@ -420,8 +442,7 @@ async fn fetch_all(
     };
     let log_bytes = fetched.pieces.iter().map(Bytes::len).sum();
     let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
-    log.reads.count.set(log.reads.count.get() + 1);
-    let read = Messages {
+    Messages {
         messages,
         payloads,
         log_bytes,
@@ -430,11 +451,7 @@ async fn fetch_all(
         high_watermark: fetched.high_watermark,
         gone,
         is_desired: history.rules().outgoing.retains(name),
-    };
-    Ok(Rc::new(Reserved {
-        read,
-        _memory: Some(memory),
-    }))
+    }
 }
 
 /// Lets the messages of a burst share their names, which halves the allocations that a read holds.

@@ -5,10 +5,38 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchProducer, BatchView, Compression, DecompressLimits,
     RecordHeader,
 };
+use mirror::schemas::Binary;
+use mirror::{Draft, LaneKey};
 
 use super::{Event, WALL_START_MS, World};
 
+/// A read on its way through the compute thread.
+pub(super) struct Build {
+    lane: LaneKey,
+    draft: Box<Draft>,
+    pieces: Vec<Bytes>,
+}
+
 impl World {
+    pub(super) fn begin_build(&mut self, lane: LaneKey, pieces: Vec<Bytes>) {
+        let now = self.now();
+        if let Some(draft) = self.mirror.take_draft(&now, lane, &pieces, Binary::new()) {
+            let build = Build {
+                lane,
+                draft,
+                pieces,
+            };
+            let life = self.life;
+            self.later(self.now_ms % 4, Event::Drafted { life, build });
+        }
+    }
+
+    pub(super) fn finish_build(&mut self, mut build: Build) {
+        let now = self.now();
+        let result = build.draft.add(&build.pieces);
+        (self.mirror).handle_drafted(&now, build.lane, build.draft, result);
+    }
+
     /// Timestamps of new records lie so far in the past.
     pub(crate) fn write_old(&mut self, back_ms: i64) {
         self.timestamp_back_ms = back_ms;
