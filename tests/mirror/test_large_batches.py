@@ -153,3 +153,16 @@ def test_verify_downloads_each_large_batch_once(tmp_path):
         assert site.relay.from_centre_bytes - before < 1.3 * status(site.gateway)["batch_bytes"]
     finally:
         site.end()
+
+
+def test_a_transform_of_a_small_centre_reads_large_batches(tmp_path):
+    count = 4 * COUNT
+    transform = REDACTION.replace('on = "mirror"\nmirror = "hq"', 'output.topics = ["clean"]')
+    with Broker(tmp_path / "centre", {"shards": 2}, transform) as centre:
+        with Broker(tmp_path / "gateway", tables=sensors.mirror_table(centre)) as gateway:
+            gateway.cli("mirror", "pause", "hq")
+            store_readings(gateway.bootstrap, sensors.TOPIC, count)
+            gateway.cli("mirror", "resume", "hq")
+            wait_until(lambda: sensors.mirrored(centre) == count, "the backlog")
+        with Connection(centre.bootstrap) as connection:
+            wait_until(lambda: connection.offset("clean", 0, LATEST) == count, "all outputs")

@@ -10,6 +10,7 @@
 //!                      the default size.
 
 use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
+use mirror::limits::{BATCH_BYTES_DEFAULT, BATCH_EXPANSION_MAX};
 
 use crate::Config;
 use crate::limits::REQUEST_ELEMENTS_PER_PARTITION;
@@ -228,6 +229,13 @@ impl ShardPlan {
     pub fn decompressed_bytes_max(&self) -> usize {
         let share = usize::try_from(self.shard_bytes.div_euclid(8)).unwrap_or(usize::MAX);
         share.min(DECOMPRESSED_BATCH_BYTES_MAX)
+    }
+
+    /// The same for a stored batch, which can no longer be refused. Even a small shard reads the
+    /// largest that a gateway's mirror sends, with a margin for its last record.
+    pub fn stored_decompressed_bytes_max(&self) -> usize {
+        let of_mirror = (BATCH_EXPANSION_MAX + 1) * BATCH_BYTES_DEFAULT;
+        self.decompressed_bytes_max().max(of_mirror)
     }
 
     /// Bytes of freed buffers that the shard keeps for reuse, of frames and of transfers each.

@@ -100,7 +100,7 @@ impl ReadRecords {
                 }
             };
             let limits = DecompressLimits {
-                output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+                output_bytes_max: shard.budgets().plan.stored_decompressed_bytes_max(),
             };
             let mut rendered = pieces
                 .iter()

@@ -161,7 +161,7 @@ impl<'a> BirthLog<'a> {
         mut visit: impl FnMut(&mut Births, &Record<'_>),
     ) -> Result<Option<i64>, String> {
         let limits = DecompressLimits {
-            output_bytes_max: self.shard.budgets().plan.decompressed_bytes_max(),
+            output_bytes_max: self.shard.budgets().plan.stored_decompressed_bytes_max(),
         };
         let (mut end, mut scratch) = (None, Vec::new());
         let corrupt = |error| format!("failed to read births: {error}");

@@ -88,7 +88,7 @@ pub(super) async fn read_pass(
 pub(super) fn pass_options(shard: &Shard) -> PassOptions {
     PassOptions {
         decompress_limits: DecompressLimits {
-            output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+            output_bytes_max: shard.budgets().plan.stored_decompressed_bytes_max(),
         },
         ..PassOptions::default()
     }

@@ -184,7 +184,7 @@ impl FindRecords {
         (offset, is_backward): (i64, bool),
         deadline: Duration,
     ) -> Found {
-        let output_bytes_max = shard.budgets().plan.decompressed_bytes_max();
+        let output_bytes_max = shard.budgets().plan.stored_decompressed_bytes_max();
         let (end, limits) = (stored.end, DecompressLimits { output_bytes_max });
         let mut search = Search::new(self.filter.clone(), stored, offset, is_backward, limits);
         search.set_corrections(shard.clock_status().corrections.clone());

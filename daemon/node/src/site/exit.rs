@@ -130,7 +130,7 @@ pub fn redact_early(
         return Ok(pieces);
     };
     let limits = DecompressLimits {
-        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+        output_bytes_max: shard.budgets().plan.stored_decompressed_bytes_max(),
     };
     for piece in &mut pieces {
         let redacted = redaction.redact(piece, &limits);

@@ -157,7 +157,7 @@ pub(super) fn visit_records(
     pieces: &[Bytes],
     visit: &mut dyn FnMut(&BatchHeader, &Record<'_>),
 ) -> Option<i64> {
-    let output_bytes_max = shard.budgets().plan.decompressed_bytes_max();
+    let output_bytes_max = shard.budgets().plan.stored_decompressed_bytes_max();
     let (limits, mut scratch, mut end) = (DecompressLimits { output_bytes_max }, Vec::new(), None);
     for mut rest in pieces.iter().map(|piece| &**piece) {
         while let Ok(Some((batch, after))) = BatchView::split_first(rest) {
