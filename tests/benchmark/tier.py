@@ -95,21 +95,29 @@ def measure(directory: Path, port: int, megabytes: int, site: str) -> list[str]:
     ]
 
 
+def measure_round(arguments: argparse.Namespace, site: str) -> list[str]:
+    """A row, with a new bucket."""
+    with (
+        tempfile.TemporaryDirectory(dir=arguments.work) as directory,
+        SeaweedFS(Path(directory) / "weed") as store,
+    ):
+        return measure(Path(directory), store.port, arguments.megabytes, site)
+
+
 def main() -> None:
     """Prints the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--megabytes", type=int, default=300, help="of each topic; at least 20")
     parser.add_argument("--work", type=Path, help="where to put the data")
+    parser.add_argument("--rounds", type=int, default=3, help="the median round is shown")
     arguments = parser.parse_args()
     print("| Records | Fetched, MB/s | Compressed, MB/s | Plain download, MB/s | Longest seek |")
     print("|---|---|---|---|---|")
-    with (
-        tempfile.TemporaryDirectory(dir=arguments.work) as directory,
-        SeaweedFS(Path(directory) / "weed") as store,
-    ):
-        for site in ("random", "json"):
-            row = measure(Path(directory), store.port, arguments.megabytes, site)
-            print(f"| {' | '.join(row)} |", flush=True)
+    for site in ("random", "json"):
+        rows = [measure_round(arguments, site) for _ in range(arguments.rounds)]
+        rows.sort(key=lambda row: float(row[2]) / float(row[3]))
+        row = rows[len(rows) // 2]
+        print(f"| {' | '.join(row)} |", flush=True)
 
 
 if __name__ == "__main__":

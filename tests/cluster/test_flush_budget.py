@@ -1,6 +1,5 @@
 """On flash, steady traffic shares its flushes, and nobody who waits is slowed down."""
 
-import random
 import select
 import socket
 import statistics

@@ -6,9 +6,9 @@ import subprocess
 from pathlib import Path
 
 import aiokafka
-import kafka
 import pytest
 
+import kafka
 from support import Broker, sensors, wait_until
 from support.backlog import store_readings
 from support.kafka import LATEST, Connection
@@ -75,7 +75,9 @@ def test_batches_that_get_the_topics_codec_on_the_compute_thread_keep_their_orde
 
 def test_a_downlink_converts_large_batches_on_the_compute_thread(tmp_path):
     with Broker(tmp_path / "centre") as centre:
-        store_readings(centre.bootstrap, "down", COUNT, LARGE_BATCHES | {"compression.type": "gzip"})
+        store_readings(
+            centre.bootstrap, "down", COUNT, LARGE_BATCHES | {"compression.type": "gzip"}
+        )
         gateway = Broker(tmp_path / "gateway")
         downlink = 'downlink.topics = ["down"]\ndownlink.start = "earliest"\n'
         gateway.tables = sensors.mirror_table(centre) + downlink
