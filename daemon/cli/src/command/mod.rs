@@ -204,10 +204,8 @@ fn ignore_case(command: clap::Command) -> clap::Command {
 const START_SUMMARY: &str = "\
 `sluice start --help` lists all flags and keys.
 
-Examples:
-  sluice start --mirror-to kafka.example.com:9092 --site plant-7
-  sluice start --data-dir /var/lib/sluice --memory 130M --log-retention-ms 30d
-  sluice start --kafka-listen 0.0.0.0:9092 --advertise gateway.example:9092";
+Example:
+  sluice start --mirror-to kafka.example.com:9092 --site plant-7";
 
 const START_HELP: &str = "\
 Every flag is also a key of the configuration file and an environment variable.
