@@ -107,6 +107,10 @@ async def read_with_aiokafka(bootstrap, count):
         return [(await consumer.getone()).value for _ in range(count)]
 
 
+def acknowledged_bytes(site):
+    return site.gateway.metrics().total("sluice_mirror_batch_bytes_total")
+
+
 def drain(site, count, target_settings):
     site.start()
     create_topic(site.centre, "events", target_settings, 1)
@@ -141,7 +145,7 @@ def test_a_centre_that_refuses_large_batches_gets_few_of_them(tmp_path, settings
     site = Mirrored(tmp_path, "sluice", relay=True)
     try:
         drain(site, 8 * COUNT, settings)
-        assert site.relay.to_centre_bytes < 1.5 * status(site.gateway)["batch_bytes"]
+        assert site.relay.to_centre_bytes < 1.5 * acknowledged_bytes(site)
     finally:
         site.end()
 
@@ -152,7 +156,7 @@ def test_verify_downloads_each_large_batch_once(tmp_path):
         drain(site, 8 * COUNT, {})
         before = site.relay.from_centre_bytes
         mirror_command(site.gateway, "verify", "hq")
-        assert site.relay.from_centre_bytes - before < 1.3 * status(site.gateway)["batch_bytes"]
+        assert site.relay.from_centre_bytes - before < 1.3 * acknowledged_bytes(site)
     finally:
         site.end()
 
