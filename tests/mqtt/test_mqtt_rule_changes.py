@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support import wait_until
-from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
+from support.forwarding import LimitedBroker, bridge_table, numbered
 from support.old_releases import old_binary
 from support.producers import produce, publish
 from support.rules import Gateway, by_topic, change, hang_up, receive, session, valves
@@ -75,8 +75,6 @@ def test_a_record_keeps_the_publish_rule_that_it_was_stored_with(tmp_path, how):
         for name in ("a", "b"):
             change(broker, {"mqtt.publish.rules": f"orders -> plant/{name}"}, how)
             produce(broker, "orders", [name])
-        # A bridge finishes a topic that loses its rule only if it has opened that topic.
-        wait_for_counts(broker, lag_records=3)
         change(broker, {"mqtt.publish.rules": "oders -> plant/b"}, how)
         produce(broker, "orders", ["mistyped"])
         wait_until(lambda: "mqtt forget" not in broker.status_text(), "no orphan", seconds=10)
@@ -92,6 +90,34 @@ def test_a_record_keeps_the_publish_rule_that_it_was_stored_with(tmp_path, how):
         assert forwarded(cloud, 4)[3:] == [("plant/c", b"mistyped")]
         produce(broker, "orders", ["c"])
         assert receive(session(broker, "away"), 3) == [*backlog, ("plant/c", b"c")]
+
+
+@pytest.mark.default
+@pytest.mark.parametrize("bridge_existed", [True, False])
+def test_a_bridge_without_a_cursor_owes_only_the_rules_of_its_time(tmp_path, bridge_existed):
+    settings = {"mqtt.publish.rules": "orders -> plant/a"}
+    with LimitedBroker() as cloud:
+        table = bridge_table(cloud.port)
+        with Gateway(tmp_path, settings, table if bridge_existed else "") as broker:
+            publish(broker.mqtt_port, [("plant/a", b"first")])
+            forwarded(cloud, int(bridge_existed))
+            broker.cli("topic", "create", "orders")
+            produce(broker, "orders", ["command"])
+            broker.kill()
+            broker.settings["mqtt.publish.rules"] = "off"
+            broker.start()
+            produce(broker, "orders", ["private"])
+            broker.stop()
+            broker.tables = table
+            broker.start()
+            publish(broker.mqtt_port, [("plant/a", b"last")])
+            expected = {b"first", b"last"} | ({b"command"} if bridge_existed else set())
+
+            def arrived():
+                return {arrival.payload for arrival in cloud.arrivals}
+
+            wait_until(lambda: arrived() >= expected, "the messages")
+        assert arrived() == expected
 
 
 def test_a_bridge_can_forget_a_topic_that_lost_its_publish_rule(tmp_path):

@@ -331,10 +331,7 @@ impl Forward {
             });
             while tasks.try_join_next().is_some() {}
             for (key, (topic, end)) in all {
-                let cursor = stored
-                    .get(&key)
-                    .and_then(|one| StoredCursor::decode(one).ok());
-                let start = cursor.map(|one| one.offset());
+                let start = sources.start(&self.config.forward.selection.filters, &stored, key);
                 if end == NO_END || start.is_some_and(|start| start < end) {
                     watchers.entry(key).or_insert_with(|| {
                         lock(&self.followed).starts.insert(key, start.unwrap_or(0));

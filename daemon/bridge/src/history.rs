@@ -2,13 +2,14 @@
 
 use std::rc::Rc;
 
-use bridge::StoredCursor;
 use bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
+use bridge::{StateRecord, StoredCursor};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use mirror::{Now, SourceKey};
 use mqtt_server::bridging::sessions;
+use mqtt_server::rules;
 use node::shard::Shard;
 use serde::de::DeserializeOwned;
 
@@ -21,6 +22,9 @@ pub(super) const SESSIONS: SourceKey = own_key(-2);
 pub(super) const ECHOES: SourceKey = own_key(-3);
 pub(super) const LETTERS: SourceKey = own_key(-4);
 pub(super) const REMOVED: SourceKey = own_key(-5);
+/// A version of the MQTT rules. The bridge owes nothing of rules that had ended by then, unless it
+/// has a cursor for them.
+pub(super) const RULES_VERSION: SourceKey = own_key(-6);
 
 /// By dead-letter topic: the letters of the bridge since its last retry.
 pub(super) type LetterCounts = std::collections::BTreeMap<String, u64>;
@@ -42,6 +46,14 @@ pub(super) fn read<T: DeserializeOwned + Default>(stored: &Stored, key: SourceKe
         .get(&key)
         .and_then(|value| history::decode(value))
         .unwrap_or_default()
+}
+
+/// The record that sets [`RULES_VERSION`] to the rules in force.
+pub(super) fn current_rules(shard: &Shard) -> StateRecord {
+    (
+        RULES_VERSION,
+        history::encode(&rules::history(shard).version()),
+    )
 }
 
 /// The readable cursors, without those of retries.
@@ -103,9 +115,20 @@ pub(super) async fn adopt(
         &selection.filters,
         &offsets.collect_by_insert(),
     );
+    // A restore numbers the versions anew.
+    let has_version = stored.contains_key(&RULES_VERSION)
+        && read::<u64>(&stored, RULES_VERSION) <= rules::history(shard).version();
+    if !has_version || routes.has_filter_beyond(&before) {
+        state::save(
+            Rc::clone(shard),
+            config.name.clone(),
+            vec![current_rules(shard)],
+        )
+        .await?;
+    }
     if routes == before {
         return Ok(Adopted {
-            stored,
+            stored: load().await?,
             notice: None,
             has_new_topics: false,
         });

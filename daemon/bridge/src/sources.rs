@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bridge::Forwarder;
+use bridge::{Forwarder, StoredCursor};
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
@@ -16,6 +16,9 @@ use mqtt::session::PartitionName;
 use mqtt_server::rules;
 use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
+
+use super::history::{self, RULES_VERSION};
+use super::state::Stored;
 
 /// The end of what is read of a partition that is not retired.
 pub(super) const NO_END: i64 = i64::MAX;
@@ -73,6 +76,20 @@ impl Sources {
                 &filters,
             )
         }
+    }
+
+    /// Where a bridge continues in a partition. `None` if it has no cursor there, and no rule of
+    /// that topic has ended while the bridge existed.
+    pub(super) fn start(&self, filters: &[String], stored: &Stored, key: SourceKey) -> Option<i64> {
+        if let Some(Ok(cursor)) = stored.get(&key).map(|value| StoredCursor::decode(value)) {
+            return Some(cursor.offset());
+        }
+        let filters = Vec::from_iter(filters.iter().map(String::as_str));
+        let version = history::read(stored, RULES_VERSION);
+        let is_owed = self
+            .history
+            .was_fed_after(&key.topic_id.0, &filters, version);
+        is_owed.then_some(0)
     }
 
     /// Every partition, with its topic's name and its [`Sources::end`].

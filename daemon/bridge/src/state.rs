@@ -33,6 +33,7 @@ use storage::Urgency;
 use storage::room::Unmirrored;
 
 use super::BridgeTask;
+use super::history::{RULES_VERSION, current_rules};
 use crate::limits::{MQTT_FORWARD_STATE_BYTES, MQTT_STATUS_TIMEOUT};
 
 /// The first protocol version whose nodes all serve a bridge's reads and respect its holds.
@@ -210,11 +211,22 @@ impl PositionStore for BridgeService {
 
     fn forget(&self, shard: Rc<Shard>, bridge: String, topic_id: [u8; 16]) -> StoreTask<()> {
         Box::pin(async move {
-            let keys = load(Rc::clone(&shard), bridge.clone()).await?.into_keys();
-            let deletions = keys
+            let stored = load(Rc::clone(&shard), bridge.clone()).await?;
+            // Otherwise the bridge would take the topic for one that it has yet to open.
+            let version = stored
+                .contains_key(&RULES_VERSION)
+                .then(|| current_rules(&shard));
+            let deletions = stored
+                .into_keys()
                 .filter(|key| key.topic_id.0 == topic_id)
                 .map(|key| (key, None));
-            write(&shard, bridge, deletions, Urgency::Prompt).await
+            write(
+                &shard,
+                bridge,
+                version.into_iter().chain(deletions),
+                Urgency::Prompt,
+            )
+            .await
         })
     }
 }

@@ -174,6 +174,22 @@ impl Routes {
         change
     }
 
+    /// Whether it forwards a filter that `earlier` does not, to whichever destination.
+    #[must_use]
+    pub fn has_filter_beyond(&self, earlier: &Self) -> bool {
+        let is_known = |filter| {
+            earlier
+                .current
+                .iter()
+                .any(|route| route.filters.contains(filter))
+        };
+        !self
+            .current
+            .iter()
+            .flat_map(|route| &route.filters)
+            .all(is_known)
+    }
+
     /// The filters whose messages are held after a change to `filters`, given those `held` so far.
     /// A change that brings a held filter back undoes a mistake, so what it removes is not held.
     #[must_use]

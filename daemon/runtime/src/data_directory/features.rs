@@ -599,6 +599,14 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["renewed-secret.tar.xz"],
     },
     Feature {
+        version: "1.56",
+        change: "The version of the rules in the \
+            [settings of a bridge](mqtt-sessions.md#settings-of-a-bridge)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.5.0 ignores it",
+        fixtures: &["bridge-rules.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",

@@ -199,6 +199,13 @@ impl History {
         last.map_or(0, |span| span.end(name.partition))
     }
 
+    /// Whether a change after `version` has ended a span that a filter may match.
+    #[must_use]
+    pub fn was_fed_after(&self, topic_id: &TopicId, filters: &[&str], version: u64) -> bool {
+        let mut spans = self.spans(topic_id).iter();
+        spans.any(|span| span.closed_at > version && span.may_feed(filters))
+    }
+
     /// The offset from which a partition has the present rules.
     #[must_use]
     pub fn last_cut(&self, name: PartitionName) -> i64 {
