@@ -205,6 +205,18 @@ def test_the_remedy_for_an_expiring_copy_brings_the_entries_back(tmp_path, centr
         assert not findings(gateway, f"table {TOPIC}")
 
 
+@pytest.mark.default
+def test_a_copy_is_created_again_while_another_topic_waits_for_records(tmp_path, centre):
+    centre.cli("topic", "create", "other")
+    tables = downlink(centre).replace(f'"{TOPIC}"', f'"other", "{TOPIC}"')
+    with Broker(tmp_path / "gateway", SETTINGS, tables) as gateway:
+        wait_for_value(gateway, "45")
+        assert "other" in gateway.cli("topic", "list").stdout
+        gateway.cli("topic", "delete", TOPIC)
+        write(centre, "boiler", "50")
+        wait_for_value(gateway, "50")
+
+
 def test_a_new_centre_replays_nothing(tmp_path, gateway):
     with Broker(tmp_path / "new") as new_centre:
         new_centre.cli("topic", "create", TOPIC, *COMPACT)

@@ -61,10 +61,13 @@ impl Downlink {
 
     /// Asks for local topics that the centre has and that are missing here.
     fn create_topics(&mut self, now: &Now) {
+        // Also with stale metadata: on a new connection, this request must precede the fetch.
+        if self.must_create {
+            self.request_policies(now);
+        }
         if !self.link.metadata.is_current() || !std::mem::take(&mut self.must_create) {
             return;
         }
-        self.request_policies(now);
         let mut wanted = Vec::new();
         for (topic, info) in self.link.metadata.topics() {
             let local = self.options.topics.local_of(topic);
