@@ -21,10 +21,11 @@ from support.device_commands import (
     wait_until_copied,
 )
 from support.mirror import KafkaCentre, create_topic
-from support.producers import publish
+from support.producers import produce, publish
 from support.relay import Relay
-from support.rules import findings, session
+from support.rules import findings, hang_up, session
 from support.secure import PASSWORD, Site, secret_file
+from support.site_settings import reloadable
 from support.transforms import deploy_builtin
 
 SETTINGS = {"mqtt.publish.rules": RULE}
@@ -95,6 +96,32 @@ def test_a_restored_gateway_publishes_only_what_the_old_one_never_had(tmp_path, 
         gateway.start()
         send(centre, "last")
         assert "open" not in commands_until(session(gateway, "valve"), "last")
+
+
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_an_added_topic_holds_its_commands_only_after_a_restore(tmp_path, centre, is_restored):
+    create_topic(centre, "doors", {}, 1)
+    produce(centre, "doors", ["unlock"], key=b"valve")
+    rules = {"mqtt.publish.rules": [RULE, "doors -> cmd/{key}"]}
+    gateway = Broker(tmp_path / "gateway", rules, mirror_table(centre.bootstrap))
+    reloadable(gateway)
+    with gateway:
+        backup = run_past_a_backup(centre, gateway)
+        wait_for_position(centre, 3)
+        gateway.stop()
+        if is_restored:
+            restore(gateway, backup)
+        gateway.start()
+        send(centre, "close")
+        valve = session(gateway, "valve")
+        commands_until(valve, "close")
+        wait_for_position(centre, 4)
+        gateway.tables = mirror_table(centre.bootstrap, **{"downlink.topics": [TOPIC, "doors"]})
+        hang_up(gateway)
+        if is_restored:
+            wait_until(lambda: held_count(gateway) == 1, "the held command")
+        else:
+            assert commands_until(valve, "unlock") == ["unlock"]
 
 
 def test_the_output_of_a_transform_repeats_no_command(tmp_path, centre):

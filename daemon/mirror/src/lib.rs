@@ -99,6 +99,8 @@ pub struct MirrorService {
     /// The catalog or the leaderships of this shard have changed.
     changed: Notify,
     state: MirrorState,
+    /// This process has started on a copy of a single node's data directory.
+    is_restored: std::cell::Cell<bool>,
     deciding: commands::held::Deciding,
     lifecycle: lifecycle::Lifecycle,
     letter_writers: letter_writers::LetterWriters,

@@ -8,24 +8,36 @@ use mqtt::commands::restore::{Entry, SPACE, awaited_key, awaited_topic, partitio
 use node::shard::Shard;
 
 use super::{Commands, is_published, start_at};
+use crate::MirrorService;
 
 /// To be called before the downlink starts. A topic that it no longer fills does not count, because
 /// a changed target gets the old commands again.
+///
+/// A restored gateway is not established until its next start, because its owner now repeats the
+/// changes that followed the backup.
 pub(super) fn is_established(shard: &Shard, mirror: &str, downlink: &Downlink) -> bool {
     let catalog = shard.catalog();
-    let mut entries = catalog.entries(SPACE);
-    entries.any(|(key, value)| {
+    let directory = shard.process().directory_id;
+    let is_restored = &shard.service::<MirrorService>().is_restored;
+    let mut has_caught_up = false;
+    for (key, value) in catalog.entries(SPACE) {
         let stored = partition_of(key).and_then(|name| catalog.topic_by_id(&name.topic_id));
         let topic = stored
             .map(|topic| &*topic.name)
             .or_else(|| awaited_topic(key));
         let entry = Entry::decode(Some(value));
-        topic.is_some_and(|topic| downlink.centre_of(topic).is_some())
-            && entry.mirror == mirror
-            && entry
-                .lineage
-                .is_established(shard.node_id(), shard.process().directory_id)
-    })
+        if topic.is_none_or(|topic| downlink.centre_of(topic).is_none()) || entry.mirror != mirror {
+            continue;
+        }
+        has_caught_up |= entry.lineage.is_established(shard.node_id(), directory);
+        if !shard.is_clustered()
+            && stored.is_some_and(|topic| is_published(shard, &topic.name))
+            && entry.lineage.is_copy(shard.node_id(), directory)
+        {
+            is_restored.set(true);
+        }
+    }
+    has_caught_up && !is_restored.get()
 }
 
 impl Commands {
