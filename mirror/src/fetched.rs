@@ -75,7 +75,7 @@ pub(crate) fn is_lost(response: &FetchResponse<'_>, offset: i64) -> bool {
     first_header(response).is_some_and(|one| one.is_placeholder() && one.base_offset <= offset)
 }
 
-fn first_header(response: &FetchResponse<'_>) -> Option<BatchHeader> {
+pub(crate) fn first_header(response: &FetchResponse<'_>) -> Option<BatchHeader> {
     let bytes = response.first_partition()?.records.as_ref()?.contiguous();
     let (view, _) = BatchView::split_first(bytes.as_ref()).ok()??;
     Some(*view.header())

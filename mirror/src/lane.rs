@@ -22,7 +22,7 @@ use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
 use kafka_lite::wall_clock::CLOCK_TOLERANCE_MS;
 
-use crate::batching::Draft;
+use crate::batching::{Batching, Built, Draft};
 use crate::fault::Fault;
 use crate::outcomes::Outcome;
 use crate::progress::{LaneKey, Marks, Progress, Receipts};
@@ -152,6 +152,14 @@ pub(crate) struct Reading {
     pub(crate) generation: u64,
 }
 
+/// A new batch that has no intent yet.
+#[derive(Debug)]
+pub(crate) struct NewBatch {
+    pub(crate) reading: Reading,
+    pub(crate) batching: Batching,
+    pub(crate) built: Built,
+}
+
 /// A lane.
 #[expect(
     clippy::struct_excessive_bools,
@@ -194,6 +202,10 @@ pub(crate) struct Lane {
     pub(crate) reading: Option<Reading>,
     /// The batch of `reading`, between two of its reads.
     pub(crate) draft: Option<Box<Draft>>,
+    /// The successor of a transformed batch. It gets its intent when that one is acknowledged.
+    pub(crate) prepared: Option<Box<NewBatch>>,
+    /// How many more batches like the last one were waiting with it.
+    pub(crate) backlog_batches: i64,
     pub(crate) linger_until: Option<Duration>,
     pub(crate) retry_at: Option<Duration>,
     pub(crate) refused: refusal::Refused,
@@ -252,6 +264,8 @@ impl Lane {
             read_offset: progress.next_offset(),
             reading: None,
             draft: None,
+            prepared: None,
+            backlog_batches: 0,
             linger_until: None,
             retry_at: None,
             refused: refusal::Refused::default(),
@@ -355,7 +369,8 @@ impl Lane {
     /// Bytes of the batches that are kept.
     pub(crate) fn kept_bytes(&self) -> usize {
         let bytes = self.batches.iter().filter_map(|batch| batch.bytes.as_ref());
-        bytes.map(Bytes::len).sum()
+        let prepared = self.prepared.iter().map(|batch| batch.built.batch.len());
+        bytes.map(Bytes::len).chain(prepared).sum()
     }
 
     /// Whether there is something that needs the centre.

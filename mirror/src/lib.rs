@@ -31,7 +31,6 @@ macro_rules! planted {
 pub mod batching;
 mod dead_letter;
 pub mod downlink;
-mod fault;
 pub mod fetched;
 mod indexed;
 mod lane;
@@ -53,7 +52,6 @@ pub mod schema_checks;
 pub mod schema_fetches;
 pub mod schemas;
 mod selection;
-mod sequence;
 mod slow_clock;
 mod status;
 mod tail;
@@ -61,7 +59,7 @@ pub mod verify;
 mod warnings;
 
 use kafka_lite::{backoff, random};
-use mirror_policy::{expiry, interruptions, refused_times};
+use mirror_policy::{expiry, fault, interruptions, refused_times, sequence, target_codec};
 
 pub use batching::{Batching, BuildFault, Built, Draft, Timestamps, correction_of};
 pub use dead_letter::{BRIDGE_HEADER, DEAD_LETTER_SUFFIX, ERROR_HEADER, LetterWriter};

@@ -73,6 +73,8 @@ pub(crate) enum Purpose {
     /// The retention and the log start of a lane's target, for an expiry on arrival.
     Retention(LaneKey),
     LogStart(LaneKey),
+    /// A stored batch of a lane, for its codec.
+    Codec(LaneKey),
     Describe(LaneKey),
     ListOffsets(LaneKey),
     TailFetch(LaneKey),
@@ -373,6 +375,7 @@ impl Link {
             | Purpose::Clock
             | Purpose::Retention(_)
             | Purpose::LogStart(_)
+            | Purpose::Codec(_)
             | Purpose::Describe(_)
             | Purpose::ListOffsets(_)
             | Purpose::TailFetch(_)

@@ -52,6 +52,7 @@ mod send;
 mod start;
 mod stop;
 mod survey;
+mod target_codec;
 mod timing;
 mod translate;
 mod unplaced;
@@ -637,6 +638,12 @@ impl Mirror {
         self.first_held(key, Lane::hold_from)
     }
 
+    /// First offset of a source partition that the centre has not acknowledged.
+    #[must_use]
+    pub fn unacknowledged_from(&self, key: SourceKey) -> Option<i64> {
+        self.first_held(key, |lane| lane.progress.cursor)
+    }
+
     /// First offset of a source partition that retention must leave: it was mirrored too recently,
     /// or not at all; `None` if it is not forwarded.
     #[must_use]
@@ -784,6 +791,7 @@ impl Mirror {
                 | Purpose::Identity
                 | Purpose::Metadata
                 | Purpose::CreateTopics
+                | Purpose::Codec(_)
                 | Purpose::Downlink(_) => {}
             }
         }

@@ -62,6 +62,22 @@ def test_a_backlog_is_sent_in_large_batches_that_the_shard_does_not_compress(tmp
         assert stored_numbers(centre) == list(range(COUNT))
 
 
+@pytest.mark.parametrize("partitions", [pytest.param(3, marks=pytest.mark.default), 12])
+def test_the_lanes_of_a_backlog_by_key_share_one_run_of_the_transform(tmp_path, partitions):
+    count = 20_000 * partitions
+    with Broker(tmp_path / "centre") as centre:
+        create_topic(centre, sensors.TOPIC, {}, partitions)
+        tables = sensors.mirror_table(centre) + 'partitions = "key"\n' + REDACTION
+        with Broker(tmp_path / "gateway", tables=tables) as gateway:
+            gateway.cli("mirror", "pause", "hq")
+            store_readings(gateway.bootstrap, sensors.TOPIC, count)
+            gateway.cli("mirror", "resume", "hq")
+            wait_until(lambda: sensors.mirrored(centre) == count, "the backlog", seconds=120)
+            assert gateway.metrics().total("sluice_transform_read_records_total") == count
+        assert max(sensors.batch_sizes(centre)) * partitions > 2 * SMALL_BATCH_RECORDS
+        assert sorted(stored_numbers(centre)) == list(range(count))
+
+
 @pytest.mark.default
 def test_batches_that_get_the_topics_codec_on_the_compute_thread_keep_their_order(tmp_path):
     with Broker(tmp_path) as broker:
@@ -134,6 +150,18 @@ def test_apache_kafka_takes_large_batches_and_consumers_read_them_with_defaults(
         assert numbers(kcat.splitlines()) == list(range(count))
         assert numbers(read_with_kafka_python(bootstrap, count)) == list(range(count))
         assert numbers(asyncio.run(read_with_aiokafka(bootstrap, count))) == list(range(count))
+    finally:
+        site.end()
+
+
+@pytest.mark.parametrize("codec", ["gzip", "zstd"])
+def test_a_target_that_recompresses_with_zstd_gets_no_large_batches(tmp_path, codec):
+    """kafka-python up to 2.3.0 reads only 1 MiB of a batch that Apache Kafka has compressed."""
+    site = Mirrored(tmp_path, "kafka", compression=codec)
+    try:
+        drain(site, 2 * COUNT, {"compression.type": "zstd"})
+        is_large = max(sensors.batch_sizes(site.centre, "events")) > SMALL_BATCH_RECORDS
+        assert is_large == (codec == "zstd")
     finally:
         site.end()
 

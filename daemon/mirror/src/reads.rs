@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kafka_lite::producer::batch_headers;
 use mirror::limits::{BATCH_BYTES_DEFAULT, READ_BYTES_MAX};
 use mirror::schemas::Binary;
-use mirror::{LaneKey, Mirror, ReadKind};
+use mirror::{LaneKey, Mirror, PartitionMapping, ReadKind};
 use node::limits::TIER_READ_TIMEOUT;
 use node::partition::Partition;
 use node::shard::service::MirrorRead;
@@ -73,7 +73,7 @@ impl Runner {
             // What was asked for has been removed meanwhile.
             Ok(Vec::new())
         } else {
-            self.read_source(lane, partition, offsets).await
+            self.read_source(lane, partition, offsets, kind).await
         };
         let (pieces, binary) = self.examine_ids(Some(source), read, committed_by).await?;
         self.build(lane, pieces, binary, kind).await;
@@ -134,6 +134,7 @@ impl Runner {
         lane: LaneKey,
         partition: &Rc<Partition>,
         range: Range<i64>,
+        kind: ReadKind,
     ) -> Result<Vec<Bytes>, String> {
         let destination = self.destination();
         let permit = self
@@ -144,12 +145,15 @@ impl Runner {
         if partition.last_stable_offset() < end.min(partition.high_watermark()) {
             return Err("a transaction has not ended on this node yet".to_owned());
         }
+        let unacknowledged = self.inspect(|mirror, _| mirror.unacknowledged_from(lane.source));
+        let is_by_key = self.config().mapping == PartitionMapping::Key;
         let read = MirrorRead {
             mirror: &self.config().name,
             partition,
             range,
             bytes_max: READ_BYTES_MAX,
-            acknowledged_offset: self.hold_from(lane.source).unwrap_or(first),
+            acknowledged_offset: unacknowledged.unwrap_or(first),
+            is_optional: is_by_key && kind == ReadKind::MoreOfNew,
             is_retry: lane.source.is_retry(),
         };
         let shard = self.shard();

@@ -16,7 +16,7 @@ use storage::disk::Clock;
 use transform::chain::combined_id;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;
-use transform::mirror_cache::Upstream;
+use transform::mirror_cache::{PartitionKey, Transformed, Upstream};
 use transform::redaction::DEAD_LETTER_SUFFIX;
 use transform::{Pass, Processor};
 
@@ -45,6 +45,7 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
     let (mirror, range) = (read.mirror.to_owned(), read.range.clone());
     let (bytes_max, acknowledged_offset) = (read.bytes_max, read.acknowledged_offset);
     let is_retry = read.is_retry;
+    let is_optional = read.is_optional;
     Box::pin(async move {
         let (service, now) = (shard.service::<TransformService>(), shard.clock().now());
         let confirmed = service
@@ -60,6 +61,7 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
             range: range.clone(),
             bytes_max,
             acknowledged_offset,
+            is_optional,
             is_retry,
         };
         if let Some(transformed) = service.read_transformed(&shard, &read) {
@@ -77,6 +79,7 @@ pub(super) fn read(shard: &Rc<Shard>, chain: Chain, read: &MirrorRead<'_>) -> Re
         read.bytes_max,
     );
     let key = (partition.topic_id(), partition.index());
+    let is_optional = read.is_optional;
     for running in chain.iter() {
         let mut cache = running.cache.borrow_mut();
         cache.release(key, read.acknowledged_offset);
@@ -90,6 +93,9 @@ pub(super) fn read(shard: &Rc<Shard>, chain: Chain, read: &MirrorRead<'_>) -> Re
         }
         let (mut pieces, mut offset, mut bytes) = (Vec::new(), range.start, 0);
         while offset < range.end {
+            if is_optional && would_evict(&chain, key, offset) {
+                break;
+            }
             let next = next_piece(&shard, &chain, &partition, (offset, range.end));
             let (piece, end_offset) = next.await?;
             (offset, bytes) = (end_offset, bytes + piece.len());
@@ -112,6 +118,26 @@ fn failed(running: &Running, reason: &str) -> String {
 /// Transformed batches, and the offset after them.
 type Piece = (Bytes, i64);
 
+async fn decompress(shard: &Shard, result: Transformed) -> Result<Piece, String> {
+    let end_offset = result.end_offset();
+    let work_bytes = result.batch_bytes();
+    let batches = shard
+        .helper()
+        .compute(work_bytes, || result.batches())
+        .await;
+    Ok((batches.map_err(|error| error.to_string())?, end_offset))
+}
+
+/// Whether the chain has yet to transform `offset`, and has little space for the result.
+fn would_evict(chain: &[Rc<Running>], key: PartitionKey, offset: i64) -> bool {
+    let Some((last, earlier)) = chain.split_last() else {
+        return false;
+    };
+    let upstream = combined_id(earlier.iter().map(|running| running.log_id));
+    let cache = last.cache.borrow();
+    cache.is_nearly_full(key) && cache.get(key, upstream, offset).is_none()
+}
+
 /// What the whole chain has made of the batches that contain `offset`.
 async fn next_piece(
     shard: &Rc<Shard>,
@@ -131,7 +157,7 @@ async fn next_piece(
         let output = transform(shard, running, partition, input, (offset, end)).await;
         piece = Some(output.map_err(|reason| failed(running, &reason))?);
     }
-    piece.ok_or_else(|| "the chain has no transform".to_owned())
+    decompress(shard, piece.ok_or("the chain has no transform")?).await
 }
 
 /// Runs one member on the piece of the previous one, or else on the stored records.
@@ -139,9 +165,9 @@ async fn transform(
     shard: &Rc<Shard>,
     running: &Running,
     partition: &Partition,
-    (upstream, input): (Upstream, Option<Piece>),
+    (upstream, input): (Upstream, Option<Transformed>),
     (offset, end): (i64, i64),
-) -> Result<Piece, String> {
+) -> Result<Transformed, String> {
     let key = (partition.topic_id(), partition.index());
     if input.is_none() {
         wait_for_input(partition, offset).await?;
@@ -152,7 +178,8 @@ async fn transform(
     }
     let mut pass = match input {
         None => read_pass(shard, partition, (offset, end)).await?,
-        Some((batches, input_end)) => {
+        Some(input) => {
+            let (batches, input_end) = decompress(shard, input).await?;
             let range = offset..input_end.min(end);
             Pass::over_outputs(vec![batches], range, pass_options(shard))
         }
@@ -184,13 +211,17 @@ async fn transform(
         false => writer::send_letters(shard, running, partition, producer_id, &letters).await,
     };
     let generation = running.with_processor(|processor| processor.generation());
-    let kept = sent.and_then(|()| {
-        let mut cache = running.cache.borrow_mut();
-        let inserted = cache.insert(key, upstream, &pass, generation.unwrap_or(0));
-        inserted.map_err(|error| error.to_string())
-    });
-    if kept.is_err() || is_inherited_module {
+    let result = sent.and_then(|()| Transformed::new(&pass).map_err(|error| error.to_string()));
+    if result.is_err() || is_inherited_module {
         running.with_processor(Processor::reset);
     }
-    kept
+    let result = result?;
+    let work_bytes = result.batch_bytes();
+    let result = shard
+        .helper()
+        .compute(work_bytes, || result.compress())
+        .await;
+    let mut cache = running.cache.borrow_mut();
+    cache.insert(key, upstream, result.clone(), generation.unwrap_or(0));
+    Ok(result)
 }

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod expiry;
+pub mod fault;
 pub mod handover;
 pub mod interruptions;
 pub mod limits;
@@ -14,4 +15,6 @@ pub mod private_topics;
 pub mod rate;
 pub mod refusal;
 pub mod refused_times;
+pub mod sequence;
+pub mod target_codec;
 pub mod time;

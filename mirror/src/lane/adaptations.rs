@@ -7,6 +7,7 @@ use kafka_lite::record_batch::Compression;
 
 use crate::limits::{BATCH_EXPANSION_MAX, CODEC_FALLBACK_TIME};
 use crate::refused_times::RefusedTimes;
+use crate::target_codec::TargetCodec;
 use crate::time::Now;
 
 /// A limit on the records of a batch, which isolates a refused record.
@@ -23,6 +24,7 @@ pub(crate) struct Adaptations {
     batch_limit: Option<BatchLimit>,
     /// Batches that had to be split since the lane last caught up.
     pub(super) splits: u32,
+    pub(crate) target_codec: TargetCodec,
     pub(crate) refused_times: RefusedTimes,
     /// The codec that replaces the configured one, and until when.
     codec_fallback: Option<(Compression, Duration)>,
@@ -60,6 +62,9 @@ impl Adaptations {
     /// By which factor a batch's records may exceed its compressed size limit. Each split halves
     /// it, because the centre may have a lower limit, or apply its limit after recompression.
     pub(crate) fn expansion_max(&self) -> usize {
+        if !self.target_codec.allows_large_batches() {
+            return 1;
+        }
         BATCH_EXPANSION_MAX >> self.splits.min(BATCH_EXPANSION_MAX.ilog2())
     }
 

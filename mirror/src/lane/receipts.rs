@@ -15,6 +15,7 @@ use crate::limits::RECEIPTS_WRITE_INTERVAL;
 use crate::output::ConnectionId;
 use crate::progress::{Intent, Receipt, Receipts, Target};
 use crate::receipt_check::{ReceiptCheck, Truncation};
+use crate::target_codec::TargetCodec;
 use crate::time::Now;
 
 /// What a lane keeps in memory about its receipts.
@@ -103,6 +104,7 @@ impl Lane {
             self.receipts.list.clear();
             self.receipts.covered_offset = -1;
             self.receipt_state.written_at = None;
+            self.adaptations.target_codec = TargetCodec::default();
         }
     }
 

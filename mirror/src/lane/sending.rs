@@ -31,15 +31,21 @@ impl Lane {
     pub(crate) fn may_read_new(&self, now: &Now) -> bool {
         let is_flowing = matches!(self.phase, Phase::Flowing) && self.dead_letter.is_none();
         let has_waited = self.linger_until.is_none_or(|until| until <= now.monotonic);
+        let may_prepare = self.is_transformed && self.backlog_batches > 0 && self.is_proven;
         is_flowing
             && self.reading.is_none()
-            && self.batches.len() < self.batches_max(now)
+            && self.prepared.is_none()
+            && (self.may_add_intent(now) || may_prepare)
             && self.has_unread()
             && has_waited
             && !self.has_failed()
             && !self.has_passed_over()
             && !self.has_spent_producer()
             && !self.awaits_rewind()
+    }
+
+    pub(crate) fn may_add_intent(&self, now: &Now) -> bool {
+        self.batches.len() < self.batches_max(now)
     }
 
     /// Records that need no sending were seen behind the last batch. Before more is read it must
@@ -138,6 +144,9 @@ impl Lane {
         wanted_end: i64,
         linger: Duration,
     ) {
+        let batch_offsets = (built.end_offset - self.first_unread()).max(1);
+        self.backlog_batches =
+            (wanted_end - built.end_offset + batch_offsets - 1).div_euclid(batch_offsets);
         self.read_offset = self.read_offset.max(built.end_offset);
         self.linger_until = match self.has_unread() {
             false => None,

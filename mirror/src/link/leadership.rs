@@ -49,6 +49,7 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
         | Purpose::Clock
         | Purpose::Retention(_)
         | Purpose::LogStart(_)
+        | Purpose::Codec(_)
         | Purpose::Verify(_)
         | Purpose::Group
         | Purpose::Downlink(Question::Policies)

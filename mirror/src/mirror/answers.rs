@@ -34,6 +34,7 @@ impl Mirror {
             Purpose::Status => self.handle_status_response(now, &answer.read()?),
             Purpose::Clock => self.handle_quorum(now, answer.read().ok()),
             Purpose::Retention(key) => self.handle_retention_response(now, *key, answer),
+            Purpose::Codec(key) => self.handle_codec(now, *key, &answer.read()?),
             Purpose::LogStart(key) => self.handle_log_start(now, *key, answer),
             Purpose::Probe(key) => {
                 let response = answer.read()?;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::Mirror;
 use crate::batching::{self, Batching, BuildFault, Built, Draft};
-use crate::lane::{Lane, Phase, Reading};
+use crate::lane::{Lane, NewBatch, Phase, Reading};
 use crate::output::{Output, ReadKind};
 use crate::progress::{Intent, LaneKey};
 use crate::schemas::Binary;
@@ -123,7 +123,14 @@ impl Mirror {
                 Ok(built) if matches!(lane.phase, Phase::Placing) => {
                     mirror.handle_surveyed(now, lane, reading, &built);
                 }
-                Ok(built) => mirror.add_batch(now, lane, reading, batching, built),
+                Ok(built) => {
+                    let batch = NewBatch {
+                        reading,
+                        batching: draft.batching,
+                        built,
+                    };
+                    mirror.add_batch(now, lane, batch);
+                }
             }
         });
     }
@@ -178,18 +185,33 @@ impl Mirror {
             && used.translation.is_some() == current.translation.is_some()
     }
 
-    /// Takes a new batch, and makes its intent.
-    fn add_batch(
-        &mut self,
-        now: &Now,
-        lane: &mut Lane,
-        reading: Reading,
-        batching: &Batching,
-        mut built: Built,
-    ) {
+    /// Adds the prepared batch once it is the next. It is freed with the bytes of its predecessor.
+    pub(super) fn add_prepared(&mut self, now: &Now, lane: &mut Lane) {
+        if lane.next_rebuild().is_some() {
+            lane.prepared = None;
+        }
+        if lane.batches.is_empty()
+            && let Some(batch) = lane.prepared.take()
+            && self.is_current(now, lane, batch.reading, &batch.batching)
+        {
+            self.add_batch(now, lane, *batch);
+        }
+    }
+
+    /// Takes a new batch, and makes its intent if the lane may have another.
+    fn add_batch(&mut self, now: &Now, lane: &mut Lane, batch: NewBatch) {
         if !lane.may_read_new(now) {
             return;
         }
+        if !lane.may_add_intent(now) {
+            lane.prepared = Some(Box::new(batch));
+            return;
+        }
+        let NewBatch {
+            reading,
+            batching,
+            mut built,
+        } = batch;
         let gap_start = batching.gap_start;
         let intent = Intent {
             first_offset: match gap_start {

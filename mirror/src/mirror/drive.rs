@@ -212,7 +212,9 @@ impl Mirror {
         if lane.settle_producer() {
             self.place(now, lane);
         }
+        self.add_prepared(now, lane);
         if matches!(lane.phase, Phase::Flowing) {
+            self.request_codec(now, lane);
             self.read(now, lane);
             self.send_probe(now, lane);
         }

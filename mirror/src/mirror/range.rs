@@ -19,26 +19,42 @@ impl Mirror {
         (self.options.batch_bytes).min(by_memory.max(BATCH_BYTES_DEFAULT))
     }
 
-    /// The size of a new batch.
-    pub(super) fn size_limits(&self, lane: &Lane) -> SizeLimits {
+    /// A batch of so many bytes of records fits the centre even without compression.
+    fn base_bytes(&self) -> usize {
+        self.options.batch_bytes.min(BATCH_BYTES_DEFAULT)
+    }
+
+    /// Whether other lanes wait for a read slot. Their batches fill the link too. Lanes that share
+    /// a transform must advance together instead, so its cache ends their batches.
+    fn must_yield_slot(&self, lane: &Lane) -> bool {
+        let shares_transform = lane.is_transformed && lane.progress.lanes > 1;
+        self.crowded.awaited().next().is_some() && !shares_transform
+    }
+
+    /// The bytes of records that suit the link, up to `expansion` times the base.
+    fn record_bytes(&self, lane: &Lane, expansion: usize) -> usize {
         let uncompressed = |link_bytes: u64| {
             let link_bytes = usize::try_from(link_bytes).unwrap_or(usize::MAX);
             link_bytes.saturating_mul(lane.density)
         };
-        // A batch of so many bytes of records fits the centre even without compression.
-        let base_bytes = self.options.batch_bytes.min(BATCH_BYTES_DEFAULT);
-        let record_bytes = uncompressed(self.pace.large_batch_bytes())
-            .clamp(base_bytes, base_bytes * lane.adaptations.expansion_max())
+        uncompressed(self.pace.large_batch_bytes())
+            .clamp(self.base_bytes(), self.base_bytes() * expansion)
             .min(uncompressed(self.pace.bytes_max()))
-            .min(self.schedule.batch_bytes_max());
-        let enough_bytes = if lane.is_transformed && lane.progress.lanes > 1 {
-            // The lanes share the transform's small cache, so they must advance together.
-            0
-        } else if self.crowded.awaited().next().is_some() {
-            // Other lanes wait for this read slot, and their batches fill the link too.
-            base_bytes >> 1
-        } else {
-            record_bytes
+            .min(self.schedule.batch_bytes_max())
+    }
+
+    /// Whether batches would exceed the base if the target allowed that.
+    pub(super) fn wants_large_batches(&self, lane: &Lane) -> bool {
+        let would_fit = self.batch_bytes_max() * lane.density > self.base_bytes();
+        would_fit && !self.must_yield_slot(lane) && self.record_bytes(lane, 2) > self.base_bytes()
+    }
+
+    /// The size of a new batch.
+    pub(super) fn size_limits(&self, lane: &Lane) -> SizeLimits {
+        let record_bytes = self.record_bytes(lane, lane.adaptations.expansion_max());
+        let enough_bytes = match self.must_yield_slot(lane) {
+            true => self.base_bytes() >> 1,
+            false => record_bytes,
         };
         SizeLimits {
             record_bytes,

@@ -172,6 +172,7 @@ impl Lane {
         if self.refused.is_resting && !self.is_in_doubt() {
             // Other topics need the memory.
             self.batches.iter_mut().for_each(|batch| batch.bytes = None);
+            self.prepared = None;
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Compression;
 
+use crate::centre::Faults;
 use crate::world::{ClockKind, Weather, World};
 
 const BATCH_BYTES: usize = 50_000;
@@ -71,4 +72,40 @@ fn a_batch_that_loses_its_codec_is_cut_before_it_is_sent() {
     }
     drain(&mut world);
     assert!(world.kept_bytes_most <= 3 * BATCH_BYTES);
+}
+
+#[test]
+fn the_next_transformed_batch_is_built_while_one_is_on_the_link() {
+    let requests_after = |transform_ms| {
+        let mut world = day_old_backlog(0);
+        world.transform_ms = Some(transform_ms);
+        world.read_bytes_max = 1 << 20;
+        while world.centre.produced_requests < 3 {
+            world.run_until(world.now_ms + 10);
+        }
+        world.run_until(world.now_ms + 8_000);
+        let requests = world.centre.produced_requests;
+        drain(&mut world);
+        requests
+    };
+    assert!(requests_after(400) + 1 >= requests_after(0));
+}
+
+#[test]
+fn a_transformed_backlog_arrives_once_through_storms() {
+    for seed in crate::seeds(0..12) {
+        println!("seed {seed}");
+        let mut world = World::new(seed, 3, Weather::STORM, |options| {
+            options.batch_bytes = 1_000;
+            if seed % 2 == 0 {
+                options.mapping = mirror::PartitionMapping::Key;
+            }
+        });
+        world.transform_ms = Some(5);
+        world.centre.faults = Faults::BAD_DAY;
+        world.start_appends(150);
+        world.run_until(12_000);
+        world.finish(3_600_000);
+        world.judge_once();
+    }
 }

@@ -139,6 +139,8 @@ pub(crate) struct World {
     pub(crate) cuts: u64,
     pub(crate) appends_left: u64,
     timestamp_back_ms: i64,
+    /// The reads go through a transform that changes nothing, and takes so long.
+    pub(crate) transform_ms: Option<u64>,
     clock: clock::Clock,
     /// The mirror has reported that the centre replaces timestamps.
     pub(crate) has_reported_append_time: bool,
@@ -217,6 +219,7 @@ impl World {
             cuts: 0,
             appends_left: 0,
             timestamp_back_ms: 0,
+            transform_ms: None,
             clock: clock::Clock::default(),
             has_reported_append_time: false,
             takes_orders: false,

@@ -107,6 +107,12 @@ pub const RANDOM_BYTES_MAX: u32 = 64 << 10;
 /// are dropped, and are transformed again by a new instance if the mirror asks for them.
 pub const MIRROR_CACHE_BYTES: usize = 2 << 20;
 
+/// A larger result of a pass is compressed in that cache.
+pub const MIRROR_CACHE_PLAIN_BYTES_MAX: usize = 64 << 10;
+
+/// Results for which optional reads leave space in that cache, because each batch needs one read.
+pub const MIRROR_CACHE_SPARE_RESULTS: usize = 4;
+
 /// Part of a module in one record of the state topic, well below `max.message.bytes`.
 pub const CHUNK_BYTES: usize = 256 << 10;
 

@@ -47,6 +47,8 @@ pub struct MirrorRead<'a> {
     pub bytes_max: usize,
     /// The mirror will not ask for offsets below this one again.
     pub acknowledged_offset: i64,
+    /// The read returns nothing rather than evict cached records, which other lanes still need.
+    pub is_optional: bool,
     /// It sends its own dead letters again.
     pub is_retry: bool,
 }

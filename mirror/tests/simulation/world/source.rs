@@ -20,6 +20,8 @@ pub(super) struct Build {
 impl World {
     pub(super) fn begin_build(&mut self, lane: LaneKey, pieces: Vec<Bytes>) {
         let now = self.now();
+        self.mirror
+            .set_transformed(lane, self.transform_ms.is_some());
         if let Some(draft) = self.mirror.take_draft(&now, lane, &pieces, Binary::new()) {
             let build = Build {
                 lane,
@@ -27,7 +29,8 @@ impl World {
                 pieces,
             };
             let life = self.life;
-            self.later(self.now_ms % 4, Event::Drafted { life, build });
+            let build_ms = self.transform_ms.unwrap_or(self.now_ms % 4);
+            self.later(build_ms, Event::Drafted { life, build });
         }
     }
 

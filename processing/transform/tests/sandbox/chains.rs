@@ -3,7 +3,7 @@
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchOptions, Compression, DecompressLimits};
 use transform::ingest::{Ingest, Verdict};
-use transform::mirror_cache::MirrorCache;
+use transform::mirror_cache::{MirrorCache, Transformed};
 use transform::progress::{DEPLOYMENTS, Registry, Start};
 use transform::redaction::Lineage;
 use transform::{Builtin, Definition, Deployment, ModuleHash, Pass, PassOptions, Place};
@@ -73,7 +73,7 @@ fn a_later_member_passes_over_offsets_that_have_no_batch() {
 fn a_cached_result_is_not_used_once_another_member_runs_first() {
     let (key, mut cache) = ((Uuid([1; 16]), 0), MirrorCache::default());
     let done = pass(&mut processor(Place::Mirror, COPY), &["secret"]);
-    cache.insert(key, None, &done, 0).unwrap();
+    cache.insert(key, None, Transformed::new(&done).unwrap(), 0);
     assert!(cache.get(key, None, 0).is_some());
     assert!(cache.get(key, Some(7), 0).is_none());
 }

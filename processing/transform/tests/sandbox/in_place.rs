@@ -8,7 +8,7 @@ use kafka_lite::record_batch::{
     RecordHeader,
 };
 use transform::ingest::{Ingest, Verdict};
-use transform::mirror_cache::MirrorCache;
+use transform::mirror_cache::{MirrorCache, Transformed};
 use transform::{Pass, PassOptions, Place, Processor};
 
 use crate::rig::{COPY, batch, batch_with, changes_only, finish, processor, records, text, when};
@@ -102,16 +102,16 @@ fn a_mirror_that_reads_again_gets_the_same_records_or_a_new_instance() {
     let (key, mut cache) = ((Uuid([1; 16]), 0), MirrorCache::default());
     let mut processor = processor(Place::Mirror, &changes_only());
     let mut read = |cache: &mut MirrorCache, range: std::ops::Range<i64>| {
-        let (batches, _) = cache.get(key, None, range.start).unwrap_or_else(|| {
+        let result = cache.get(key, None, range.start).unwrap_or_else(|| {
             cache.begin(key, range.start, &mut processor);
             let pieces = vec![batch(0, &["a", "a", "b"]), batch(3, &["b", "b", "c"])];
             let mut pass = Pass::new(pieces, range, PassOptions::default());
             finish(&mut pass, &mut processor).unwrap();
-            cache
-                .insert(key, None, &pass, processor.generation())
-                .unwrap()
+            let result = Transformed::new(&pass).unwrap();
+            cache.insert(key, None, result.clone(), processor.generation());
+            result
         });
-        records(&batches)
+        records(&result.batches().unwrap())
     };
     assert_eq!(read(&mut cache, 0..4), ["0:a", "2:b"]);
     assert_eq!(read(&mut cache, 2..4), ["0:a", "2:b"]);

@@ -32,14 +32,16 @@ pub enum FailedStep {
 
 /// Why a partition does not advance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) text: String,
-    pub(crate) missing_right: Option<Right>,
+pub struct Fault {
+    /// For the log and the status.
+    pub text: String,
+    /// The right whose lack is the cause.
+    pub missing_right: Option<Right>,
 }
 
 impl Fault {
     /// For the error `code` in the response to a request that needs `right`.
-    pub(crate) fn of_response(text: String, code: ErrorCode, right: Right) -> Self {
+    pub fn of_response(text: String, code: ErrorCode, right: Right) -> Self {
         let is_denied = matches!(
             code,
             ErrorCode::TopicAuthorizationFailed | ErrorCode::ClusterAuthorizationFailed

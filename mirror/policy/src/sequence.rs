@@ -6,19 +6,19 @@
 const MODULUS: i64 = 1 << 31;
 
 /// The sequence `count` after this one.
-pub(crate) fn advance(sequence: i32, count: i32) -> i32 {
+pub fn advance(sequence: i32, count: i32) -> i32 {
     let sum = (i64::from(sequence) + i64::from(count)).rem_euclid(MODULUS);
     i32::try_from(sum).unwrap_or(0)
 }
 
 /// How far `right` is after `left`.
-pub(crate) fn distance(left: i32, right: i32) -> u64 {
+pub fn distance(left: i32, right: i32) -> u64 {
     let distance = (i64::from(right) - i64::from(left)).rem_euclid(MODULUS);
     u64::try_from(distance).unwrap_or(0)
 }
 
 /// Whether `left` stands before `right`, as long as they are less than half the numbers apart.
-pub(crate) fn is_before(left: i32, right: i32) -> bool {
+pub fn is_before(left: i32, right: i32) -> bool {
     (1..1 << 30).contains(&distance(left, right))
 }
 
