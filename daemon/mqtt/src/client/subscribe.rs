@@ -98,11 +98,26 @@ fn respond_later(
     });
 }
 
-/// Stores changed subscriptions. Of a large session that is only the change, and the whole session
-/// follows a second later.
-async fn save(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+/// A request has changed the session. Returns the number of that change, for [`save`].
+fn count_change(deliveries: &Deliveries) -> u64 {
+    deliveries
+        .change_count
+        .set(deliveries.change_count.get() + 1);
+    deliveries.change_count.get()
+}
+
+/// Stores a change, unless an earlier request of the same burst has done so. Of a large session
+/// only the changes are written, and the whole session follows a second later.
+async fn save(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, change: u64) -> bool {
     let deliveries = connection.deliveries(shard);
+    if change <= deliveries.saved_change_count.get() {
+        return true;
+    }
+    let change_count = deliveries.change_count.get();
     let is_saved = open::save_now(shard, connection).await;
+    if is_saved {
+        deliveries.saved_change_count.set(change_count);
+    }
     if deliveries.counts().0 > SESSION_REWRITTEN_SUBSCRIPTIONS_MAX {
         deliver::schedule_save(shard, &deliveries);
     }
@@ -247,6 +262,7 @@ impl Request {
         }
         let confirmed = sessions::confirm(&self.shard);
         let opening_turn = self.deliveries.opening_turns.take();
+        let lookup_turn = self.deliveries.lookup_turns.take();
         let response_turn = self.deliveries.response_turns.take();
         async move {
             let cut_id = cut.id;
@@ -266,7 +282,7 @@ impl Request {
             ))
             .await;
             drop(opening_turn);
-            response_turn.wait().await;
+            lookup_turn.wait().await;
             let wanted = self
                 .retained_filters
                 .iter()
@@ -281,7 +297,10 @@ impl Request {
             ))
             .await
             {
-                Box::pin(self.respond(cut_id)).await;
+                let change = count_change(&self.deliveries);
+                drop(lookup_turn);
+                response_turn.wait().await;
+                Box::pin(self.respond(cut_id, change)).await;
             }
         }
     }
@@ -320,7 +339,7 @@ impl Request {
         }
     }
 
-    async fn respond(&mut self, cut: CutId) {
+    async fn respond(&mut self, cut: CutId, change: u64) {
         let Self {
             shard,
             connection,
@@ -328,9 +347,12 @@ impl Request {
             reasons,
             ..
         } = self;
+        if connection.is_closed() {
+            return;
+        }
         // What is owed is stored with the subscription: a crash after SUBACK must not forget it.
         // Most clients repeat their subscriptions at each connect, and those are stored already.
-        if self.is_changed && !save(shard, connection).await {
+        if self.is_changed && !save(shard, connection, change).await {
             return connection.end(
                 shard,
                 role::failure_reason(shard, ReasonCode::QuotaExceeded),
@@ -421,6 +443,7 @@ pub(crate) fn unsubscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pa
     let groups = Vec::from_iter(filters.into_iter().filter(|filter| is_shared(filter)));
     // The next packet may join such a group again, and has to wait.
     let bytes = groups.is_empty().then_some(reasons.len());
+    let change = count_change(&deliveries);
     let turn = deliveries.response_turns.take();
     let own_shard = Rc::clone(shard);
     let client = Rc::clone(connection);
@@ -429,7 +452,7 @@ pub(crate) fn unsubscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pa
         for group in &groups {
             member::unsubscribe(&own_shard, &deliveries, group).await;
         }
-        if !Box::pin(save(&own_shard, &client)).await {
+        if !Box::pin(save(&own_shard, &client, change)).await {
             return client.end(&own_shard, ReasonCode::QuotaExceeded);
         }
         client
@@ -496,6 +519,7 @@ pub(crate) fn send_deferred(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, 
     let cut_id = cut.id;
     deliveries.owed.select(cut_id, values);
     let opening_turn = deliveries.opening_turns.take();
+    let lookup_turn = deliveries.lookup_turns.take();
     let response_turn = deliveries.response_turns.take();
     let shard = Rc::clone(shard);
     let connection = Rc::clone(connection);
@@ -513,6 +537,7 @@ pub(crate) fn send_deferred(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, 
         if look_up(&shard, &connection, confirmed, state, wanted.collect()).await {
             owed::start(&shard, &connection, &deliveries, cut_id);
         }
+        drop(lookup_turn);
         drop(response_turn);
         connection.resume(&shard);
     });

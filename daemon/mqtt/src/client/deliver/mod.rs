@@ -60,6 +60,11 @@ pub(crate) struct Deliveries {
     pub(crate) subscriptions: RefCell<Subscriptions>,
     /// Orders the requests that find their cursors.
     pub(crate) opening_turns: Turns,
+    /// Orders the lookups of retained messages.
+    pub(crate) lookup_turns: Turns,
+    /// The requests that have changed the subscriptions, and how many of them are stored.
+    pub(crate) change_count: Cell<u64>,
+    pub(crate) saved_change_count: Cell<u64>,
     /// Orders the responses to SUBSCRIBE and UNSUBSCRIBE.
     pub(crate) response_turns: Turns,
     /// What the scan has found while new filters have no start yet.
@@ -123,6 +128,9 @@ impl Deliveries {
             subscriptions: RefCell::new(Subscriptions::resume(session)),
             outbound: Window::new(shard, Outbound::resume(limits, session)),
             opening_turns: Turns::default(),
+            lookup_turns: Turns::default(),
+            change_count: Cell::new(0),
+            saved_change_count: Cell::new(0),
             response_turns: Turns::default(),
             found: RefCell::default(),
             outbox: Outbox::default(),
