@@ -11,7 +11,7 @@ import pytest
 from support import Broker, cluster_mqtt, full_disk, registry, site_settings, wait_until
 from support.cluster import Cluster
 from support.forwarding import bridge_table
-from support.kafka import Connection
+from support.kafka import LATEST, Connection
 from support.live import (
     REDACTION,
     RULES,
@@ -25,7 +25,7 @@ from support.live import (
     subscriber,
 )
 from support.mqtt5_client import Client5
-from support.mqtt_client import PINGRESP, PUBACK, PUBREC, Client, publish_packet
+from support.mqtt_client import PINGRESP, PUBACK, PUBREC, Client, packet, publish_packet, string
 from support.transforms import deploy
 
 
@@ -296,6 +296,70 @@ def test_a_full_disk_delivers_qos_0_and_does_not_repeat_qos_1(tmp_path, loop_dis
         switch.expect(PUBACK, 2)
         store(switch, "lamp", "end")
         assert payloads(lamp, 2) == ["toggle", "end"]
+
+
+@pytest.fixture
+def full_broker(tmp_path, loop_disk):
+    """A broker with a full disk, and the file that fills it."""
+    disk = loop_disk(megabytes=300)
+    with Broker(tmp_path, {"data.dir": str(disk.mount / "data")}) as broker:
+        sensor = Client(broker.mqtt_port, "sensor", will=("sensor", "offline", 1, True))
+        sensor.publish("sensor", "online", 1, 1, retain=True)
+        sensor.expect(PUBACK, 1)
+        full_disk.fill(disk.mount / "ballast", 0)
+        wait_until(lambda: sensor.publish("filler", "x") or not_stored(broker), "a refusal")
+        yield broker, disk.mount / "ballast"
+
+
+def test_qos_2_that_waits_for_space_does_not_hold_qos_0_back(full_broker):
+    broker, ballast = full_broker
+    pump = subscriber(broker, "pump/#", 1)
+    other = Client(broker.mqtt_port, "other")
+    other.publish("pump/2", "kept", 2, 1)
+    assert pump.is_quiet()
+    panel = Client(broker.mqtt_port, "panel")
+    panel.publish("pump/1", "start", 2, 1)
+    assert pump.is_quiet()
+    switch = Client(broker.mqtt_port, "switch")
+    switch.publish("pump/1", "stop", retain=True)
+    assert payloads(pump, 1) == ["stop"]
+    ballast.unlink()
+    other.expect(PUBREC, 1)
+    assert payloads(pump, 1) == ["kept"] and panel.ends() == []
+
+
+@pytest.mark.parametrize("client_ids", ["aaa", "abc"])
+def test_the_state_of_a_device_stays_true_on_a_full_disk(full_broker, client_ids):
+    broker, ballast = full_broker
+    viewer = subscriber(broker, "state", 1)
+    device = None
+    for client_id in client_ids:
+        if device:
+            device.close()
+            assert payloads(viewer, 1) == ["offline"] and viewer.is_quiet()
+        device = Client(broker.mqtt_port, client_id, will=("state", "offline", 1, True))
+        device.publish("state", "online", 1, 1, retain=True)
+        assert payloads(viewer, 1) == ["online"]
+    ballast.unlink()
+    device.expect(PUBACK, 1)
+    assert viewer.is_quiet(6)
+    assert payloads(subscriber(broker, "state"), 1) == ["online"]
+
+
+@pytest.mark.default
+def test_a_burst_of_subscribes_shares_its_saves(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path)) as broker, Connection(broker.bootstrap) as consumer:
+        publisher(broker, "first").disconnect()
+        hub = Client(broker.mqtt_port, "hub", clean=False)
+        bodies = [struct.pack(">H", n) + string(f"lamp/{n}") + b"\x01" for n in range(1, 201)]
+        hub.send(b"".join(packet(0x82, body) for body in bodies))
+        assert [hub.receive()[-1][:2] for _ in bodies] == [body[:2] for body in bodies]
+        assert consumer.offset("__mqtt_sessions", 0, LATEST) < 100
+        broker.kill()
+        broker.start()
+        switch = publisher(broker, "first")
+        store(switch, "lamp/200", "on")
+        assert Client(broker.mqtt_port, "hub", clean=False).message()[1] == b"on"
 
 
 def test_a_stop_on_a_full_disk_keeps_the_last_retained_value(tmp_path, loop_disk):

@@ -390,7 +390,10 @@ impl Closed for Ended<'_> {
     }
 
     fn take_will(&self) -> Option<bool> {
-        let (connection, topic) = (self.connection, self.connection.will_topic.take()?);
+        let (connection, topic) = (
+            self.connection,
+            self.connection.will_topic.borrow().clone()?,
+        );
         Some(
             connection.leaves_will()
                 && connection.may_publish(self.shard, "will", &self.client_id, &topic),

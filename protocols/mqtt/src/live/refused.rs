@@ -26,6 +26,13 @@ impl RefusedTopics {
         }
     }
 
+    /// The next message of this topic counts as a new one.
+    pub fn remove(&mut self, topic: &str) {
+        for hashes in self.by_partition.values_mut() {
+            self.count -= usize::from(hashes.remove(&murmur2(topic.as_bytes())));
+        }
+    }
+
     /// The partition has stored a batch.
     pub fn handle_stored(&mut self, name: PartitionName) {
         self.count -= self

@@ -33,6 +33,7 @@ pub struct Wills {
     /// Client identifiers by [`Entry::timeout_ms`].
     timeouts: BTreeSet<(u64, Arc<str>)>,
     /// Topic and client identifier of each will that was read from the log, until it is published.
+    /// A retained will whose append has failed counts too: it must not follow its client's return.
     loaded: BTreeSet<(Arc<str>, Arc<str>)>,
     grace_end_ms: u64,
     overdue_bytes: usize,
@@ -403,7 +404,9 @@ impl Wills {
         if let Some(timeout_ms) = entry.timeout_ms {
             self.timeouts.insert((timeout_ms, Arc::clone(&client_id)));
         }
-        if entry.is_loaded && !matches!(entry.state, State::Published) {
+        let is_overdue_state = entry.will.message.retain
+            && matches!(&entry.state, State::Due(retries) if retries.failures > 0);
+        if (entry.is_loaded || is_overdue_state) && !matches!(entry.state, State::Published) {
             let topic = Arc::clone(&entry.will.message.topic);
             self.loaded.insert((topic, Arc::clone(&client_id)));
         }

@@ -286,8 +286,12 @@ pub(crate) async fn disconnect(
     is_due: bool,
 ) {
     let (name, expiry_seconds) = (Arc::clone(client_id), connection.expiry_seconds.get());
+    let topic = connection.will_topic.take();
     let handled = shard.call(owner_of(shard, client_id), move |there| {
         if is_due {
+            if let Some(topic) = &topic {
+                live::publisher::forget_refused(there, topic);
+            }
             let now_ms = now_ms(there);
             update(there, |one| one.handle_lost(&name, expiry_seconds, now_ms));
             start_tasks(there);
@@ -335,6 +339,7 @@ fn start_tasks(shard: &Rc<Shard>) {
                 let attempt = publish::attempt(shard, &client_id, &will, unsettled).await;
                 let now_ms = now_ms(shard);
                 if update(shard, |one| one.handle_attempt(&client_id, attempt, now_ms)) {
+                    live::publisher::forget_refused(shard, &will.message.topic);
                     refusals::WILL_LOST.reached(format_args!(
                         "client {client_id:?}: it has reconnected, or too many wills are waiting"
                     ));

@@ -125,6 +125,7 @@ async fn wait_for_space(shard: Rc<Shard>) {
     while !full_partitions().is_empty() {
         task::sleep(MQTT_FULL_DISK_RETRY_INTERVAL).await;
         stall::set_disk_full(&shard, true);
+        refuse_delaying(&shard);
         withdraw_closed(&shard);
         for place in full_partitions() {
             if !may_keep(&shard) {
@@ -144,6 +145,17 @@ async fn wait_for_space(shard: Rc<Shard>) {
 
 fn give_up(shard: &Rc<Shard>, place: Location) {
     let batches = take_waiting(&mut state(shard).borrow_mut(), place);
+    refuse(shard, batches);
+}
+
+/// QoS 0 goes on while the disk is full. A client sends its refused message again afterwards.
+fn refuse_delaying(shard: &Rc<Shard>) {
+    let is_delaying = |batch: &Batch| live::delays_qos_0(shard, batch.live_id);
+    let batches = waiting(&state(shard).borrow(), is_delaying);
+    refuse(shard, batches);
+}
+
+fn refuse(shard: &Rc<Shard>, batches: Vec<(usize, Bytes)>) {
     for (number, _) in batches {
         let fault = AppendFault::with_message(ErrorCode::KafkaStorageError, "the disk is full");
         handle_result(shard, number, Err(fault));

@@ -124,6 +124,10 @@ pub(super) struct Announced {
     pub(super) shards: SmallVec<[ShardId; 4]>,
     /// Only in a cluster, where outcomes can be unknown while the node runs on.
     fingerprints: Vec<Fingerprint>,
+    /// The messages that subscribers get only after the commit.
+    withheld: Vec<Arc<Announcement>>,
+    /// A QoS 0 message waits for one of them, while the disk is full.
+    delays_qos_0: bool,
     /// The message that gets its content when the batch is accepted.
     pub(super) unaccepted: Option<Arc<Announcement>>,
 }
@@ -175,6 +179,8 @@ impl Batch {
                 ticket: Arc::new(ticket),
                 shards: SmallVec::new(),
                 fingerprints: Vec::new(),
+                withheld: Vec::new(),
+                delays_qos_0: false,
                 unaccepted: None,
             })
         });
@@ -321,10 +327,26 @@ impl Publisher {
         match content {
             Some(_) if is_checked => announced.unaccepted = Some(Arc::clone(&message)),
             Some(stored) => announced.set_content(shard, &message, stored),
-            None => {}
+            None => announced.withheld.push(Arc::clone(&message)),
+        }
+        if !candidate.is_retried && stall::is_disk_full(shard) {
+            self.mark_predecessors(&message);
         }
         self.queue(&message);
         self.previous = Some(message);
+    }
+
+    /// Marks the batches for which subscribers hold this QoS 0 message back.
+    fn mark_predecessors(&mut self, message: &Announcement) {
+        let precedes = |earlier: &Arc<Announcement>| {
+            earlier.topic == message.topic
+                && (message.is_retained || earlier.publisher == message.publisher)
+        };
+        for batch in self.batches.values_mut() {
+            if let Some(announced) = &mut batch.announced {
+                announced.delays_qos_0 |= announced.withheld.iter().any(precedes);
+            }
+        }
     }
 
     fn remove(&mut self, id: BatchId) -> Option<Batch> {
@@ -505,6 +527,21 @@ pub(crate) fn handle_refused(shard: &Shard, id: BatchId) {
             .refused
             .insert(name_of(batch.place), batch.topics());
     }
+}
+
+/// A client has left or returned, so the next message on the topic of its will is no retry.
+pub(crate) fn forget_refused(shard: &Shard, topic: &str) {
+    state(shard).publisher.borrow_mut().refused.remove(topic);
+}
+
+/// Whether subscribers hold a QoS 0 message back until this batch has ended.
+pub(crate) fn delays_qos_0(shard: &Shard, id: BatchId) -> bool {
+    let publisher = state(shard).publisher.borrow();
+    let announced = publisher
+        .batches
+        .get(&id)
+        .and_then(|batch| batch.announced.as_ref());
+    announced.is_some_and(|announced| announced.delays_qos_0)
 }
 
 /// What [`handle_encoded`] has kept.
