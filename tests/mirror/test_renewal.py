@@ -433,3 +433,22 @@ def test_the_cluster_secret_waits_for_a_witness_that_is_off(operator):
         restart(second)
         first.cli("cluster", "health", "--wait")
         site.forwards()
+
+
+def test_a_stolen_node_that_is_still_connected_is_shut_out(operator):
+    site = new_site(operator, count=2)
+    site.add_witness()
+    [witness] = site.witnesses
+    with site:
+        site.gateways[0].cli("cluster", "health", "--wait")
+        site.forwards()
+        before = {gateway: gateway.log().count("node is down") for gateway in site.gateways}
+
+        def lost_counts():
+            return [gateway.log().count("node is down") - before[gateway] for gateway in before]
+
+        site.init("--stolen", witness.name)
+        assert site.send()[0] == {"proven"}
+        wait_until(lambda: all(lost_counts()), "the end of the witness's links")
+        site.forwards()
+        assert lost_counts() == [1, 1]

@@ -190,6 +190,10 @@ async fn update(
         if !is_known && rotation.offer.serial > 0 {
             let replaced = endpoint.replace_secrets(&cluster.read_secret()?);
             replaced.map_err(|error| error.to_string())?;
+            let is_start = lock(&admin.cluster_secret.in_force).is_none();
+            if rotation.stage() == Stage::Complete && !is_start {
+                endpoint.revoke_links(&rotation.offer.stolen);
+            }
             info!(stage = ?rotation.stage(), "the cluster secret is from a renewal");
             // The guard against a rollback waits for this.
             admin.process.site.routes_changed.notify_one();

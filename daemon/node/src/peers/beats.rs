@@ -333,10 +333,12 @@ pub(super) async fn receive(
         process_id: card.process_id,
         link: shard.next_connection_id(),
     };
+    let revocation_count = endpoint.revocation_count(&card.host);
     let receiving = async {
         loop {
             let (beat, wall_ms) = within(BEAT_LINK_IDLE_MAX, read_beat(&mut link)).await?;
-            if is_barred(shard, card.node) {
+            let is_revoked = endpoint.revocation_count(&card.host) > revocation_count;
+            if is_revoked || is_barred(shard, card.node) {
                 return Ok(());
             }
             let changes = liveness

@@ -30,6 +30,8 @@ pub struct Endpoint {
     advertised: HostPort,
     process_id: u64,
     pub(super) tls: Mutex<Tls>,
+    /// The host of a stolen node, once for each change of the secret that has left it out.
+    revoked_hosts: Mutex<Vec<String>>,
     pub(super) resolver: Arc<Resolver>,
     /// The connections that are served before the shards are open.
     pub(super) visitors: Arc<Admission>,
@@ -63,6 +65,7 @@ impl Endpoint {
             listener,
             process_id: uuid::Uuid::new_v4().as_u64_pair().1,
             tls: Mutex::new(Tls::from_secrets(secrets).map_err(io::Error::other)?),
+            revoked_hosts: Mutex::default(),
             visitors: Handshakes::default().0,
             leaders: Mutex::default(),
             leaders_version: AtomicU64::new(0),
@@ -81,6 +84,16 @@ impl Endpoint {
     pub fn replace_secrets(&self, secrets: &ClusterSecrets) -> io::Result<()> {
         *lock(&self.tls) = Tls::from_secrets(secrets).map_err(io::Error::other)?;
         Ok(())
+    }
+
+    /// Ends the open links of these hosts, so that they have to prove the present secret.
+    pub fn revoke_links(&self, hosts: &[String]) {
+        lock(&self.revoked_hosts).extend_from_slice(hosts);
+    }
+
+    pub(super) fn revocation_count(&self, host: &str) -> usize {
+        let hosts = lock(&self.revoked_hosts);
+        hosts.iter().filter(|revoked| *revoked == host).count()
     }
 
     pub(super) fn tls(&self) -> Tls {
