@@ -143,6 +143,7 @@ impl Trial {
         let result = retrying(serial, "the gateway is changing to the new login");
         let written = topic.write(&key, &result.encode());
         written.map_err(|problem| problem.detail)?;
+        next.handle_repeated(serial);
         if self.centre.is_some() && self.centre.as_deref() != topic.cluster_id() {
             next.former_centre.clone_from(&self.centre);
         }

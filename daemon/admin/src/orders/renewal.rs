@@ -121,7 +121,10 @@ impl Renewer {
         self.refusal.take_if(|refusal| refusal.serial != serial);
         let bundle_serial = self.status.bundle.unwrap_or(0);
         match self.state.decide(&order.header, bundle_serial) {
-            Decision::Current => Some(self.outcome(order).await),
+            Decision::Current => {
+                self.state.handle_repeated(serial);
+                Some(self.outcome(order).await)
+            }
             Decision::Outdated => Some(OrderResult::new(serial, 409, OUTDATED)),
             Decision::Superseded => Some(OrderResult::new(serial, 409, SUPERSEDED)),
             Decision::Take if self.refusal.is_some() => self.refusal.clone(),

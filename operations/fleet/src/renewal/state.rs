@@ -90,6 +90,13 @@ impl Renewals {
         }
     }
 
+    /// The bundle of the last renewal was sent again. That order counts as taken too.
+    pub fn handle_repeated(&mut self, order_serial: u64) {
+        if self.order_serial > 0 {
+            self.order_serial = self.order_serial.max(order_serial);
+        }
+    }
+
     /// Puts a checked bundle in force, except for its login, which becomes the next one.
     #[must_use]
     pub fn with_bundle(&self, installed: &Bundle, mut bundle: Bundle, order_serial: u64) -> Self {

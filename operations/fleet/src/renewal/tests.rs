@@ -146,6 +146,10 @@ fn a_local_join_ends_a_renewal_until_it_is_sent_again() {
     assert!(state.files().0.is_empty() && !state.has_next_login());
     assert_eq!(state.decide(&header(10, 5), 1), Decision::Superseded);
     assert_eq!(state.decide(&header(11, 5), 1), Decision::Take);
+    let mut state = state;
+    state.handle_repeated(11);
+    assert_eq!(state.decide(&header(11, 5), 1), Decision::Superseded);
+    assert_eq!(state.decide(&header(12, 5), 1), Decision::Take);
 }
 
 #[test]
