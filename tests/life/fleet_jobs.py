@@ -139,7 +139,7 @@ def theft(life, chance):
     old_user = plant.user
     assert logs_in(plant, old_user, card)
     stolen.kill()
-    life.follow(THEFT, words={"gw2": stolen.name, "plant-7-b": unused_name(life)})
+    life.follow(THEFT, words={"gw2": stolen.name, "plant-7-c": unused_name(life)})
     if others:
         absent = chance.choice(others)
         absent.kill()

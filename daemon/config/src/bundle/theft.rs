@@ -1,7 +1,7 @@
 //! The secrets of a stolen card that come from outside the site's directory. It does no I/O.
 
 use fleet::bundle::{
-    Bundle, CENTRE_KEY, CENTRE_PASSWORD, MIRROR, PROXY_PASSWORD, SETTINGS, USERS, installed,
+    Bundle, CENTRE_KEY, CENTRE_PASSWORD, MIRROR, PROXY_PASSWORD, SETTINGS, installed,
 };
 
 use crate::mirror_text::MirrorText;
@@ -69,9 +69,7 @@ pub fn remaining_steps(stolen: &Bundle, new: &Bundle, previous_users: &[String])
     if is_reused(stolen, new, PROXY_PASSWORD) {
         steps.push("renew proxy.password, and change it at the proxy".to_owned());
     }
-    if stolen.get(USERS).is_some() {
-        steps.push("change weak passwords of sensors, because the card has their hashes".into());
-    }
+    steps.push("change weak passwords of sensors, because the card has their hashes".into());
     steps.push("change any secret outside the bundle, as of a bridge or a bucket".to_owned());
     steps
 }

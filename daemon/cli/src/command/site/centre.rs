@@ -58,7 +58,7 @@ pub(super) struct CentreArguments {
     /// Create the site's user and rights there, as this administrator. It asks for the
     /// administrator's password, and does not store it
     #[arg(long, value_name = "NAME")]
-    centre_admin: Option<String>,
+    pub(super) centre_admin: Option<String>,
     /// Log in there as this user [default with --centre-admin: the site's name]
     #[arg(long, value_name = "NAME")]
     centre_username: Option<String>,

@@ -107,6 +107,8 @@ impl InitArguments {
         plan.previous_users.splice(..0, theft::username(&last));
         plan.previous_users
             .retain(|user| Some(user) != theft::username(&shared).as_ref());
+        plan.previous_users
+            .retain(|user| Some(user) != self.centre.centre_admin.as_ref());
         let overrides = self
             .check(&mut plan, &shared)
             .map_err(CommandError::Usage)?;
@@ -174,7 +176,8 @@ impl InitArguments {
                 if plan.stolen.iter().any(|address| address == node.address()) {
                     complain(format_args!(
                         "{} was stolen before. If it has not been replaced yet, do not send these \
-                         bundles: repeat this command with all stolen nodes, as in --stolen A,B",
+                         bundles: repeat this command with all stolen nodes, as in --stolen A,B, \
+                         and another new login",
                         node.name
                     ));
                 }
@@ -198,7 +201,9 @@ impl InitArguments {
     /// A card has the login of its installation, and that of its last renewal.
     fn check_stolen_logins(&self, last: &Bundle, shared: &Bundle) -> Result<(), String> {
         for login in previous::read_all(&self.directory)?.iter().chain([last]) {
-            theft::check_login(login, shared).map_err(|reason| format!("--stolen: {reason}"))?;
+            theft::check_login(login, shared).map_err(|reason| {
+                format!("--stolen: {reason}; to correct only the login, leave out --stolen")
+            })?;
         }
         Ok(())
     }

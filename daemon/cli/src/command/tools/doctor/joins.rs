@@ -208,6 +208,14 @@ fn grown_targets(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<F
         list(targets.into_iter().collect())?
     );
     let name = &mirror.name;
+    let finding = Finding::warning(&format!("partitions {name}"), detail);
+    let has_single_lanes = !placements
+        .values()
+        .filter(has_grown)
+        .any(Placement::is_by_key);
+    if mirror.mapping == PartitionMapping::Key && has_single_lanes {
+        return Some(finding.advise(health::keys::REKEY_ADVICE));
+    }
     let target = mirror.target.pattern();
     let mut advice = format!(
         "create each such topic again, with .v2 after its name and with the same partitions and \
@@ -219,7 +227,7 @@ fn grown_targets(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<F
     }
     advice.push_str("; all stored records are sent again");
     advice.push_str(RENAMED);
-    Some(Finding::warning(&format!("partitions {name}"), detail).advise(advice))
+    Some(finding.advise(advice))
 }
 
 /// `None` without names.
