@@ -49,7 +49,8 @@ def thread_times(broker: Broker) -> Counter[str]:
     for task in Path(f"/proc/{broker.process.pid}/task").iterdir():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             name = (task / "comm").read_text().strip()
-            times[name] += int((task / "schedstat").read_text().split()[0])
+            # A compute thread counts with its shard. Linux cuts names after 15 bytes.
+            times[name.partition("-comp")[0]] += int((task / "schedstat").read_text().split()[0])
     return times
 
 
