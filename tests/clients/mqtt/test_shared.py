@@ -41,6 +41,16 @@ def drain(client, seconds=0.5, acknowledge=True):
     return found
 
 
+def disconnect_member(port, topic, member, remaining):
+    """Returns when a group of two has processed the DISCONNECT, which has no response.
+
+    Until then the member keeps its turn, and the message of that turn arrives late.
+    """
+    member.disconnect()
+    publish(port, topic, ["probe", "probe"])
+    assert [remaining.message(PROMPT)[1] for _ in range(2)] == [b"probe", b"probe"]
+
+
 def everything(clients):
     return sorted((payload for one in clients for payload in drain(one)), key=int)
 
@@ -196,7 +206,7 @@ def test_unsubscribe_leaves_the_group(port):
     # It may come back.
     again = Client5(port, fresh("again"))
     assert again.subscribe(1, (name, 1)) == [1]
-    rest.disconnect()
+    disconnect_member(port, topic, rest, remaining=again)
     publish(port, topic, numbers(3, 20))
     assert drain(again) == numbers(3, 20)
     again.disconnect()
@@ -250,11 +260,7 @@ def test_while_one_member_is_away_the_others_get_everything(port):
     here = Client(port, fresh("here"))
     for one in (away, here):
         one.subscribe(1, (f"$share/{group}/{topic}", 1))
-    away.disconnect()
-    # DISCONNECT has no response. Until the group has processed it, the member keeps its turn, and
-    # the message of that turn arrives late.
-    publish(port, topic, ["probe", "probe"])
-    assert [here.message(PROMPT)[1] for _ in range(2)] == [b"probe", b"probe"]
+    disconnect_member(port, topic, away, remaining=here)
     publish(port, topic, numbers(30))
     assert drain(here) == numbers(30)
     here.disconnect()
