@@ -186,6 +186,9 @@ def test_a_paused_transform_waits_for_the_bucket_and_skips_nothing(broker, bucke
         producers.produce(broker, "t", values[first : first + 20])
     tiered.wait_until_evicted(broker, "t")
     bucket.fail_all("down")
+    # The report of the readers' ages may have brought the records into the cache.
+    broker.stop()
+    broker.start()
     broker.cli("transform", "resume", "keep")
     tiered.wait_for_status(broker, "failed to read the input")
     bucket.fail_all(None)
