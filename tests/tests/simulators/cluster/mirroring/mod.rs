@@ -327,8 +327,8 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
     for (mistake, check, first) in [
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 2),
-        (Mistake::CompactsCopies, "[mirror loss]", 42),
-        (Mistake::StoresRefusedWrites, "[fence]", 96),
+        (Mistake::CompactsCopies, "[mirror loss]", 47),
+        (Mistake::StoresRefusedWrites, "[fence]", 118),
     ] {
         let run = |seed| simulate(seed, Some(mistake), false);
         let found = crate::cluster::planted::search(mistake, check, first, run);
