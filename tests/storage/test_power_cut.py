@@ -4,10 +4,22 @@ import contextlib
 import os
 import pathlib
 import shutil
+import subprocess
 
 import pytest
 from support.waiting import wait_until
 from support.workload import Workload, judge, read_all
+
+
+def test_the_disk_returns_although_a_private_namespace_has_copied_its_mount(loop_disk):
+    disk = loop_disk(megabytes=16)
+    command = ["unshare", "--mount", "sh", "-c", "echo ready && cat"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as neighbour:
+        assert neighbour.stdout.readline() == b"ready\n"
+        disk.cut_power()
+        disk.detach()
+        disk.attach()
+        assert (disk.mount / "file").write_text("writable") == 8
 
 
 @pytest.mark.default

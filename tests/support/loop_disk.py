@@ -57,8 +57,10 @@ class LoopDisk:
     def attach(self):
         run("mount", "-o", "loop", str(self.image), str(self.mount))
         self.is_mounted = True
+        self.has_power = True
 
     def cut_power(self):
+        self.has_power = False
         descriptor = os.open(self.mount, os.O_RDONLY)
         try:
             flags = struct.pack("I", GOING_FLAGS_NOLOGFLUSH)
@@ -79,6 +81,10 @@ class LoopDisk:
                     raise
                 time.sleep(0.1)
         self.is_mounted = False
+        if not self.has_power:
+            # Removing a mount point also unmounts its private copies in other namespaces.
+            self.mount.rmdir()
+            self.mount.mkdir()
 
     def remove(self):
         """Leaves nothing mounted."""
