@@ -74,6 +74,8 @@ def test_current_values_arrive_before_a_tenth_of_the_backlog(make_cluster, nodes
         return all(0 < size < 3 * 65536 for size in sizes)
 
     wait_until(is_compacted, "the compaction of the backlog", 120)
+    # The files lack the records that are only in the journal.
+    wait_until(lambda: len(site.read("now")) < count // 20, "the compaction of the last segments")
     assert site.nodes[0].admin("POST", "/mirrors/hq/resume")[0] == 200
     if event == "failover":
         wait_until(lambda: centre.partitions("now"), "the mirror")
