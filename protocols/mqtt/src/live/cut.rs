@@ -31,7 +31,7 @@ pub struct EarlierBatch {
 pub struct Boundary {
     /// The batches from before the cut that had no outcome at the cut.
     pub earlier: Vec<EarlierBatch>,
-    /// The batches from after the cut that are in flight.
+    /// The batches from after the cut that are in flight, or queued for the subscriber.
     pub later: Vec<Arc<Ticket>>,
     /// The lowest offset of the stored batches from after the cut.
     first_offsets: BTreeMap<PartitionName, i64>,
@@ -176,6 +176,25 @@ impl<M> LiveQueue<M> {
                 }
             }
         }
+    }
+
+    /// The first queued batch after a cut, in each partition of `ends`. It may match only older
+    /// filters, and still has to follow the retained messages. Waiting for the outcomes of further
+    /// batches would cost each SUBSCRIBE of a burst a flush.
+    #[must_use]
+    pub fn first_batches_after(
+        &self,
+        cut: CutId,
+        ends: &BTreeMap<PartitionName, i64>,
+    ) -> Vec<Arc<Ticket>> {
+        let mut first_batches = BTreeMap::new();
+        for entry in &self.entries {
+            let ticket = &entry.message.ticket;
+            if ticket.last_cut >= cut && ends.contains_key(&ticket.name) {
+                first_batches.entry(ticket.name).or_insert(ticket);
+            }
+        }
+        first_batches.into_values().cloned().collect()
     }
 
     /// Holds back the messages from after a cut, until its retained messages have been sent.

@@ -607,6 +607,17 @@ fn only_the_messages_after_a_cut_wait_for_its_retained_messages() {
 }
 
 #[test]
+fn a_cut_awaits_only_the_first_later_batch_of_each_partition_that_it_reads() {
+    let queue = stalled_queue(&[(0, 0), (0, 0), (0, 1), (0, 2)]);
+    let ends = BTreeMap::from([(partition(0), 5), (partition(1), 5)]);
+    let batches = queue.first_batches_after(CUT, &ends);
+    let names = Vec::from_iter(batches.iter().map(|ticket| ticket.partition()));
+    assert_eq!(names, [partition(0), partition(1)]);
+    assert_eq!(batches[0].ids().start, 0);
+    assert!(queue.first_batches_after(CUT + 1, &ends).is_empty());
+}
+
+#[test]
 fn a_message_that_is_not_stored_outlasts_a_catch_up() {
     let mut queue = stalled_queue(&[(0, 0), (1, 0)]);
     queue.poll_sendable(0, |_| None)[0]

@@ -99,9 +99,12 @@ impl Cut {
         next: &[CutId],
         is_due: impl Fn(Option<&str>) -> bool,
     ) -> Offsets {
-        let boundary = self.close(next.into()).await;
+        let mut boundary = self.close(next.into()).await;
         let shard = &self.shard;
         let live = self.receiver.live();
+        receive(shard);
+        let queued = live.queue.borrow().first_batches_after(self.id, &ends);
+        boundary.later.extend(queued);
         if !boundary.is_decided(&ends) {
             // A stalled disk has stored none of these batches.
             let decided = live.wait_while(shard, || !boundary.is_decided(&ends));
