@@ -28,16 +28,17 @@ pub(crate) struct LoadMeter(RefCell<Option<Interval>>);
 
 struct Interval {
     start: Instant,
-    /// Of the thread and of the process, at the start.
+    /// Of the shard and of the process, at the start.
     cpu_times: (Duration, Duration),
     weights: TopicWeights,
 }
 
 impl Interval {
-    fn begin() -> Self {
+    fn begin(shard: &Shard) -> Self {
+        let (thread_time, process_time) = machine::cpu_times();
         Self {
             start: Instant::now(),
-            cpu_times: machine::cpu_times(),
+            cpu_times: (thread_time + shard.helper().compute_time(), process_time),
             weights: TopicWeights::default(),
         }
     }
@@ -49,7 +50,7 @@ pub(crate) fn handle_append(shard: &Shard, topic_id: TopicId, bytes: usize) {
         return;
     }
     let mut present = shard.load_meter.0.borrow_mut();
-    let present = present.get_or_insert_with(Interval::begin);
+    let present = present.get_or_insert_with(|| Interval::begin(shard));
     present
         .weights
         .add(topic_id, bytes as u64 + BOTTLENECK_BATCH_BYTES);
@@ -57,7 +58,7 @@ pub(crate) fn handle_append(shard: &Shard, topic_id: TopicId, bytes: usize) {
     if elapsed < BOTTLENECK_INTERVAL {
         return;
     }
-    let ended = std::mem::replace(present, Interval::begin());
+    let ended = std::mem::replace(present, Interval::begin(shard));
     let usage = Usage {
         elapsed,
         own: present.cpu_times.0.saturating_sub(ended.cpu_times.0),

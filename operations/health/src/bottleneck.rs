@@ -37,7 +37,7 @@ impl TopicWeights {
 pub struct Usage {
     /// The length of the interval.
     pub elapsed: Duration,
-    /// Of one shard's thread.
+    /// Of one shard's thread and its compute thread.
     pub own: Duration,
     /// Of the whole process.
     pub process: Duration,

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use super::name_changes::{NameChange, make_durable};
 use crate::limits::{HELPER_JOBS_MAX, HELPER_STACK_BYTES, INLINE_WORK_BYTES_MAX, MAIL_RING_SLOTS};
+use crate::machine;
 use crate::mail::{MailSender, Mailbox, TooManySenders};
 use crate::notify::Notify;
 use crate::promise::promise;
@@ -66,6 +67,7 @@ struct Local {
     /// Its threads stay on the processor of a pinned shard.
     is_pinned: bool,
     compute: OnceCell<Helper>,
+    compute_time: Cell<Duration>,
 }
 
 struct Shared {
@@ -150,6 +152,7 @@ impl Helper {
                 shared: Arc::new(shared),
                 is_pinned,
                 compute: OnceCell::new(),
+                compute_time: Cell::default(),
             }),
         }
     }
@@ -169,7 +172,14 @@ impl Helper {
             let completions = Arc::clone(&self.local.shared.completions);
             Self::with_sender(name, 1, false, completions)
         });
-        helper.run(job).await
+        let (value, thread_time) = helper.run(|| (job(), machine::cpu_times().0)).await;
+        self.local.compute_time.update(|time| time.max(thread_time));
+        value
+    }
+
+    /// The CPU time of the thread of [`Helper::compute`], up to its last result.
+    pub fn compute_time(&self) -> Duration {
+        self.local.compute_time.get()
     }
 
     /// Runs `job` on a helper thread and returns its result. Waits first while too many jobs are in
