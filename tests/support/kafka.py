@@ -58,10 +58,14 @@ class Connection(Wire):
 
     def offset(self, topic: str, partition: int, timestamp: int) -> int:
         """The offset for EARLIEST, LATEST or a timestamp."""
+        return checked(self.try_offset(topic, partition, timestamp)).offset
+
+    def try_offset(self, topic: str, partition: int, timestamp: int) -> Any:
+        """As `offset`, but returns the response for the partition."""
         wanted = {"partition_index": partition, "timestamp": timestamp}
         topics = [{"name": topic, "partitions": [wanted]}]
         response = self.ask("ListOffsets", 2, replica_id=-1, isolation_level=0, topics=topics)
-        return checked(response.topics[0].partitions[0]).offset
+        return response.topics[0].partitions[0]
 
     def read(self, topic: str, partition: int = 0) -> list[Record]:
         """All records of a partition, with the checksum of each batch verified."""

@@ -9,11 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from .installed import require
-from .kafka import Connection
+from .kafka import LATEST, Connection
 from .waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 BUILDS = ROOT / "tests/.cache/guests"
+NOT_LEADER = 6
 TARGET = "wasm32-wasip1"
 
 
@@ -68,7 +69,10 @@ def read(broker, topic, partition=0):
         fields = {"topics": [{"name": topic}], "allow_auto_topic_creation": False}
         partitions = connection.ask("Metadata", 9, **fields).topics[0].partitions
         is_ready = partitions and all(one.leader_id >= 0 for one in partitions)
-        return connection.read(topic, partition) if is_ready else []
+        # Apache Kafka names the leader of a new topic before that has opened the partition.
+        if not is_ready or connection.try_offset(topic, partition, LATEST).error_code == NOT_LEADER:
+            return []
+        return connection.read(topic, partition)
 
 
 def texts(records):
