@@ -326,7 +326,8 @@ async fn save_session(
             }
             let change = store.save(&client_id, session);
             drop(store);
-            sessions::commit_unless_stalled(&there, change, urgency)
+            // Boxed, because the task would otherwise have space for six copies of it.
+            Box::pin(sessions::commit_unless_stalled(&there, change, urgency))
         });
         async move { committed?.await.ok() }
     });

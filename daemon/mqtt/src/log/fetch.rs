@@ -124,7 +124,9 @@ pub(crate) async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result
         return start_offset(shard, place).await;
     }
     let fetched = shard.call_async(place.shard, move |there| async move {
-        fetch_here(&there, place, Isolation::ReadUncommitted, i64::MAX, 0).await
+        // Boxed, so that the task is small while it is queued: each subscriber may have one.
+        let isolation = Isolation::ReadUncommitted;
+        Box::pin(fetch_here(&there, place, isolation, i64::MAX, 0)).await
     });
     Ok(fetched.await?.high_watermark)
 }

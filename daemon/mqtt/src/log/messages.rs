@@ -333,7 +333,8 @@ pub(crate) async fn read_all(
         done: Notify::default(),
     });
     log.reads.add(&read);
-    let found = fetch_all(shard, place, from, bytes_max).await;
+    // Boxed, so that its state takes no memory in the thousands of subscribers that share it.
+    let found = Box::pin(fetch_all(shard, place, from, bytes_max)).await;
     // What is empty or unreadable now may be different when the next one comes.
     let is_kept = found.as_ref().is_ok_and(|found| found.end > from);
     if !is_kept {
