@@ -124,7 +124,7 @@ def test_the_next_order_repairs_whatever_an_order_has_broken(any_operator):
             [
                 "# No mirror.\n",
                 operator.mirror(site, target="plnat.{site}.{topic}"),
-                operator.mirror(site, site="other", topics=["none"]),
+                operator.mirror(site, site=f"other-{site}", topics=["none"]),
                 operator.mirror(site, rate_bytes_per_second=100, windows=["03:00-03:01"]),
             ]
         ):

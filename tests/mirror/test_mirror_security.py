@@ -5,21 +5,33 @@ import subprocess
 import time
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
 from support import downlink
 from support.flag_broker import broker_with_flags
 from support import binary
-from support.mirror import judge_mirror, mirror_command, status, wait_until_mirrored, write_config
+from support.mirror import (delete_topic, judge_mirror, mirror_command, status,
+                            wait_until_mirrored, write_config)
 from support.secure_centre import MECHANISMS, PASSWORD, SecureCentre
 from support.workload import PARTITIONS, Workload
 
 
 @pytest.fixture(scope="module")
-def centre(tmp_path_factory):
+def shared_centre(tmp_path_factory):
     centre = SecureCentre(tmp_path_factory.mktemp("secure"))
     centre.start()
     yield centre
     centre.stop()
+
+
+@pytest.fixture
+def centre(shared_centre):
+    """Each case runs with two clocks, and must not find the topics of its other run."""
+    yield shared_centre
+    admin = AdminClient({"bootstrap.servers": shared_centre.bootstrap, "log_level": 0})
+    for topic in admin.list_topics(timeout=30).topics:
+        if not topic.startswith("__"):
+            delete_topic(shared_centre, topic)
 
 
 @pytest.fixture
