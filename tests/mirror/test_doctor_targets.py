@@ -82,8 +82,11 @@ def test_a_source_that_has_outgrown_its_target(centre, start_site):
     assert finding(gateway, "joins") is None
 
 
-@pytest.mark.parametrize(("mapping", "used"), [("sticky", 2), ("key", 12)])
-def test_sites_that_stay_in_one_partition_of_a_grown_target(centre, start_site, mapping, used):
+@pytest.mark.parametrize(("mapping", "initial", "used"), [("sticky", 1, 2), ("key", 2, 12)])
+def test_sites_that_stay_in_the_first_partitions_of_a_grown_target(
+    centre, start_site, mapping, initial, used
+):
+    centre.cli("topic", "create", "all", f"--partitions={initial}")
     gateways = [start_site(f"plant-{n}", "all", f'partitions = "{mapping}"') for n in (1, 2)]
     for gateway in gateways:
         gateway.cli("topic", "create", "t")
@@ -99,6 +102,22 @@ def test_sites_that_stay_in_one_partition_of_a_grown_target(centre, start_site, 
             gateway.cli(*command.split())
         assert finding(gateway, "partitions") is None
     assert sum(count > 0 for count in counts(centre, "all.v2", 12)) == used
+
+
+def test_a_target_that_has_grown_from_one_partition_needs_only_rekey(centre, start_site):
+    gateway = start_site("plant-1", "all", 'partitions = "key"')
+    gateway.cli("topic", "create", "t")
+    send(gateway, range(100))
+    centre.cli("topic", "alter", "all", "--partitions=12")
+    assert "rekey = true" in finding(gateway, "partitions")["advice"]
+    gateway.stop()
+    gateway.tables += "\nrekey = true"
+    gateway.start()
+    send(gateway, range(100))
+    assert finding(gateway, "partitions") is None
+    record_counts = counts(centre, "all", 12)
+    assert min(record_counts) > 0
+    assert sum(record_counts) == 200
 
 
 def test_two_sites_with_the_same_keys_in_a_compacted_target(centre, start_site):
