@@ -134,8 +134,9 @@ def test_a_damaged_file_costs_no_record(site, name, kind, ending):
 def test_a_lost_segment_costs_no_large_batch_that_the_head_does_not_cover(site, kind):
     """The journal still has the small batch, which looks like the end of the log."""
     site.write(b"late", b"last" + LARGE)
-    site.intact.kill()
+    # If the victim saw the other node leave, it would flush a head that covers the batch.
     site.victim.kill()
+    site.intact.kill()
     damage(site.path("head"), "older", older=site.image / HEAD)
     damage(site.path("segment"), kind)
     site.victim.spawn()
