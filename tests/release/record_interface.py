@@ -49,6 +49,7 @@ FLAG_VALUES = {
     "cluster transfer --to": ["1"],
     "site init --nodes": ["gw1=10.0.0.1,gw2=10.0.0.2"],
     "site init --remove": ["gw1"],
+    "site init --stolen": ["gw1"],
     "site init --witness": ["panel=10.0.0.3"],
     "transform deploy --memory": ["8Mi"],
     "transform test --memory": ["8Mi"],
