@@ -267,8 +267,8 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
     }
 }
 
-/// Stops a shard: connections end after their last answers, then the rooms are closed.
-pub(crate) async fn stop(shard: Rc<Shard>) {
+/// Ends a shard's connections after their last responses.
+pub(crate) async fn drain(shard: Rc<Shard>) {
     if shard.process().is_on_flash {
         node::cadence::store_positions(&shard);
         // For their tasks to append them. Closing the journal flushes it.
@@ -294,6 +294,10 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     for connection in shard.service::<KafkaService>().connections() {
         connection.close("broker is shutting down");
     }
+}
+
+/// Closes a shard. All shards must [`drain`] first: their connections store sessions in its logs.
+pub(crate) async fn stop(shard: Rc<Shard>) {
     mqtt_server::activity::stop(&shard).await;
     audit::flush(&shard).await;
     node::peers::stop(&shard);

@@ -5,8 +5,9 @@ import signal
 import subprocess
 
 from support import PATIENCE_SECONDS, Broker
+from support.live import payloads, publisher, store
 from support.mqtt5_client import Client5
-from support.mqtt_client import PUBACK, PUBREC, Closed
+from support.mqtt_client import PINGRESP, PUBACK, PUBREC, Client, Closed
 
 
 def test_a_shard_that_has_closed_its_logs_causes_no_reason_code(tmp_path):
@@ -26,6 +27,25 @@ def test_a_shard_that_has_closed_its_logs_causes_no_reason_code(tmp_path):
             assert {body[2:] for kind, _, body in packets if kind in (PUBACK, PUBREC)} == {b""}
             assert broker.process.wait(PATIENCE_SECONDS) == 0
             broker.start()
+
+
+def test_an_idle_shard_stores_the_sessions_of_the_others_before_it_closes(tmp_path):
+    with Broker(tmp_path, {"shards": 8, "memory": "1G"}) as broker:
+        for number in range(12):
+            name = f"valve-{number}"
+            valve = Client(broker.mqtt_port, name, clean=False)
+            valve.subscribe(1, (name, 1))
+            sender = publisher(broker)
+            store(sender, name, "open")
+            sender.close()
+            assert payloads(valve, 1) == ["open"]
+            valve.ping()
+            assert valve.receive()[0] == PINGRESP
+            broker.stop()
+            broker.start()
+            valve = Client(broker.mqtt_port, name, clean=False)
+            store(publisher(broker), name, "close")
+            assert payloads(valve, 1) == ["close"]
 
 
 def test_libmosquitto_reconnects_after_a_stop(tmp_path):

@@ -521,6 +521,7 @@ async fn stop(
         control.run_on_all(node::peers::hand_over).await?;
         // A rollback may follow the last change at once.
         guard.update().await;
+        control.run_on_all(shard_thread::drain).await?;
         control.run_on_all(shard_thread::stop).await
     });
     tokio::select! {
