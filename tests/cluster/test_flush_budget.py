@@ -316,8 +316,9 @@ def retained_value(broker):
     return subscriber.message()[1]
 
 
-def test_a_refused_reading_is_not_retained(tmp_path):
-    with Cluster(tmp_path, 3, FLASH) as cluster:
+@pytest.mark.parametrize("live", ["false", "true"])
+def test_a_refused_reading_is_retained_only_if_it_was_delivered(tmp_path, live):
+    with Cluster(tmp_path, 3, FLASH | {"mqtt.live.delivery": live}) as cluster:
         cluster.create_topic(TOPIC, 1, 3, {"min.insync.replicas": 3})
         home = cluster.nodes[0]
         # Too large for the cache, so the correction has to read it.
@@ -327,6 +328,9 @@ def test_a_refused_reading_is_not_retained(tmp_path):
         client = Client(home.mqtt_port, "device")
         client.publish("site/a", "refused", 1, 1, retain=True)
         assert not client.ends(30)
+        if live == "true":
+            assert retained_value(home) == b"refused"
+            return
         assert retained_value(home) == b"x" * 2000
         values = [one.value for one in cluster.read("__mqtt_retained")]
         assert values == [b"x" * 2000, b"refused", b"x" * 2000]
