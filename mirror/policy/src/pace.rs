@@ -145,7 +145,13 @@ impl Pace {
         let passing = time.saturating_sub(self.quickest);
         let (least, most) = PACE_BYTES;
         if passing.saturating_mul(2) < self.passing_time() {
-            self.bytes_max = (self.bytes_max << 1).min(most);
+            // On a thin link even the quickest response is mostly transmission time, so a slow
+            // response supports only the bytes that it covered.
+            let supported_bytes = match time > self.passing_time() {
+                true => load.until_answered.min(self.bytes_max),
+                false => self.bytes_max,
+            };
+            self.bytes_max = (supported_bytes << 1).clamp(self.bytes_max, most);
         } else if passing > self.passing_time() {
             self.bytes_max = (self.bytes_max >> 1).max(least);
         }
@@ -188,6 +194,21 @@ mod tests {
         assert!(settle(&mut pace, 1_200, 125_000) >= 100_000);
         assert_eq!(settle(&mut pace, 100, 12_500_000), most);
         assert_eq!(settle(&mut pace, 3_000, u64::MAX), most);
+    }
+
+    #[test]
+    fn a_partly_used_window_grows_further_only_after_a_prompt_response() {
+        for (response_ms, expected_bytes) in [(100, 16_384), (2_900, 7_200)] {
+            let mut pace = Pace::new(None);
+            pace.has_priorities = true;
+            let mut now = Now::default();
+            for _ in 0..2 {
+                let request = pace.handle_sent(&now, 3_600);
+                now.monotonic += Duration::from_millis(response_ms);
+                pace.handle_answered(&now, request);
+            }
+            assert_eq!(pace.bytes_max(), expected_bytes);
+        }
     }
 
     #[test]
