@@ -34,14 +34,16 @@ select_target() { # aarch64, armv7 or x86-64
 
 debian_packages() { # names ...
   local name missing=() as_root=()
+  # Parallel test workers call this together, and apt fails if another apt holds its lock.
+  local serialised=(flock --close /etc/apt)
   for name in "$@"; do
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$name" 2>/dev/null)" = installed ] ||
       missing+=("$name")
   done
   [ "${#missing[@]}" -gt 0 ] || return 0
   [ "$(id -u)" = 0 ] || as_root=(sudo)
-  "${as_root[@]}" apt-get update -q
-  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 \
+  "${as_root[@]}" "${serialised[@]}" apt-get update -q
+  "${as_root[@]}" "${serialised[@]}" env DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 \
     apt-get install -y -q --no-install-recommends "${missing[@]}"
 }
 
