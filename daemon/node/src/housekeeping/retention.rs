@@ -138,6 +138,7 @@ impl Keeper {
         ages::note_arrivals(&self.shard);
         let partitions = self.shard.state().partitions().all();
         for partition in &partitions {
+            self.shard.yield_if_due().await;
             if self.shard.is_stopping() {
                 return;
             }
