@@ -328,6 +328,7 @@ def new_hardware(life, _chance):
     plant.settings["tier.upload.interval"] = interval
     first.cli("tier", "restore", "--config", plant.configure(first))
     life.is_restored = True
+    life.discarded |= {reading.number for reading in life.books.select([ALARMS, METERS])}
     plant.start()
     if plant.layout != ONE:
         plant.wait_until_whole()

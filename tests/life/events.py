@@ -267,11 +267,13 @@ def disk_limit(life, chance):
     """More is written than `storage.bytes.max` allows."""
     plant, topic = life.plant, chance.choice([METERS, HISTORY])
 
-    def configure(limit, policy):
+    def set_output_policy(policy):
         # The limit spares compacted topics, so no output is deleted before the test has read it.
         for name in COPIES.values():
             arguments = ["topic", "alter", name, f"--config=cleanup.policy={policy}"]
             life.retry(lambda arguments=arguments: plant.cli(*arguments), "a change of a topic")
+
+    def set_limit(limit):
         plant.settings["storage.bytes.max"] = limit
         plant.restart()
 
@@ -279,14 +281,16 @@ def disk_limit(life, chance):
     # What the bucket takes is only evicted.
     at_risk = [ALARMS, METERS] if life.open_topics(life.objects) else TOPICS
     has_backlog = any(life.open_topics(one) != list(one.topics) for one in life.readers)
-    configure("3M", "compact")
+    set_output_policy("compact")
+    set_limit("3M")
     for _ in range(6):
         life.write(72 // len(places([topic])), [topic])
         life.remove(life.books.select([ALARMS, METERS]))
         if has_backlog:
             life.permit("disk_full", life.readers, life.ends(at_risk))
         life.check()
-    configure("off", "delete")
+    set_limit("off")
+    set_output_policy("delete")
 
 
 # The centre
@@ -296,6 +300,8 @@ def replay_as_advised(life, lost):
     """The gateway must send again what it still has, and list the rest."""
     centre, gone = life.centre, life.consumer.waived
     centre.present -= {one.number for one in lost}
+    # New hardware can neither send nor list what its predecessor had forwarded.
+    centre.waived |= {reading.number for reading in lost} & life.discarded
     for one in lost:
         if one.number in gone or one.number not in life.consumer.present:
             life.books.permit("centre_lost", "mirror", *one[1:3], [one.offset])

@@ -93,6 +93,8 @@ class Life(Story):
         self.earlier_targets = set()
         # `tier restore` lists what the old disk may have had, in rows that cover no offsets.
         self.is_restored = False
+        # Numbers of the readings of which only discarded disks had a record.
+        self.discarded = set()
         self._obstacles = []
         self._sensors = Sensors(plant, self.books, self.retry)
         self._checked_at, self._lost = self.now(), set()
