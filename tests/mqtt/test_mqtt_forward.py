@@ -247,3 +247,15 @@ def test_only_committed_records_of_a_kafka_producer_leave(tmp_path):
             getattr(producer, f"{end}_transaction")(60)
         wait_for_counts(gateway, messages=1, lag_records=0)
         assert cloud.arrivals == [("plant/press", b"committed", False)]
+
+
+@pytest.mark.default
+def test_a_bridge_holds_only_the_topics_whose_publish_rules_can_match(tmp_path):
+    rules = "commands -> device/{key}; orders -> plant/{key}; named -> other/{key} topic=header"
+    with LimitedBroker() as cloud:
+        tables = bridge_table(cloud.port)
+    with Broker(tmp_path, {"mqtt.publish.rules": rules}, tables) as gateway:
+        for topic, count in (("commands", 4), ("orders", 2), ("named", 1)):
+            gateway.cli("topic", "create", topic, "--partitions=1")
+            gateway.cli("produce", topic, "--header=mqtt.topic=plant/a", stdin="on\n" * count)
+        wait_for_counts(gateway, lag_records=3)

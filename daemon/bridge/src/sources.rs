@@ -61,11 +61,10 @@ impl Sources {
     pub(super) fn end(&self, filters: &[String], topic: &Topic, partition: i32) -> i64 {
         let filters = Vec::from_iter(filters.iter().map(String::as_str));
         let (history, topic_id) = (&self.history, topic.topic_id);
+        let may_forward = |filter: &&str| history.rules().may_forward(&topic.name, filter);
         if topic.is_internal() {
             0
-        } else if rules::is_fed(history, topic, &filters)
-            || history.had_publishers(&topic_id, &filters)
-        {
+        } else if filters.iter().any(may_forward) || history.had_publishers(&topic_id, &filters) {
             NO_END
         } else {
             history.backlog_end(

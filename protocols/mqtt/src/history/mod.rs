@@ -29,7 +29,7 @@ pub use self::order::Order;
 pub use self::reading::{Decoder, UnnamedRecord, is_dead_letter};
 pub use self::stored::SPACE;
 use crate::filter::overlap;
-use crate::mapping::{CATCH_ALL_TOPIC, Mapping, Outgoing, OutgoingRule};
+use crate::mapping::{CATCH_ALL_TOPIC, Mapping, Outgoing, OutgoingRule, TopicSource};
 use crate::session::PartitionName;
 
 /// Stands for every MQTT topic, including those with `$` that `#` does not match.
@@ -56,6 +56,16 @@ impl Rules {
     #[must_use]
     pub fn may_deliver(&self, topic: &str, filter: &str) -> bool {
         self.incoming.may_route(topic, filter) || self.outgoing.rule(topic).is_some()
+    }
+
+    /// The same for a bridge. A bridge keeps what it reads from retention, so it expects other
+    /// MQTT topics than that of a publish rule only if the rule has `topic=header`.
+    #[must_use]
+    pub fn may_forward(&self, topic: &str, filter: &str) -> bool {
+        let rule = self.outgoing.rule(topic);
+        self.incoming.may_route(topic, filter)
+            || self.outgoing.may_feed(topic, filter)
+            || rule.and_then(OutgoingRule::topic_source) == Some(TopicSource::Header)
     }
 
     fn meaning(&self, topic: &str) -> Meaning {

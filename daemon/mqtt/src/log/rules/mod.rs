@@ -31,7 +31,7 @@ use security::kafka::publish::SubscribedTopic;
 
 pub use self::bypass::bypasses;
 pub use self::bypass::may_fall_back;
-pub use self::order::{check_cut, is_fed};
+pub use self::order::check_cut;
 use crate::base::limits::MQTT_COMMIT_WAIT;
 use crate::base::turn::UnderWay;
 use crate::base::{BaseState, role};

@@ -80,7 +80,7 @@ pub(crate) fn gained(
 }
 
 /// Whether new records of a topic may match one of the filters.
-pub fn is_fed(history: &History, topic: &Topic, filters: &[&str]) -> bool {
+fn is_fed(history: &History, topic: &Topic, filters: &[&str]) -> bool {
     filters
         .iter()
         .any(|one| history.rules().may_deliver(&topic.name, one))
