@@ -248,3 +248,10 @@ class FullSite(Cluster):
         self.cli("acl", "create", "--user=*", "--allow=write", "--mqtt=plant/+/%u")
         resources = ["--topic=*", "--group=*", "--transactional-id=*"]
         self.cli("acl", "create", f"--user={USER}", "--allow=all", *resources)
+
+        def is_allowed(node: Broker) -> bool:
+            status, _ = self.registry(node).send("GET", "/subjects/absent/versions")
+            return status == 404
+
+        # As in Kafka, the response does not wait for the other nodes.
+        wait_until(lambda: all(map(is_allowed, self.nodes)), "the ACLs on every node")
