@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::runs::Runs;
 use super::simulation::{Client, Figures, MS, SECONDS, Setup, run};
 use super::window::Window;
 use super::{Cadence, FlushBudget, Pump, STEADY_INTERVAL, Urgency};
@@ -112,6 +113,16 @@ fn responses_to_deliveries_share_flushes() {
     for sensors in [100, 1000] {
         check_flush_rate(&beside_sensors(Client::Batching, sensors), 18);
     }
+}
+
+#[test]
+fn the_short_runs_after_trials_do_not_lower_the_window() {
+    let mut runs = Runs::default();
+    for records in [93, 9, 35, 102, 69, 5, 7] {
+        runs.add(records);
+    }
+    // A flow of 1,000 records a second writes 90 in each interval.
+    assert!(runs.window() >= 90.0, "{runs:?}");
 }
 
 #[test]
