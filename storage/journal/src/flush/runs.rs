@@ -50,7 +50,7 @@ impl Runs {
         let mean = sum / self.records.len() as f64;
         let mut sorted = self.records;
         sorted.sort_unstable();
-        let median = f64::from(sorted[sorted.len() / 2]);
-        mean.max(median).max(1.0)
+        let [_, _, _, _, median, _, _, _] = sorted;
+        mean.max(f64::from(median)).max(1.0)
     }
 }
