@@ -126,7 +126,7 @@ def builtin_cells(broker: Broker, batches: int) -> dict[str, Callable[[], float]
 
 def module_cells(broker: Broker, records: int, requests: int) -> dict[str, Callable[[], float]]:
     """Builds the modules and prepares their topics."""
-    cargo(ROOT / "tests/guests", "build", "--quiet", "--release", "--bin", "native")
+    cargo(ROOT / "tests/rust/guests", "build", "--quiet", "--release", "--bin", "native")
     broker.cli("topic", "create", "plain", "redacted", "loops")
     produce(broker, "loops", ["loop"] * 1000)
     deploy(broker, "ingest", "redact", "-i redacted --on ingest")

@@ -1,4 +1,4 @@
-"""A directory on a file system whose reads, writes and flushes fail when told to (tests/faultfs)."""
+"""A directory on a file system whose reads, writes and flushes fail when told to (tests/rust/faultfs)."""
 
 import os
 import pathlib
@@ -17,7 +17,7 @@ def why_not():
 
 
 def faultfs_binary():
-    """Builds tests/faultfs; returns its path, or what FAULTFS names."""
+    """Builds tests/rust/faultfs; returns its path, or what FAULTFS names."""
     if "FAULTFS" in os.environ:
         return os.environ["FAULTFS"]
     root = pathlib.Path(__file__).resolve().parents[2]
@@ -48,7 +48,7 @@ class FaultDisk:
             time.sleep(0.02)
 
     def tell(self, command):
-        """Sends one command of tests/faultfs; returns the answer."""
+        """Sends one command of tests/rust/faultfs; returns the answer."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(10)
             connection.connect(str(self.control))

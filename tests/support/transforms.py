@@ -38,9 +38,9 @@ def _build(project):
 
 
 def module(name):
-    """The path of a module of examples/rust or tests/guests."""
+    """The path of a module of examples/rust or tests/rust/guests."""
     is_example = (ROOT / f"examples/rust/src/bin/{name}.rs").exists()
-    _build("examples/rust" if is_example else "tests/guests")
+    _build("examples/rust" if is_example else "tests/rust/guests")
     return BUILDS / TARGET / "release" / f"{name}.wasm"
 
 

@@ -131,7 +131,7 @@ def miri() -> list[Case]:
     """An allocator makes pointers from addresses, so Miri's aliasing model does not apply."""
     script = f"""
         rustup toolchain install --no-self-update --profile minimal -c miri,rust-src {NIGHTLY} &&
-        cargo +{NIGHTLY} miri test --locked --lib --manifest-path tests/miri/Cargo.toml \\
+        cargo +{NIGHTLY} miri test --locked --lib --manifest-path tests/rust/miri/Cargo.toml \\
             --target-dir "$TARGET" allocator"""
     flags = "-Zmiri-permissive-provenance -Zmiri-disable-stacked-borrows -Zmiri-ignore-leaks"
     return [shell("miri: allocator", script, MIRIFLAGS=flags, TARGET=str(target_directory()))]

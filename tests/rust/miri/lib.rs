@@ -2,7 +2,7 @@
 
 #![allow(dead_code, reason = "the broker uses more than the tests do")]
 
-#[path = "../../daemon/runtime/src/sys/allocator.rs"]
+#[path = "../../../daemon/runtime/src/sys/allocator.rs"]
 mod allocator;
-#[path = "../../daemon/runtime/src/heap.rs"]
+#[path = "../../../daemon/runtime/src/heap.rs"]
 mod heap;

@@ -20,8 +20,9 @@ const PAGES_THAT_NAME_TESTS: [(&str, usize); 2] = [
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("tests/ is in the root")
+        .ancestors()
+        .nth(3)
+        .expect("this crate is tests/rust/harness")
         .to_path_buf()
 }
 

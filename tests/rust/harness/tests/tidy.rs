@@ -65,6 +65,17 @@ const ROOT_DIRECTORIES: [&str; 14] = [
     "examples",
 ];
 
+/// The folders of `tests/`. docs/internals/testing.md says what each contains.
+const TEST_FOLDERS: [&str; 7] = [
+    "system",
+    "clients",
+    "release",
+    "rust",
+    "benchmark",
+    "support",
+    "tools",
+];
+
 /// Names that are not used in the code of a core, each with what to use instead.
 const WORDS_IN_CORES: [(&str, &str); 6] = [
     ("Instant::now(", "take `now` as an argument"),
@@ -123,8 +134,9 @@ const COLUMNS_MAX: usize = 100;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("tests/ is in the root")
+        .ancestors()
+        .nth(3)
+        .expect("this crate is tests/rust/harness")
         .to_path_buf()
 }
 
@@ -282,6 +294,20 @@ fn the_root_has_only_the_directories_of_the_architecture() {
     );
 }
 
+#[test]
+fn tests_are_only_in_the_listed_folders() {
+    let files = files();
+    let folders: BTreeSet<&str> = files
+        .iter()
+        .filter_map(|path| Some(path.strip_prefix("tests/")?.split_once('/')?.0))
+        .collect();
+    assert_eq!(
+        folders,
+        BTreeSet::from(TEST_FOLDERS),
+        "put the process tests of a new feature into tests/system"
+    );
+}
+
 /// Whether one of the alternatives of an SPDX expression has only licences of the list.
 fn is_allowed(expression: &str) -> bool {
     let plain = expression.replace(['(', ')'], "").replace('/', " OR ");
@@ -435,7 +461,7 @@ fn unsafe_code_is_in_one_room() {
     check("unsafe outside daemon/runtime/src/sys", &faults);
 }
 
-/// `tests/limits/test_shared_locks.py` sees only the locks that are counted.
+/// `tests/system/limits/test_shared_locks.py` sees only the locks that are counted.
 #[test]
 fn mutexes_that_shards_share_are_counted() {
     let crates = "access bridge http kafka mirror mqtt node schema tier transform";

@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn the_reference_manual_states_each_failure() {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs");
         for failure in [
             KnownFailure::OnlyCopyDamaged,
             KnownFailure::SegmentUnreadableAgain,

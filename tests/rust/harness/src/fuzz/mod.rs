@@ -2,7 +2,7 @@
 //!
 //! What it is        [`TARGETS`]: what bytes from the network or from a damaged disk meet first,
 //!                   with the rules that hold for any input, and a corpus to start from. Two
-//!                   drivers call them: libFuzzer (`tests/fuzz`, nightly Rust) and the seeded
+//!                   drivers call them: libFuzzer (`tests/rust/fuzz`, nightly Rust) and the seeded
 //!                   mutator of `cargo run -p tests --bin fuzz`; `tests/fuzz-run` picks one.
 //! Invariants        1. a target depends on its input alone. 2. every entry of a corpus passes.
 //! Reading order     [`requests`], [`record_batches`], [`stored`], [`recovery`], then [`mutate`].

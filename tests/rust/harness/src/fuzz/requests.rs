@@ -10,11 +10,11 @@ use kafka_lite::produce_splitter::{Item, ProduceSplitter};
 
 /// Frames that real clients and Apache Kafka exchanged.
 const CAPTURED: [&str; 5] = [
-    include_str!("../../../kafka-lite/testdata/frames/java_client.txt"),
-    include_str!("../../../kafka-lite/testdata/frames/kafka_python.txt"),
-    include_str!("../../../kafka-lite/testdata/frames/kafkajs.txt"),
-    include_str!("../../../kafka-lite/testdata/frames/kcat.txt"),
-    include_str!("../../../kafka-lite/testdata/frames/librdkafka.txt"),
+    include_str!("../../../../../kafka-lite/testdata/frames/java_client.txt"),
+    include_str!("../../../../../kafka-lite/testdata/frames/kafka_python.txt"),
+    include_str!("../../../../../kafka-lite/testdata/frames/kafkajs.txt"),
+    include_str!("../../../../../kafka-lite/testdata/frames/kcat.txt"),
+    include_str!("../../../../../kafka-lite/testdata/frames/librdkafka.txt"),
 ];
 
 /// Bytes of the length in front of a frame.

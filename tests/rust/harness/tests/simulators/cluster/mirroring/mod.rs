@@ -28,7 +28,7 @@ mod runner;
 mod state;
 mod uplink;
 
-#[path = "../../../../../mirror/tests/simulation"]
+#[path = "../../../../../../../mirror/tests/simulation"]
 #[allow(
     dead_code,
     unused_imports,
