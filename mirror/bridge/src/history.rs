@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use mqtt::filter::{covers, matches};
+use mqtt_wire::filter::{covers, matches};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
 use mirror::Now;
-use mqtt::forward::Selection;
-use mqtt::message::MessageProperties;
+use mqtt_mapping::forward::Selection;
+use mqtt_wire::message::MessageProperties;
 
 use crate::echo::is_origin;
 use crate::limits::BRIDGE_MESSAGE_OVERHEAD_BYTES;

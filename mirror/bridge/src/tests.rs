@@ -7,7 +7,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::random::Random;
 use mirror::Now;
 use mirror::SourceKey;
-use mqtt::forward::Selection;
+use mqtt_mapping::forward::Selection;
 
 use super::{Chunk, ForwardOptions, Forwarder, LogBounds, Message, Publish, StoredCursor};
 use crate::limits::BRIDGE_QUEUE_BYTES;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use kafka_lite::backoff::Backoff;
 use kafka_lite::random::Random;
-use mqtt::message::Message;
+use mqtt_wire::message::Message;
 
 pub use self::setup::{Request, RequestKind, Setup};
 use crate::limits::{

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kafka_lite::wall_clock::{ClockStatus, ClockTag, Correction, Corrections, PeriodCorrection};
-use mqtt::forward::Selection;
-use mqtt::message::MessageProperties;
+use mqtt_mapping::forward::Selection;
+use mqtt_wire::message::MessageProperties;
 
 use super::{ForwardOptions, Forwarder, World};
 use crate::BrokerLimits;
