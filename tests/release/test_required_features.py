@@ -1,7 +1,7 @@
 """The marker names the features that a directory requires (1.45).
 
 `record` made the archive. It adds the name `invented-feature` itself, because no release has that
-feature. `tests/operations/test_required_features_rollback.py` has the case that runs 0.4.0.
+feature. `tests/system/operations/test_required_features_rollback.py` has the case that runs 0.4.0.
 """
 
 import json

@@ -90,7 +90,7 @@ def replay_and_retire_the_key(site: Machine, centre: Machine) -> None:
 
 
 def renew_by_orders(site: Machine, centre: Machine, *, with_password: bool) -> None:
-    """Follows the guide to renewal, on a single gateway. tests/life follows its other parts."""
+    """Follows the guide to renewal, on one gateway. tests/system/life follows the rest."""
     headings = ["Sensors and the gateways' certificates"]
     if with_password:
         headings = ["The password at the centre", *headings]

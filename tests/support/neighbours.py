@@ -16,7 +16,7 @@ from .transforms import read
 from .waiting import PATIENCE_SECONDS, wait_until
 
 PROGRAMS = ROOT / "tests/.cache/neighbours"
-SOURCES = ROOT / "tests/neighbours"
+SOURCES = ROOT / "tests/system/neighbours"
 PYTHON = PROGRAMS / "venv/bin/python"
 TELEGRAF = PROGRAMS / "telegraf/telegraf"
 SITE = "plant-7"

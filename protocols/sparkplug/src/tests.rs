@@ -1,4 +1,5 @@
-//! Bounds and faults. `tests/transforms/test_sparkplug.py` has the values, from another encoder.
+//! Bounds and faults. `tests/system/transforms/test_sparkplug.py` has the values, from another
+//! encoder.
 
 use crate::{Birth, Error, Topic, to_json};
 

@@ -1,7 +1,7 @@
 """A disk with the timing of an SD card, and the bare writer that shows its limits.
 
-The card is ext4 on a loop device whose image lies on tests/rust/faultfs, which delays each request. So
-every broker meets a real file system, with its page cache, direct I/O and journal.
+The card is ext4 on a loop device whose image lies on tests/rust/faultfs, which delays each request.
+So every broker meets a real file system, with its page cache, direct I/O and journal.
 """
 
 import contextlib

@@ -11,7 +11,7 @@ import (
 )
 
 // TestFranzGroupMember is a member of the KIP-848 group GROUP that prints what it reads, until its
-// input ends. tests/cluster/test_consumer_protocol_clients.py runs it.
+// input ends. tests/system/cluster/test_consumer_protocol_clients.py runs it.
 func TestFranzGroupMember(t *testing.T) {
 	group := os.Getenv("GROUP")
 	if os.Getenv("PATTERN") == "" {

@@ -16,7 +16,7 @@ import (
 // The user ada may read and write the topic t, and nothing else.
 func TestFranzSecure(t *testing.T) {
 	if os.Getenv("TLS_CA") == "" {
-		t.Skip("tests/security/test_real_clients.py runs it against secured listeners")
+		t.Skip("tests/system/security/test_real_clients.py runs it against secured listeners")
 	}
 	authority, err := os.ReadFile(os.Getenv("TLS_CA"))
 	must(t, err)

@@ -12,7 +12,7 @@ from support import run_sluice
 
 pytestmark = pytest.mark.default
 
-SYSTEMD = Path(__file__).resolve().parents[2] / "systemd"
+SYSTEMD = Path(__file__).resolve().parents[3] / "systemd"
 UNIT = SYSTEMD / "sluice.service"
 CONFIGURATION = SYSTEMD / "sluice.toml"
 

@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = pytest.mark.default
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 RECIPE = (ROOT / "yocto/meta-sluice/recipes-connectivity/sluice/sluice_git.bb").read_text()
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-RUN = Path(__file__).resolve().parents[1] / "clients/run"
+RUN = Path(__file__).resolve().parents[2] / "clients/run"
 # Many cases write records with old timestamps.
 SETTINGS = {"shards": 2, "log.retention.check.interval.ms": 86_400_000}
 # The cases that assert that there is one broker or one replica.

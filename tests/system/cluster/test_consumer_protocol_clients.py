@@ -13,7 +13,7 @@ from support import wait_until
 from support.consumer_group import describe
 from support.kafka import Connection, Record, batch
 
-CACHE = Path(__file__).resolve().parents[1] / ".cache"
+CACHE = Path(__file__).resolve().parents[2] / ".cache"
 PARTITIONS = 6
 # Each reads GROUP and PATTERN, prints `read VALUE` for each record, and ends with its input.
 LIBRDKAFKA = """

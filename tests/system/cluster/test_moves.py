@@ -391,7 +391,7 @@ def test_kafkas_tools_reassign_elect_and_describe_the_quorum(make_cluster, tmp_p
     cluster.produce("events", 0, LARGE)
 
     def tool(name, *arguments):
-        jars = Path(__file__).parents[1] / ".cache/kafka/libs/*"
+        jars = Path(__file__).parents[2] / ".cache/kafka/libs/*"
         java = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", jars]
         command = [*java, f"org.apache.kafka.tools.{name}", "--bootstrap-server", cluster.bootstrap]
         result = subprocess.run([*command, *arguments], capture_output=True, text=True, check=False)

@@ -7,7 +7,7 @@ from support import Broker
 from support.kafka import Connection
 from support.old_releases import old_binary
 
-ARCHIVE = Path(__file__).parents[1] / "release/compressed-commits.tar.xz"
+ARCHIVE = Path(__file__).parents[2] / "release/compressed-commits.tar.xz"
 
 
 def test_the_last_release_refuses_compressed_commits_until_a_clean_stop(tmp_path):

@@ -19,7 +19,8 @@ from support.guide_site import (
 @pytest.mark.default
 def test_every_section_with_commands_is_named_by_a_test():
     """A test follows a whole guide, or else names each of its sections."""
-    tests = [file.read_text() for file in (ROOT / "tests").glob("[a-z]*/*.py")]
+    files = [*ROOT.glob("tests/[a-z]*/*.py"), *ROOT.glob("tests/system/*/*.py")]
+    tests = [file.read_text() for file in files]
     for name, page in guides().items():
         text = "".join(one for one in tests if f'"{name}"' in one or page in one)
         assert text, f"no test follows {name}"

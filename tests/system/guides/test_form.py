@@ -54,7 +54,7 @@ def test_the_index_of_features_has_each_page_and_knows_the_guides():
 
 @pytest.mark.default
 def test_the_pages_that_this_and_earlier_releases_name_exist():
-    """tests/rust/harness/tests/documents.rs checks the anchors, and the packaged files of this release."""
+    """documents.rs in tests/rust checks the anchors, and the packaged files of this release."""
     printed = re.findall(rb"docs/[a-z/-]+\.md", Path(binary()).read_bytes())
     assert printed
     for page in RELEASED | {path.decode() for path in printed}:

@@ -16,7 +16,7 @@ from support.guide_site import (
 from support.guide_start import ALLOW, CREATE_USER, INIT, JOIN, PUBLISH, with_given_login
 from support.machine import Machine
 
-# This guide is another way to install a gateway, and tests/containers follows it.
+# This guide is another way to install a gateway, and tests/system/containers follows it.
 LEFT_OUT = {"from-an-mqtt-connector", "run-in-a-container"}
 
 

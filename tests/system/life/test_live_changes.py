@@ -22,7 +22,7 @@ SECOND_NAMES = {"sasl.oauthbearer.ca.location", "schemas.ca.location"}
 @pytest.mark.default
 @pytest.mark.parametrize("table", ["mirror", "mqtt.bridge", "transform"])
 def test_every_key_has_a_variant(table):
-    page = (Path(__file__).parents[2] / "docs/reference/keys.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/keys.md").read_text()
     section = page.split(f"## `[[{table}]]`")[1].split("\n## ")[0]
     keys = re.findall(r"(?m)^\| `(.+?)`", section.replace("var.NAME", "var.FIELDS"))
     of_table = [one for one in variants("").values() if one.table and one.table[0] == table]

@@ -14,7 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from support.workload import Workload, judge, read_all
 
 MEMORY_LIMIT_BYTES = 130_000_000
-FRAMES = pathlib.Path(__file__).parents[2] / "kafka-lite" / "testdata" / "frames"
+FRAMES = pathlib.Path(__file__).parents[3] / "kafka-lite" / "testdata" / "frames"
 API_VERSIONS_V0 = struct.pack(">ihhih", 10, 18, 0, 7, -1)
 NUMBERS = [0, 1, -1, 0x7F, 0x80, 0xFF, 0x7FFF, -0x8000, 0x7FFFFFFF, -0x80000000, 0x10000]
 

@@ -6,9 +6,9 @@ import subprocess
 from pathlib import Path
 
 import aiokafka
+import kafka
 import pytest
 
-import kafka
 from support import Broker, sensors, wait_until
 from support.backlog import store_readings
 from support.kafka import LATEST, Connection

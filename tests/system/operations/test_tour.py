@@ -1,4 +1,4 @@
-"""The tour of the README on free ports, without root. tests/guides runs it on the default ports."""
+"""The README's tour on free ports, without root. tests/system/guides uses the default ports."""
 
 import shlex
 import subprocess

@@ -13,7 +13,7 @@ from support.loop_disk import why_not
 
 pytestmark = pytest.mark.default
 
-WITH_DISK = Path(__file__).resolve().parents[1] / "with-disk"
+WITH_DISK = Path(__file__).resolve().parents[2] / "with-disk"
 
 
 def shell(directory, script, *wrapper):

@@ -17,7 +17,7 @@ import pytest
 from avro_pairs import pair
 
 HERE = Path(__file__).parent
-CACHE = HERE.parent / ".cache"
+CACHE = HERE.parents[1] / ".cache"
 
 
 def run(*command, **options):

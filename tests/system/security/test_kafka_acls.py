@@ -342,7 +342,7 @@ def apache_kafka(directory):
     plain, scram, controller = (f"127.0.0.1:{free_port()}" for _ in range(3))
     listeners = f"PLAINTEXT://{plain},SASL_PLAINTEXT://{scram}"
     command = [
-        Path(__file__).parent.parent / "kafka-broker",
+        Path(__file__).parents[2] / "kafka-broker",
         *("start", "--port", plain.split(":")[1], "--data-dir", directory),
         f"listeners={listeners},CONTROLLER://{controller}",
         f"advertised.listeners={listeners}",

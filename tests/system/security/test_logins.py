@@ -18,7 +18,7 @@ from support.secure import HASHES, PASSWORD, SecureConnection, SecureMqtt, Site,
 from support.wall_clock import WallClock
 
 AUTHENTICATION_FAILED, UNSUPPORTED_MECHANISM = 58, 33
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 SHORT_TIMEOUTS = {"SLUICE_TEST_TIMEOUT_DIVISOR": "5"}
 
 

@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, Producer
 from support import PATIENCE_SECONDS
 from support.secure import PASSWORD
 
-CACHE = Path(__file__).resolve().parents[1] / ".cache"
+CACHE = Path(__file__).resolve().parents[2] / ".cache"
 LOGINS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "certificate"]
 
 PAHO = """

@@ -13,7 +13,7 @@ from support.command import binary
 from support.page import get
 from support.secure import secret_file, table
 
-ADMIN_SOURCE = Path(__file__).resolve().parents[2] / "daemon/admin/src"
+ADMIN_SOURCE = Path(__file__).resolve().parents[3] / "daemon/admin/src"
 READ_ONLY = {"admin.remote.changes": False}
 RULES = 'mqtt.rules = "a/# -> a"'
 

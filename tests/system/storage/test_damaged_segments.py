@@ -5,9 +5,9 @@ import re
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-
 from kafka import KafkaConsumer
 from kafka import TopicPartition as KafkaPartition
+
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
 

@@ -12,7 +12,7 @@ from support import Broker, free_port, wait_until
 from support.producers import deliver
 from support.transforms import read, texts
 
-PAGE = Path(__file__).parents[2] / "docs/formats/second-copies.md"
+PAGE = Path(__file__).parents[3] / "docs/formats/second-copies.md"
 
 
 def table():

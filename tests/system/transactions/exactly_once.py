@@ -16,7 +16,7 @@ from support import PATIENCE_SECONDS, free_port, wait_until
 from support.history_workload import CLIENT_SETTINGS
 
 SOURCES = Path(__file__).resolve().parent / "programs"
-CACHE = Path(__file__).resolve().parents[1] / ".cache"
+CACHE = Path(__file__).resolve().parents[2] / ".cache"
 JAVA = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 LOGGING = [
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",

@@ -19,7 +19,7 @@ RESULTS = {
 
 @pytest.fixture(autouse=True)
 def _benchmark_modules(monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).resolve().parents[1] / "benchmark/card")
+    monkeypatch.syspath_prepend(Path(__file__).resolve().parents[2] / "benchmark/card")
 
 
 def test_targets_are_met_missed_or_not_measured():

@@ -9,7 +9,7 @@ import pytest
 
 from support.installed import UNAVAILABLE, tools_of
 
-TESTS = Path(__file__).resolve().parents[1]
+TESTS = Path(__file__).resolve().parents[2]
 BASIC_PROGRAMS = "awk bash cat chmod dirname flock mkdir realpath rm tar"
 # A package here is a plain tar archive with one program.
 APT_GET = """

@@ -12,7 +12,7 @@ import pytest
 from support import wait_until
 from tools.long_suite import commit_name
 
-TESTS = Path(__file__).resolve().parents[1]
+TESTS = Path(__file__).resolve().parents[2]
 # A suite of commands. Each notes its start in the file `started`, and then runs its own script.
 DRIVER = """
 import sys

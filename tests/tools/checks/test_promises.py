@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 # Resident code counts, so its test needs the optimised build of `more`.
 ONLY_IN_MORE = "Memory stays within the limit"
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_no_setting_of_the_broker_is_inherited():
@@ -28,7 +28,7 @@ def test_the_runner_removes_the_callers_settings():
 def test_one_case_runs_by_its_name_from_any_directory():
     case = "test_runner.py::test_no_setting_of_the_broker_is_inherited"
     command = [ROOT / "tests/run", case]
-    options = {"cwd": ROOT / "tests/checks", "env": os.environ | {"SLUICE": "unused"}}
+    options = {"cwd": ROOT / "tests/tools/checks", "env": os.environ | {"SLUICE": "unused"}}
     result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
     assert result.stdout.splitlines()[-1].startswith("1 passed in"), result.stdout + result.stderr
 
@@ -50,5 +50,5 @@ def test_a_skipped_case_is_named_and_fails_only_in_ci(tmp_path, ci, code, last_l
     command = [ROOT / "tests/run", "checks"]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     lines = result.stdout.splitlines()
-    assert f"SKIPPED tests/checks/test_runner.py::{case} - needs a sensor" in lines
+    assert f"SKIPPED tests/tools/checks/test_runner.py::{case} - needs a sensor" in lines
     assert (result.returncode, lines[-1]) == (code, last_line)

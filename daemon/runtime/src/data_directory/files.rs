@@ -1,7 +1,7 @@
 //! The table of the small files in a data directory, with their second copies.
 //!
-//! It generates a table in docs/formats/second-copies.md, and `tests/storage/test_state_files.py`
-//! damages each file of that.
+//! It generates a table in docs/formats/second-copies.md, and
+//! `tests/system/storage/test_state_files.py` damages each file of that.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! The rules of each format. Java's library judges Avro in `tests/schemas`.
+//! The rules of each format. Java's library judges Avro in `tests/system/schemas`.
 
 use serde_json::{Map, Value, json};
 

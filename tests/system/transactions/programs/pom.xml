@@ -1,7 +1,7 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <!--
-  Flink and its Kafka connector, for the exactly-once job of tests/transactions. That test copies
-  them into tests/.cache/flink when it first runs.
+  Flink and its Kafka connector, for the exactly-once job of tests/system/transactions. That test
+  copies them into tests/.cache/flink when it first runs.
 -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
