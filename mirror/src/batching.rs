@@ -10,23 +10,18 @@
 
 use kafka_lite::record_batch::{BatchProducer, BatchReadError, BuildError, Compression};
 use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
+use mirror_policy::refused_times::RefusedTimes;
+use mirror_state::origin::Site;
+use mirror_state::progress::{Intent, Producer};
+use mirror_state::{SourceKey, Timestamps};
 use thiserror::Error;
 
-use crate::limits::FUTURE_MAX_MS;
-use crate::origin::Site;
-use crate::output::SourceKey;
-use crate::progress::{Intent, Producer};
-use crate::refused_times::RefusedTimes;
-use crate::schemas::{Translation, Unknown};
 use crate::selection::SourceKind;
-use crate::slow_clock::SlowPeriod;
+use crate::translation::{Translation, Unknown};
 
 mod draft;
 
 pub use draft::Draft;
-
-/// Stands for the wall clock in the intent of a batch without timestamps.
-const OMITTED_MS: i64 = -2;
 
 /// How a batch is built.
 #[derive(Clone, Debug)]
@@ -84,77 +79,6 @@ pub struct SizeLimits {
     pub(crate) enough_bytes: usize,
     /// It asks for a further read only if all of that is likely to fit.
     pub(crate) takes_whole_reads: bool,
-}
-
-/// What becomes of the timestamps of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Timestamps {
-    /// They stay: the wall clock is not set, nothing is known.
-    Keep,
-    /// Those of a clock that was never set are corrected, those ahead of this wall clock, ms, are
-    /// set to it.
-    Clamp(i64),
-    /// Like `Clamp`, but this wall clock may be slow: those ahead of it stay if they are plausible.
-    KeepAhead(i64),
-    /// Only from release 0.3.0: those in this period are shifted. For the others it is `KeepAhead`
-    /// at the shifted end.
-    Shift(SlowPeriod),
-    /// Only from releases up to 0.4.0: they are all left out, Kafka's -1.
-    Omit,
-}
-
-impl Timestamps {
-    /// As an intent says it; see `docs/formats/mirror-state.md`.
-    #[must_use]
-    pub const fn from_built_ms(built_ms: i64) -> Self {
-        match built_ms {
-            0.. => Self::Clamp(built_ms),
-            OMITTED_MS => Self::Omit,
-            -1 => Self::Keep,
-            _ if built_ms < SlowPeriod::ENCODED_END => Self::Shift(SlowPeriod::decode(built_ms)),
-            _ => Self::KeepAhead(built_ms.saturating_neg()),
-        }
-    }
-
-    /// For an intent: the wall clock of the building, or what stands for it.
-    #[must_use]
-    pub const fn built_ms(self) -> i64 {
-        match self {
-            Self::Keep => -1,
-            Self::Clamp(built_ms) => built_ms,
-            Self::KeepAhead(built_ms) => built_ms.saturating_neg(),
-            Self::Shift(period) => period.encode(),
-            Self::Omit => OMITTED_MS,
-        }
-    }
-
-    /// The rule for a batch that is built at this corrected time.
-    pub(crate) const fn at(now: &crate::Now) -> Self {
-        if now.is_synchronised {
-            Self::KeepAhead(now.wall_ms)
-        } else {
-            Self::Keep
-        }
-    }
-
-    /// The time of the building, if the rule has one.
-    pub(crate) const fn present_ms(self) -> Option<i64> {
-        match self {
-            Self::Clamp(built_ms) | Self::KeepAhead(built_ms) => Some(built_ms),
-            Self::Keep | Self::Shift(_) | Self::Omit => None,
-        }
-    }
-
-    /// The rule to store for `built`: `Clamp` if that builds the same batch, because every release
-    /// knows it.
-    pub(crate) const fn applied_to(self, built: &Built) -> Self {
-        if let Self::KeepAhead(built_ms) = self
-            && built.max_timestamp <= built_ms.saturating_add(FUTURE_MAX_MS)
-        {
-            return Self::Clamp(built_ms);
-        }
-        self
-    }
 }
 
 /// A batch and what it covers.

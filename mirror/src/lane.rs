@@ -1,16 +1,34 @@
-//! One lane: a durable idempotent producer from a source partition to a target partition.
+//! A lane: an idempotent producer from one local partition to one partition of the centre, whose
+//! state survives a crash.
 //!
-//! What it is        the progress, the batches in flight, and the rules when what is read, written
-//!                   down and sent. [`crate::Mirror`] carries it out.
-//! What it is not    the tail check (`tail`), nor the choice between lanes.
-//! Reading order     here what it holds, then `sending`, `refusal`, `recovery`, `inheritance`,
-//!                   `oversize`, `replay`, `due`.
-//! Invariants        1. `batches` and `progress.in_flight` have the same length and order. 2.
-//!                   batches are sent in their order, a batch only when its intent is durable. 3.
-//!                   nothing is sent again before everything sent was answered or its connection is
-//!                   gone. 4. a sequence number that the centre may have stored is never used for
-//!                   another record. `invariants` asserts all four.
-//! Source            KIP-98: a leader recognises the last five batches of a producer.
+//! A lane only keeps state and makes decisions; [`crate::Mirror`] acts on them. What it stores is
+//! its [`Progress`]: the producer id, the *cursor*, which is the first offset that the centre has
+//! not acknowledged, and an *intent* for each batch in flight. An intent has the offsets and
+//! sequence numbers of its batch, so that the same batch can be built again. The centre then
+//! recognises a resend, because a leader remembers a producer's last five batches (KIP-98).
+//!
+//! A lane goes through three [`Phase`]s. It finds its target and a producer id. It then checks
+//! which of its stored intents have arrived, by reading the end of the target (`tail.rs`). Finally
+//! it sends.
+//!
+//! This file has the state. Read these files below `lane/` next:
+//!
+//! | File | Decides |
+//! |---|---|
+//! | `due.rs` | Which writes, pauses and timers are due |
+//! | `durability.rs` | How much of the progress is durable |
+//! | `sending.rs` | What is read and sent next, and what a response changes |
+//! | `refusal.rs`, `oversize.rs` | What follows an error, or a batch that the link cannot carry |
+//! | `recovery.rs`, `inheritance.rs` | How to continue after a crash, a failover or a restore |
+//!
+//! # Invariants
+//!
+//! `lane/invariants.rs` asserts all four:
+//!
+//! 1. `batches` and `progress.in_flight` have the same length and order.
+//! 2. Batches are sent in their order, and each only when its intent is durable.
+//! 3. Nothing is resent until every sent batch has a response, or its connection is lost.
+//! 4. A sequence number that the centre may have stored is never used for another record.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -21,14 +39,14 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
 use kafka_lite::wall_clock::CLOCK_TOLERANCE_MS;
+use mirror_policy::fault::Fault;
+use mirror_policy::time::Now;
+use mirror_state::progress::{LaneKey, Marks, Progress, Receipts};
 
 use crate::batching::{Batching, Built, Draft};
-use crate::fault::Fault;
 use crate::outcomes::Outcome;
-use crate::progress::{LaneKey, Marks, Progress, Receipts};
 use crate::selection::SourceKind;
 use crate::tail::Tail;
-use crate::time::Now;
 
 mod adaptations;
 mod dead_letter;

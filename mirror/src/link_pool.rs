@@ -1,14 +1,13 @@
 //! The rate and the monthly cap of one mirror, as the shards of a single node share them.
 //!
 //! Nothing is divided in advance, so one busy shard can use all of both. The nodes of a cluster
-//! share no memory and poll for a [`crate::Share`] instead.
+//! share no memory and poll for a [`mirror_state::progress::Share`] instead.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kafka_lite::shared_rate::SharedRate;
-
-use crate::schedule::Usage;
+use mirror_state::progress::Usage;
 
 const NO_MONTH: i64 = i64::MIN;
 

@@ -1,31 +1,54 @@
-//! A mirror on one shard: lanes, the link, and what carries them out.
+//! [`Mirror`], the state machine that forwards one shard's partitions to one centre.
 //!
-//! What it is        the state machine that the daemon drives: inputs `handle_*`, outputs
-//!                   [`Mirror::poll_output`], the next moment [`Mirror::poll_timeout`].
-//! What it is not    the rules of a lane (`lane`), of connections (`link`) or of the tail (`tail`).
-//! Invariants        1. after each input every lane that it touches is driven until it waits for
-//!                   something. 2. outputs are bounded by lanes and connections.
-//!                   [`Mirror::check_invariants`] asserts both.
-//! Reading order     [`Mirror::new`], the inputs, then `drive` and `pump`.
+//! The daemon passes in events through the `handle_*` methods. After each, it performs what
+//! [`Mirror::poll_output`] returns, and sets a timer to [`Mirror::poll_timeout`].
+//!
+//! A *source* is a local partition. A *lane* sends one source to one partition of the centre, its
+//! *target*. A source has one lane, or one for each target if records are partitioned by key. The
+//! *link* is the Kafka client that all lanes share.
+//!
+//! This file has the state and most inputs. A batch then passes these files below `mirror/`:
+//!
+//! 1. `place.rs` finds the lane's target, and gets a producer id.
+//! 2. `drive.rs` asks the daemon to read the log, once enough records or time have accumulated.
+//! 3. `build.rs` has the batch built, and adds its *intent* to the lane's progress: the offsets and
+//!    sequence numbers from which the same batch can be built again. `drive.rs` has that stored.
+//! 4. `send.rs` sends the batches whose intents are durable, by priority and within the rate.
+//! 5. `answers.rs` passes each response to its lane, which advances its cursor.
+//!
+//! The other files each add one check or command. The rules of a single lane are in `lane.rs`.
+//!
+//! # Invariants
+//!
+//! [`Mirror::check_invariants`] asserts both:
+//!
+//! 1. After each input, every lane that it concerns has advanced until it waits for something.
+//! 2. The number of pending outputs is bounded by the number of lanes and connections.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::indexed::{ByLeader, Indexed, Queues};
+use kafka_lite::random::Random;
+use mirror_client::creation::TopicSettings;
+use mirror_client::indexed::{ByLeader, Indexed, Queues};
+use mirror_client::{CloseCause, ConnectionId, Link};
+use mirror_policy::limits::{
+    KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WIDE_KEY_LANES_MAX, WRITE_PAUSE,
+};
+use mirror_policy::pace::Pace;
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_policy::warnings::{Kind, Limit};
+use mirror_state::SourceKey;
+use mirror_state::progress::{LaneKey, Progress, Share, StateKey, Usage};
+
 use crate::lane::Lane;
-use crate::limits::{KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WIDE_KEY_LANES_MAX, WRITE_PAUSE};
-use crate::link::creation::TopicSettings;
-use crate::link::{Link, Purpose};
 use crate::options::{Options, PartitionMapping};
-use crate::output::{CloseCause, ConnectionId, Output, SourceKey, WriteId};
-use crate::pace::Pace;
-use crate::progress::{LaneKey, Progress, StateKey};
-use crate::random::Random;
-use crate::schedule::{Gate, Schedule, Share, Usage};
+use crate::output::{Output, WriteId};
+use crate::purpose::Purpose;
+use crate::schedule::{Gate, Schedule};
 use crate::status::Counters;
 use crate::tail::ScanBudget;
-use crate::time::Now;
-use crate::warnings::{Kind, Limit};
 
 mod answers;
 mod build;
@@ -60,13 +83,12 @@ mod verification;
 mod waking;
 
 pub use expiry_checks::Expired;
-pub use group::{ReadId, StoredPosition};
+pub use group::ReadId;
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
 pub use keys::Misplaced;
 pub use start::SourceStart;
 use unplaced::Unplaced;
-pub(crate) use verification::configs_request;
 pub use verification::{Download, Polled};
 use waking::Fact;
 
@@ -79,7 +101,7 @@ use waking::Fact;
 pub struct Mirror {
     options: Options,
     random: Random,
-    link: Link,
+    link: Link<Purpose>,
     lanes: Indexed<LaneKey, Lane>,
     /// Sources whose number of lanes is not known yet.
     unplaced: BTreeMap<SourceKey, Unplaced>,
@@ -176,19 +198,19 @@ impl Mirror {
             group: group::Group::default(),
             copy_search: copy_search::CopySearch::default(),
             options,
-            lanes: Indexed::new(),
+            lanes: Indexed::default(),
             unplaced: BTreeMap::new(),
             due: BTreeSet::new(),
             unplaced_due: BTreeSet::new(),
             unplaced_filled: BTreeSet::new(),
             unplaced_retry_at: None,
-            blocked: Queues::new(),
+            blocked: Queues::default(),
             unblocked: 0,
             refusals: refused::Refusals::default(),
-            ready: ByLeader::new(),
+            ready: ByLeader::default(),
             reads: 0,
             draft_generation: 0,
-            crowded: Queues::new(),
+            crowded: Queues::default(),
             outputs: VecDeque::new(),
             counters: Counters::default(),
             deleted_records: 0,
@@ -247,7 +269,7 @@ impl Mirror {
     /// A source partition is led by this node and belongs to this mirror. To be given only while
     /// [`Mirror::has_room`].
     pub fn handle_source(&mut self, now: &Now, key: SourceKey, mut start: SourceStart) {
-        for id in self.link.awaiting(key) {
+        for id in self.link.awaiting(|purpose| purpose.concerns(key)) {
             let lost = self.link.close(now, &mut self.random, id, "new leadership");
             self.handle_lost(lost);
         }
@@ -530,7 +552,7 @@ impl Mirror {
     }
 
     /// Uses the credentials of `login` for all later authentication.
-    pub fn replace_credentials(&mut self, login: &crate::Login) {
+    pub fn replace_credentials(&mut self, login: &mirror_client::Login) {
         self.link.replace_credentials(login);
     }
 
@@ -599,7 +621,7 @@ impl Mirror {
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs
             .pop_front()
-            .or_else(|| self.link.outputs.pop_front())
+            .or_else(|| self.link.outputs.pop_front().map(Output::Link))
     }
 
     /// When [`Mirror::handle_timeout`] is due, in monotonic time.
@@ -785,14 +807,7 @@ impl Mirror {
                         lane.enter_placing();
                     }
                 }
-                Purpose::Versions(_)
-                | Purpose::Handshake
-                | Purpose::Token
-                | Purpose::Identity
-                | Purpose::Metadata
-                | Purpose::CreateTopics
-                | Purpose::Codec(_)
-                | Purpose::Downlink(_) => {}
+                Purpose::Codec(_) => {}
             }
         }
         self.wake_all();

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use kafka_lite::partitioner::murmur2;
 use kafka_lite::record_batch::Compression;
-use kafka_lite::sasl::Credentials;
-
-use crate::limits;
-use crate::naming::SiteSpelling;
-use crate::origin::Site;
-use crate::output::Address;
-use crate::progress::WriterId;
+use mirror_client::{Address, Login};
+use mirror_policy::limits;
+use mirror_policy::topic_names::TargetName;
+use mirror_state::SiteSpelling;
+use mirror_state::origin::Site;
+use mirror_state::progress::WriterId;
 
 /// What the operator chose for one mirror, checked by the daemon's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +37,7 @@ pub struct Options {
     /// A source with one lane changes to the `key` mapping, if that is configured.
     pub rekeys: bool,
     /// `None` forwards schema ids unchanged.
-    pub schemas: Option<crate::schemas::SchemaOptions>,
+    pub schemas: Option<mirror_state::schemas::SchemaOptions>,
     /// Codec on the link.
     pub compression: Compression,
     /// Bytes of records in one batch before compression.
@@ -110,15 +109,6 @@ impl Options {
     }
 }
 
-/// How a mirror logs in.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login {
-    /// Who it is.
-    pub credentials: Credentials,
-    /// Random bytes from which the nonces of its exchanges come.
-    pub nonce_key: [u8; 32],
-}
-
 /// Which target partition a record goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartitionMapping {
@@ -146,105 +136,4 @@ pub fn sticky_partition(site: &str, source: i32, source_count: i32, target_count
     partition
         .and_then(|partition| i32::try_from(partition).ok())
         .unwrap_or(0)
-}
-
-/// A pattern for the name of target topics: text with `{topic}` and `{site}` in it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TargetName {
-    pattern: String,
-}
-
-impl Default for TargetName {
-    fn default() -> Self {
-        Self {
-            pattern: "{topic}".to_owned(),
-        }
-    }
-}
-
-impl TargetName {
-    /// Takes a pattern.
-    ///
-    /// # Errors
-    /// What is wrong with it, for the operator.
-    pub fn new(pattern: &str) -> Result<Self, String> {
-        let rest = pattern.replace("{topic}", "").replace("{site}", "");
-        let is_legal = |character: char| {
-            character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
-        };
-        if let Some(bad) = rest.chars().find(|character| !is_legal(*character)) {
-            return Err(format!(
-                "`{bad}` cannot be in a topic name; known are {{topic}} and {{site}}"
-            ));
-        }
-        if pattern.is_empty() {
-            return Err("a pattern such as {topic} or {site}.{topic} is expected".to_owned());
-        }
-        Ok(Self {
-            pattern: pattern.to_owned(),
-        })
-    }
-
-    /// The target topic of a source topic; characters of the site that no topic may have become
-    /// `_`.
-    #[must_use]
-    pub fn of(&self, site: &str, topic: &str) -> String {
-        self.pattern
-            .replace("{site}", &Self::legal(site))
-            .replace("{topic}", topic)
-    }
-
-    /// The source topic behind a target topic; `None` if this pattern gives no such name. Only
-    /// where [`TargetName::is_reversible`].
-    #[must_use]
-    pub fn source_of<'a>(&self, site: &str, target: &'a str) -> Option<&'a str> {
-        let pattern = self.pattern.replace("{site}", &Self::legal(site));
-        let (before, after) = pattern.split_once("{topic}")?;
-        let topic = target.strip_prefix(before)?.strip_suffix(after)?;
-        (!topic.is_empty()).then_some(topic)
-    }
-
-    /// The pattern as it was configured.
-    #[must_use]
-    pub fn pattern(&self) -> &str {
-        &self.pattern
-    }
-
-    /// Whether each site has targets of its own.
-    #[must_use]
-    pub fn has_site(&self) -> bool {
-        self.pattern.contains("{site}")
-    }
-
-    /// Whether a target topic tells its source topic.
-    #[must_use]
-    pub fn is_reversible(&self) -> bool {
-        self.pattern.matches("{topic}").count() == 1
-    }
-
-    /// A site as it stands in names of topics.
-    #[must_use]
-    pub fn legal(site: &str) -> String {
-        let legal = |character: char| {
-            let is_legal =
-                character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-');
-            if is_legal { character } else { '_' }
-        };
-        site.chars().map(legal).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::TargetName;
-
-    #[test]
-    fn patterns_name_topics_and_bad_ones_are_refused() {
-        let name = |pattern: &str| TargetName::new(pattern).map(|name| name.of("plant 7", "t"));
-        assert_eq!(name("{topic}").as_deref(), Ok("t"));
-        assert_eq!(name("{site}.{topic}").as_deref(), Ok("plant_7.t"));
-        assert_eq!(name("all").as_deref(), Ok("all"));
-        assert!(name("{tpoic}").unwrap_err().contains("`{`"));
-        assert!(name("a b").is_err() && name("").is_err());
-    }
 }

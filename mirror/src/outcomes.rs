@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::output::SourceKey;
+use mirror_state::SourceKey;
 
 /// What became of a range of offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

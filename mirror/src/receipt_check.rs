@@ -17,14 +17,13 @@ use kafka_lite::api::describe_producers::DescribeProducersResponse;
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
-
-use crate::fetched::{is_lost, is_withheld, visit_records, withheld_pause};
-use crate::limits::{
+use mirror_client::ConnectionId;
+use mirror_client::fetched::{is_lost, is_withheld, visit_records, withheld_pause};
+use mirror_policy::limits::{
     DECISIVE_EMPTY_FETCHES_MAX, EMPTY_FETCHES_MAX, LOSS_SEARCH_BYTES, RECEIPT_FETCHES_FAILED_MAX,
 };
-use crate::output::ConnectionId;
-use crate::progress::{Progress, Receipt, Receipts, Target};
-use crate::sequence;
+use mirror_policy::{planted, sequence};
+use mirror_state::progress::{Progress, Receipt, Receipts, Target};
 
 /// The next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::Offset;
-use serde::{Deserialize, Serialize};
+use mirror_policy::rate::Rate;
+use mirror_policy::time::Now;
+use mirror_state::progress::{Share, Usage};
 
 use crate::link_pool::LinkPool;
 use crate::options::Options;
-use crate::rate::Rate;
-use crate::time::Now;
 
 /// Binary logarithm of the parts of the month's bytes of which a crash may forget one.
 const USAGE_STEP_SHIFT: u32 = 8;
@@ -36,26 +36,6 @@ const USAGE_DELAY: Duration = Duration::from_secs(60);
 
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
-
-/// Bytes of the present month.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
-    /// Months since 1970 (UTC); `None` before a synchronised clock was seen.
-    pub month: Option<i64>,
-    /// Bytes sent and received in it.
-    pub bytes: u64,
-}
-
-/// What the other shards of a cluster use of a mirror's link.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
-    /// Their bytes in the latest month that any of them knows.
-    pub others: Usage,
-    /// How many of them run.
-    pub other_writers: u64,
-    /// How many of them have records to send.
-    pub other_senders: u64,
-}
 
 /// What keeps bytes from leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -288,11 +268,13 @@ fn month_of(wall_ms: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use mirror_policy::time::Now;
+    use mirror_state::origin::Site;
+
     use super::{Arc, Gate, LinkPool, Schedule, Share, Usage, month_of};
     use crate::options::Options;
-    use crate::origin::Site;
-    use crate::time::Now;
-    use std::time::Duration;
 
     const DAY_MS: i64 = 86_400_000;
 

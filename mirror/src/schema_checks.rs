@@ -33,7 +33,7 @@ pub const BACKLOG_READ_BYTES: usize = 32 << 10;
 #[must_use]
 pub fn end_of(pieces: &[impl AsRef<[u8]>]) -> i64 {
     let mut end = 0;
-    crate::schemas::visit(pieces, |record| end = record.offset + 1);
+    mirror_state::schemas::visit(pieces, |record| end = record.offset + 1);
     end
 }
 

@@ -5,10 +5,10 @@
 //!                   2. each record belongs to one lane.
 
 use kafka_lite::record_batch::{BatchHeader, Record, RecordHeader};
+use mirror_state::dead_letter::{self, Letter, LetterWriter};
+use mirror_state::origin::{is_mirror_header, is_mirrored, origins};
 
 use crate::batching::{Batching, lane_of};
-use crate::dead_letter::{self, Letter, LetterWriter};
-use crate::origin::{is_mirror_header, is_mirrored, origins};
 
 /// Who writes a source partition, as far as it decides what is forwarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,41 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::fault::{FailedStep, Right};
-use crate::progress::LaneKey;
-use crate::warnings::Limit;
-
-/// State of the link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LinkState {
-    /// Nothing to send and nobody to talk to.
-    Idle,
-    /// A broker of the centre answers.
-    Up,
-    /// Nobody could be reached; the next attempt follows.
-    Down,
-    /// The first attempt is under way.
-    Connecting,
-    /// Stopped by the operator.
-    Paused,
-    /// A time window or the monthly cap keeps bytes from leaving.
-    Waiting,
-}
-
-impl LinkState {
-    /// One word for it.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Idle => "idle",
-            Self::Up => "up",
-            Self::Down => "down",
-            Self::Connecting => "connecting",
-            Self::Paused => "paused",
-            Self::Waiting => "waiting",
-        }
-    }
-}
+use mirror_client::LinkState;
+use mirror_policy::fault::{FailedStep, Right};
+use mirror_policy::warnings::Limit;
+use mirror_state::progress::LaneKey;
 
 /// What a mirror counts since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

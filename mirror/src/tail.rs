@@ -23,16 +23,17 @@ use kafka_lite::api::fetch::{FetchResponse, PartitionData};
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
-
-use crate::batching::lane_of;
-use crate::fetched::{is_withheld, withheld_pause};
-use crate::limits::{
+use mirror_client::fetched::{is_withheld, withheld_pause};
+use mirror_client::is_elsewhere;
+use mirror_policy::limits::{
     BACKLOG_SEARCH_BYTES, DECISIVE_EMPTY_FETCHES_MAX, EMPTY_FETCHES_MAX, FETCH_WAIT,
     TAIL_FETCH_BYTES, TAIL_FIRST_FETCH_BYTES,
 };
-use crate::origin::Site;
-use crate::progress::{Intent, LaneKey, Progress, Receipt};
-use crate::sequence;
+use mirror_policy::{planted, sequence};
+use mirror_state::origin::Site;
+use mirror_state::progress::{Intent, LaneKey, Progress, Receipt};
+
+use crate::batching::lane_of;
 
 mod anonymous;
 mod budget;
@@ -468,7 +469,7 @@ impl Tail {
             }
             // A batch in flight may have left under an earlier name of the site.
             let in_flight = || {
-                let origin = crate::origin::origins(record.headers).last()?;
+                let origin = mirror_state::origin::origins(record.headers).last()?;
                 let is_sent =
                     is_own && !self.is_foreign() && origin.offset < progress.next_offset();
                 (is_sent && site.has_written(&origin) && origin.source == lane.source)
@@ -494,7 +495,7 @@ impl Tail {
         progress: &Progress,
         record: &Record<'_>,
     ) -> bool {
-        let origin = crate::origin::origins(record.headers).last();
+        let origin = mirror_state::origin::origins(record.headers).last();
         let Some(offset) = origin
             .filter(|origin| site.has_written(origin) && origin.source == lane.source)
             .map(|origin| origin.offset)
@@ -588,27 +589,5 @@ pub(crate) fn is_forbidden(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::TopicAuthorizationFailed | ErrorCode::ClusterAuthorizationFailed
-    )
-}
-
-/// Whether a request may succeed later, or at another broker.
-pub(crate) fn is_elsewhere(code: ErrorCode) -> bool {
-    matches!(
-        code,
-        ErrorCode::NotLeaderOrFollower
-            | ErrorCode::LeaderNotAvailable
-            | ErrorCode::UnknownTopicOrPartition
-            | ErrorCode::UnknownTopicId
-            | ErrorCode::FencedLeaderEpoch
-            | ErrorCode::UnknownLeaderEpoch
-            | ErrorCode::RequestTimedOut
-            | ErrorCode::BrokerNotAvailable
-            | ErrorCode::ReplicaNotAvailable
-            | ErrorCode::OffsetNotAvailable
-            | ErrorCode::InconsistentTopicId
-            | ErrorCode::NetworkException
-            | ErrorCode::ThrottlingQuotaExceeded
-            | ErrorCode::KafkaStorageError
-            | ErrorCode::UnknownServerError
     )
 }

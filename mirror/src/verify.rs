@@ -7,9 +7,8 @@
 
 use std::ops::Range;
 
+use mirror_state::progress::Receipt;
 use serde::{Deserialize, Serialize};
-
-use crate::progress::Receipt;
 
 mod allowance;
 mod comparison;

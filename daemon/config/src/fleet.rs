@@ -5,7 +5,7 @@ use std::time::Duration;
 use fleet::PublicKey;
 use fleet::limits::KEYS_MAX;
 use mirror::TargetName;
-use mirror::downlink::ORDER_TOPIC;
+use mirror::topic_names::ORDER_TOPIC;
 
 use crate::Config;
 use crate::check::Fault;

@@ -10,7 +10,8 @@ use std::time::Duration;
 use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
 use kafka_lite::record_batch::Compression;
 use kafka_lite::sasl::Mechanism;
-use mirror::downlink::{DownlinkTopics, ORDER_TOPIC, matches};
+use mirror::downlink::DownlinkTopics;
+use mirror::topic_names::{ORDER_TOPIC, matches};
 use mirror::{Address, HeaderFormat, PartitionMapping, TargetName};
 
 use super::downlink::{self, DownlinkConfig};

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kafka_lite::sasl::{Credentials, Mechanism};
-use mirror::options::Login;
+use mirror::Login;
 use runtime::stream::refusal::CLIENT_EXTENSION;
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;

@@ -7,25 +7,24 @@ use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
-
-use crate::limits::{RETRY_PAUSE, THROTTLE_MAX};
+use mirror_policy::limits::{RETRY_PAUSE, THROTTLE_MAX};
 
 /// What a lane or a query reports while [`is_withheld`] holds.
-pub(crate) const WITHHELD: &str =
+pub const WITHHELD: &str =
     "the centre returns no records for a fetch; it may be throttling, or reading tiered storage";
 
 /// Whether a response says nothing about the records at `offset`.
-pub(crate) fn is_withheld(response: &FetchResponse<'_>, offset: i64) -> bool {
+pub fn is_withheld(response: &FetchResponse<'_>, offset: i64) -> bool {
     FetchOutcome::of_single(response, offset) == FetchOutcome::Withheld
 }
 
 /// The pause that a response asks for (KIP-219).
-pub(crate) fn throttle_time(throttle_time_ms: i32) -> Duration {
+pub fn throttle_time(throttle_time_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(throttle_time_ms).unwrap_or(0)).min(THROTTLE_MAX)
 }
 
 /// The pause before a fetch is repeated whose records were withheld `count` times in a row.
-pub(crate) fn withheld_pause(response: &FetchResponse<'_>, count: u32) -> Duration {
+pub fn withheld_pause(response: &FetchResponse<'_>, count: u32) -> Duration {
     let (first, longest) = RETRY_PAUSE;
     let pause = first.saturating_mul(2_u32.saturating_pow(count.saturating_sub(1)));
     (pause.min(longest)).max(throttle_time(response.throttle_time_ms))
@@ -66,16 +65,17 @@ pub fn visit_records(
 }
 
 /// The base offset of the first batch.
-pub(crate) fn first_offset(response: &FetchResponse<'_>) -> Option<i64> {
+pub fn first_offset(response: &FetchResponse<'_>) -> Option<i64> {
     first_header(response).map(|header| header.base_offset)
 }
 
 /// Whether a Sluice centre says that it has lost the fetched offset.
-pub(crate) fn is_lost(response: &FetchResponse<'_>, offset: i64) -> bool {
+pub fn is_lost(response: &FetchResponse<'_>, offset: i64) -> bool {
     first_header(response).is_some_and(|one| one.is_placeholder() && one.base_offset <= offset)
 }
 
-pub(crate) fn first_header(response: &FetchResponse<'_>) -> Option<BatchHeader> {
+/// The header of the first batch.
+pub fn first_header(response: &FetchResponse<'_>) -> Option<BatchHeader> {
     let bytes = response.first_partition()?.records.as_ref()?.contiguous();
     let (view, _) = BatchView::split_first(bytes.as_ref()).ok()??;
     Some(*view.header())

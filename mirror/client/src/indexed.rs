@@ -4,21 +4,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::output::Address;
+use crate::Address;
 
 /// What the index knows of one value.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Summary {
-    pub(crate) timer: Option<Duration>,
-    pub(crate) kept_bytes: usize,
+pub struct Summary {
+    /// When it is due without an input.
+    pub timer: Option<Duration>,
+    /// Bytes of records that it holds in memory.
+    pub kept_bytes: usize,
     /// Facts that are counted. The owner of the map defines them.
-    pub(crate) flags: [bool; 4],
+    pub flags: [bool; 4],
 }
 
 /// A map with the totals and the timers of its values, as of the last [`Indexed::refresh`]. Every
 /// mutable access marks a value as changed.
 #[derive(Debug)]
-pub(crate) struct Indexed<K, V> {
+pub struct Indexed<K, V> {
     entries: BTreeMap<K, (Box<V>, Summary)>,
     changed: Vec<K>,
     timers: BTreeSet<(Duration, K)>,
@@ -26,8 +28,8 @@ pub(crate) struct Indexed<K, V> {
     counts: [usize; 4],
 }
 
-impl<K: Copy + Ord, V> Indexed<K, V> {
-    pub(crate) fn new() -> Self {
+impl<K, V> Default for Indexed<K, V> {
+    fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
             changed: Vec::new(),
@@ -36,53 +38,62 @@ impl<K: Copy + Ord, V> Indexed<K, V> {
             counts: [0; 4],
         }
     }
+}
 
-    pub(crate) fn len(&self) -> usize {
+impl<K: Copy + Ord, V> Indexed<K, V> {
+    /// The number of values.
+    pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether it has no value.
+    pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+    /// The value of a key.
+    pub fn get(&self, key: &K) -> Option<&V> {
         self.entries.get(key).map(|(value, _)| &**value)
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+    /// All keys, ascending.
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.entries.keys()
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> + Clone {
+    /// All values, by ascending keys.
+    pub fn values(&self) -> impl Iterator<Item = &V> + Clone {
         self.entries.values().map(|(value, _)| &**value)
     }
 
-    pub(crate) fn range(&self, keys: RangeInclusive<K>) -> impl Iterator<Item = (&K, &V)> + Clone {
+    /// The entries in a range of keys.
+    pub fn range(&self, keys: RangeInclusive<K>) -> impl Iterator<Item = (&K, &V)> + Clone {
         self.entries
             .range(keys)
             .map(|(key, (value, _))| (key, &**value))
     }
 
-    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+    /// The value of a key, which then counts as changed.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.changed.push(*key);
         self.entries.get_mut(key).map(|(value, _)| &mut **value)
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+    /// All entries, which then count as changed.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.changed.extend(self.entries.keys());
         self.entries
             .iter_mut()
             .map(|(key, (value, _))| (key, &mut **value))
     }
 
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    /// All values, which then count as changed.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.iter_mut().map(|(_, value)| value)
     }
 
-    pub(crate) fn range_mut(
-        &mut self,
-        keys: RangeInclusive<K>,
-    ) -> impl Iterator<Item = (&K, &mut V)> {
+    /// The entries in a range of keys, which then count as changed.
+    pub fn range_mut(&mut self, keys: RangeInclusive<K>) -> impl Iterator<Item = (&K, &mut V)> {
         self.changed
             .extend(self.entries.range(keys.clone()).map(|(key, _)| key));
         self.entries
@@ -90,7 +101,8 @@ impl<K: Copy + Ord, V> Indexed<K, V> {
             .map(|(key, (value, _))| (key, &mut **value))
     }
 
-    pub(crate) fn insert(&mut self, key: K, value: Box<V>) {
+    /// Adds or replaces a value.
+    pub fn insert(&mut self, key: K, value: Box<V>) {
         if let Some((_, replaced)) = self.entries.insert(key, (value, Summary::default())) {
             self.replace(key, replaced, Summary::default());
         }
@@ -98,14 +110,14 @@ impl<K: Copy + Ord, V> Indexed<K, V> {
     }
 
     /// The totals exclude the value at once.
-    pub(crate) fn remove(&mut self, key: &K) -> Option<Box<V>> {
+    pub fn remove(&mut self, key: &K) -> Option<Box<V>> {
         let (value, summary) = self.entries.remove(key)?;
         self.replace(*key, summary, Summary::default());
         Some(value)
     }
 
     /// Summarizes the values that may have changed.
-    pub(crate) fn refresh(&mut self, summarize: impl Fn(&V) -> Summary) {
+    pub fn refresh(&mut self, summarize: impl Fn(&V) -> Summary) {
         while let Some(key) = self.changed.pop() {
             if let Some((value, summary)) = self.entries.get_mut(&key) {
                 let new = summarize(value);
@@ -131,44 +143,48 @@ impl<K: Copy + Ord, V> Indexed<K, V> {
     }
 
     /// The keys whose timers have expired. Their values count as changed.
-    pub(crate) fn expired(&mut self, now: Duration) -> Vec<K> {
+    pub fn expired(&mut self, now: Duration) -> Vec<K> {
         let expired = self.timers.iter().take_while(|(at, _)| *at <= now);
         let keys = Vec::from_iter(expired.map(|(_, key)| *key));
         self.changed.extend(&keys);
         keys
     }
 
-    pub(crate) fn next_timer(&self) -> Option<Duration> {
+    /// The earliest timer of any value.
+    pub fn next_timer(&self) -> Option<Duration> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    pub(crate) fn kept_bytes(&self) -> usize {
+    /// The sum of [`Summary::kept_bytes`].
+    pub fn kept_bytes(&self) -> usize {
         self.kept_bytes
     }
 
     /// How many values have the flag at this index.
-    pub(crate) fn count(&self, flag: usize) -> usize {
+    pub fn count(&self, flag: usize) -> usize {
         self.counts.get(flag).copied().unwrap_or(0)
     }
 }
 
 /// Keys that wait for a resource, in one queue for each resource.
 #[derive(Debug)]
-pub(crate) struct Queues<R, K> {
+pub struct Queues<R, K> {
     queues: BTreeMap<R, VecDeque<K>>,
     queued: BTreeSet<(R, K)>,
 }
 
-impl<R: Copy + Ord, K: Copy + Ord> Queues<R, K> {
-    pub(crate) fn new() -> Self {
+impl<R, K> Default for Queues<R, K> {
+    fn default() -> Self {
         Self {
             queues: BTreeMap::new(),
             queued: BTreeSet::new(),
         }
     }
+}
 
+impl<R: Copy + Ord, K: Copy + Ord> Queues<R, K> {
     /// Returns false if the key is in that queue already.
-    pub(crate) fn push(&mut self, resource: R, key: K) -> bool {
+    pub fn push(&mut self, resource: R, key: K) -> bool {
         let is_new = self.queued.insert((resource, key));
         if is_new {
             self.queues.entry(resource).or_default().push_back(key);
@@ -177,11 +193,12 @@ impl<R: Copy + Ord, K: Copy + Ord> Queues<R, K> {
     }
 
     /// The resources for which some key waits.
-    pub(crate) fn awaited(&self) -> impl Iterator<Item = R> {
+    pub fn awaited(&self) -> impl Iterator<Item = R> {
         self.queues.keys().copied()
     }
 
-    pub(crate) fn pop(&mut self, resource: R) -> Option<K> {
+    /// Takes the key that has waited longest for a resource.
+    pub fn pop(&mut self, resource: R) -> Option<K> {
         let queue = self.queues.get_mut(&resource)?;
         let key = queue.pop_front()?;
         if queue.is_empty() {
@@ -194,15 +211,17 @@ impl<R: Copy + Ord, K: Copy + Ord> Queues<R, K> {
 
 /// Keys by the broker that leads their partition at the centre. No group is empty.
 #[derive(Debug)]
-pub(crate) struct ByLeader<K>(pub(crate) BTreeMap<Address, BTreeSet<K>>);
+pub struct ByLeader<K>(pub BTreeMap<Address, BTreeSet<K>>);
 
-impl<K: Ord> ByLeader<K> {
-    pub(crate) fn new() -> Self {
+impl<K> Default for ByLeader<K> {
+    fn default() -> Self {
         Self(BTreeMap::new())
     }
+}
 
+impl<K: Ord> ByLeader<K> {
     /// Moves a key to the group of `leader`, or removes it.
-    pub(crate) fn set(&mut self, key: K, leader: Option<Address>) {
+    pub fn set(&mut self, key: K, leader: Option<Address>) {
         self.0
             .retain(|_, keys| !(keys.remove(&key) && keys.is_empty()));
         if let Some(leader) = leader {

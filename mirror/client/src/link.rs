@@ -10,39 +10,38 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kafka_lite::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use kafka_lite::api::{ApiKey, RequestMessage, ResponseMessage, decode_body, encode_request};
+use kafka_lite::api::{ApiKey, RequestMessage, encode_request};
+use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::header::decode_response_header;
 use kafka_lite::order::CollectByInsert;
-
-use crate::backoff::Backoff;
-use crate::fault::FailedStep;
-use crate::limits::{
+use kafka_lite::random::Random;
+use mirror_policy::fault::FailedStep;
+use mirror_policy::limits::{
     CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE, REQUESTS_PER_CONNECTION_MAX,
     SLOWEST_LINK_BYTES, SMALL_FETCH_BYTES, SMALL_REQUESTS_PER_CONNECTION_MAX,
 };
-use crate::options::Login;
-use crate::output::{Address, CloseCause, ConnectionId, Output, SourceKey};
-use crate::pace::Passage;
-use crate::progress::LaneKey;
-use crate::random::Random;
-use crate::time::Now;
-use crate::warnings::{Kind, Warnings};
+use mirror_policy::time::Now;
+use mirror_policy::warnings::{Kind, Warnings};
+
+use crate::{Address, CloseCause, ConnectionId, LinkOutput};
 
 mod abandon;
 mod authentication;
-pub(crate) mod creation;
+pub mod creation;
 mod identity;
-mod leadership;
-pub(crate) mod metadata;
+pub mod metadata;
 mod refused;
+mod request;
 mod silence;
 
+pub use authentication::Login;
 use authentication::{Logins, Session};
 use identity::Clusters;
 use metadata::{Metadata, Selection};
+pub use request::{Answer, RequestKind};
+use request::{Pending, Purpose};
 use silence::{Activity, Silence};
 
 /// The name that we give ourselves.
@@ -51,81 +50,12 @@ const CLIENT_ID: &str = kafka_lite::wall_clock::MIRROR_CLIENT_ID;
 /// Version of ApiVersions that is asked first.
 const API_VERSIONS_VERSION: i16 = 3;
 
-/// What a request was for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    Versions(i16),
-    Handshake,
-    Token,
-    /// The cluster id of a new connection.
-    Identity,
-    Metadata,
-    CreateTopics,
-    ProducerId(LaneKey),
-    /// Lanes and the first source offsets of their batches, and what they are on the link.
-    Produce(Vec<(LaneKey, i64)>, Passage),
-    /// An empty Produce request.
-    Probe(LaneKey),
-    /// The gateway's status record.
-    Status,
-    /// DescribeQuorum, for the centre's clock.
-    Clock,
-    /// The retention and the log start of a lane's target, for an expiry on arrival.
-    Retention(LaneKey),
-    LogStart(LaneKey),
-    /// A stored batch of a lane, for its codec.
-    Codec(LaneKey),
-    Describe(LaneKey),
-    ListOffsets(LaneKey),
-    TailFetch(LaneKey),
-    /// A step of a receipt check.
-    Receipt(LaneKey),
-    /// A request of `sluice mirror verify`, by its id.
-    Verify(u64),
-    /// A request about the consumer group with the downlink's positions.
-    Group,
-    /// A step of the search for the records of another copy of the data directory.
-    CopySearch,
-    Downlink(Question),
-}
-
-/// What the downlink asks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
-    /// Where a partition begins or ends.
-    Offset(SourceKey),
-    /// Records of these.
-    Records(Vec<SourceKey>),
-    /// The same, where some are read again. That asks for few bytes, and says nothing of the link.
-    Check(Vec<SourceKey>),
-    /// The `cleanup.policy` of topics.
-    Policies,
-}
-
-/// A request that is not answered.
 #[derive(Debug)]
-struct Pending {
-    correlation_id: i32,
-    api: ApiKey,
-    version: i16,
-    purpose: Purpose,
-    sent_at: Duration,
-}
-
-/// An answer for the lanes.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) purpose: Purpose,
-    pub(crate) version: i16,
-    pub(crate) frame: Bytes,
-}
-
-#[derive(Debug)]
-struct Connection {
+struct Connection<P> {
     address: Address,
     is_ready: bool,
     versions: BTreeMap<i16, (i16, i16)>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<Pending<P>>,
     next_correlation_id: i32,
     deadline: Option<Duration>,
     /// Until then a large request may still be on its way, whatever the deadline says.
@@ -156,38 +86,47 @@ struct Dial {
 
 /// Why a request did not leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SendFault {
+pub enum SendFault {
     /// The connection is not there or has too many requests.
     Busy,
     /// The broker does not know the API.
     Unsupported,
 }
 
-/// All connections of a mirror.
+/// All connections to one cluster. `P` says what a request of the owner is for, and comes back with
+/// the response or when the connection is lost.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub struct Link<P> {
     bootstrap: Vec<Address>,
     next_bootstrap: usize,
-    connections: BTreeMap<ConnectionId, Connection>,
+    connections: BTreeMap<ConnectionId, Connection<P>>,
     dials: BTreeMap<Address, Dial>,
     next_connection: u64,
     logins: Option<Logins>,
     silence: Silence,
-    pub(crate) clusters: Clusters,
-    pub(crate) metadata: Metadata,
-    pub(crate) outputs: VecDeque<Output>,
-    pub(crate) warnings: Warnings,
-    pub(crate) sent_bytes: u64,
-    pub(crate) received_bytes: u64,
-    pub(crate) connects: u64,
+    /// The cluster ids that a broker's is compared with.
+    pub clusters: Clusters,
+    /// The centre's brokers and topics.
+    pub metadata: Metadata,
+    /// What is to be done with the sockets, oldest first.
+    pub outputs: VecDeque<LinkOutput>,
+    /// Warnings of the link and of its owner.
+    pub warnings: Warnings,
+    /// Bytes of all requests.
+    pub sent_bytes: u64,
+    /// Bytes of all responses.
+    pub received_bytes: u64,
+    /// Connections that have become ready.
+    pub connects: u64,
     /// What is wrong; nothing once a broker has answered a question again.
-    pub(crate) last_fault: Option<String>,
+    pub last_fault: Option<String>,
     /// The step of that fault, if the centre was reached.
-    pub(crate) failed_step: Option<FailedStep>,
+    pub failed_step: Option<FailedStep>,
 }
 
-impl Link {
-    pub(crate) fn new(
+impl<P> Link<P> {
+    /// A link without connections.
+    pub fn new(
         bootstrap: Vec<Address>,
         own_cluster_id: &str,
         creates_topics: bool,
@@ -214,7 +153,7 @@ impl Link {
     }
 
     /// A link that looks for topics and waits for records for as long as `patience`.
-    pub(crate) fn for_downlink(
+    pub fn for_downlink(
         bootstrap: Vec<Address>,
         own_cluster_id: &str,
         login: Option<Login>,
@@ -229,7 +168,7 @@ impl Link {
     }
 
     /// The connection is open; asks for the versions.
-    pub(crate) fn handle_connected(&mut self, now: &Now, id: ConnectionId) {
+    pub fn handle_connected(&mut self, now: &Now, id: ConnectionId) {
         self.ask_versions(now, id, API_VERSIONS_VERSION);
     }
 
@@ -242,14 +181,14 @@ impl Link {
     }
 
     /// The connection is gone; returns what was not answered.
-    pub(crate) fn handle_closed(
+    pub fn handle_closed(
         &mut self,
         now: &Now,
         random: &mut Random,
         id: ConnectionId,
         cause: CloseCause,
         reason: &str,
-    ) -> Vec<Purpose> {
+    ) -> Vec<P> {
         let Some(connection) = self.connections.remove(&id) else {
             return Vec::new();
         };
@@ -284,29 +223,29 @@ impl Link {
         self.last_fault = fault.or_else(|| self.last_fault.take());
         self.metadata.handle_lost_connection(now);
         let pending = connection.pending.into_iter();
-        pending.map(|pending| pending.purpose).collect()
+        pending.filter_map(Pending::into_owner_purpose).collect()
     }
 
     /// A listener with SASL answers ApiVersions, and closes at the next request. A timeout is no
     /// evidence of that.
-    fn lacks_login(&self, now: &Now, closed: &Connection) -> bool {
+    fn lacks_login(&self, now: &Now, closed: &Connection<P>) -> bool {
         let unanswered = closed.pending.front().map(|pending| &pending.purpose);
         self.logins.is_none()
-            && unanswered == Some(&Purpose::Identity)
+            && matches!(unanswered, Some(Purpose::Identity))
             && closed
                 .deadline
                 .is_none_or(|deadline| now.monotonic < deadline)
     }
 
     /// Closes a connection ourselves.
-    pub(crate) fn close(
+    pub fn close(
         &mut self,
         now: &Now,
         random: &mut Random,
         id: ConnectionId,
         reason: &str,
-    ) -> Vec<Purpose> {
-        self.outputs.push_back(Output::Close {
+    ) -> Vec<P> {
+        self.outputs.push_back(LinkOutput::Close {
             connection: id,
             reason: reason.to_owned(),
         });
@@ -314,7 +253,7 @@ impl Link {
     }
 
     /// Bytes of a frame have come that is not whole yet: a large answer on a thin link.
-    pub(crate) fn handle_arriving(&mut self, now: &Now, id: ConnectionId, bytes: u64) {
+    pub fn handle_arriving(&mut self, now: &Now, id: ConnectionId, bytes: u64) {
         self.received_bytes = self.received_bytes.saturating_add(bytes);
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.arrived_bytes = connection.arrived_bytes.saturating_add(bytes);
@@ -324,22 +263,23 @@ impl Link {
     }
 
     /// Bytes of records that a fetch asks a broker for, of `most` where the link carries them.
-    pub(crate) fn fetch_bytes(&self, id: ConnectionId, most: i32) -> i32 {
+    pub fn fetch_bytes(&self, id: ConnectionId, most: i32) -> i32 {
         let connection = self.connections.get(&id);
         let dial = connection.and_then(|one| self.dials.get(&one.address));
         most >> dial.map_or(0, |dial| dial.fetch_halvings)
     }
 
-    /// A frame came (without its length prefix); returns the answer if it is for a lane.
+    /// A frame came (without its length prefix); returns the answer if it is for the owner.
     ///
-    /// Errors: what is wrong with it; the connection must be closed.
-    pub(crate) fn handle_frame(
+    /// # Errors
+    /// What is wrong with it; the connection must be closed.
+    pub fn handle_frame(
         &mut self,
         now: &Now,
         random: &mut Random,
         id: ConnectionId,
         frame: Vec<u8>,
-    ) -> Result<Option<Answer>, String> {
+    ) -> Result<Option<Answer<P>>, String> {
         let Some(answer) = self.match_answer(now, id, frame)? else {
             return Ok(None);
         };
@@ -348,7 +288,7 @@ impl Link {
             self.last_fault = None;
             self.failed_step = None;
         }
-        self.review_refusals(id, &answer.purpose);
+        self.review_refusals(id, answer.purpose.kind());
         match answer.purpose {
             Purpose::Versions(asked) => self.handle_versions(now, id, asked, &answer)?,
             Purpose::Handshake => self.handle_handshake(now, id, &answer.read()?)?,
@@ -368,22 +308,13 @@ impl Link {
                     self.warnings.warn(now, Kind::Settings, &text);
                 }
             }
-            Purpose::ProducerId(_)
-            | Purpose::Produce(..)
-            | Purpose::Probe(_)
-            | Purpose::Status
-            | Purpose::Clock
-            | Purpose::Retention(_)
-            | Purpose::LogStart(_)
-            | Purpose::Codec(_)
-            | Purpose::Describe(_)
-            | Purpose::ListOffsets(_)
-            | Purpose::TailFetch(_)
-            | Purpose::Receipt(_)
-            | Purpose::Verify(_)
-            | Purpose::Group
-            | Purpose::CopySearch
-            | Purpose::Downlink(_) => return Ok(Some(answer)),
+            Purpose::Owner(purpose, _) => {
+                return Ok(Some(Answer {
+                    purpose,
+                    version: answer.version,
+                    frame: answer.frame,
+                }));
+            }
         }
         Ok(None)
     }
@@ -394,7 +325,7 @@ impl Link {
         now: &Now,
         id: ConnectionId,
         frame: Vec<u8>,
-    ) -> Result<Option<Answer>, String> {
+    ) -> Result<Option<Answer<Purpose<P>>>, String> {
         let Some(connection) = self.connections.get_mut(&id) else {
             return Ok(None);
         };
@@ -416,7 +347,7 @@ impl Link {
             connection.are_fetches_small = size <= SMALL_FETCH_BYTES;
         }
         if pending.api == ApiKey::Fetch
-            && !matches!(pending.purpose, Purpose::Downlink(Question::Check(_)))
+            && pending.purpose.kind() != RequestKind::SmallFetch
             && let Some(dial) = self.dials.get_mut(&connection.address)
         {
             dial.fetch_halvings = dial.fetch_halvings.saturating_sub(1);
@@ -442,11 +373,11 @@ impl Link {
         now: &Now,
         id: ConnectionId,
         asked: i16,
-        answer: &Answer,
+        answer: &Answer<Purpose<P>>,
     ) -> Result<(), String> {
         // A broker that does not know the version answers in version 0, whatever was asked.
         let old = Answer {
-            purpose: Purpose::Versions(0),
+            purpose: (),
             version: 0,
             frame: answer.frame.clone(),
         };
@@ -490,7 +421,7 @@ impl Link {
     }
 
     /// Asks for metadata and missing topics as far as they are wanted.
-    pub(crate) fn drive(&mut self, now: &Now, random: &mut Random) {
+    pub fn drive(&mut self, now: &Now, random: &mut Random) {
         self.renew_sessions(now);
         if !self.metadata.is_due(now) {
             return;
@@ -500,10 +431,10 @@ impl Link {
             return;
         };
         let sent = if let Some(request) = self.metadata.next_creation() {
-            self.send(now, id, &request, Purpose::CreateTopics)
+            self.try_put(now, id, &request, Purpose::CreateTopics)
         } else {
             let request = self.metadata.next_question(now);
-            self.send(now, id, &request, Purpose::Metadata)
+            self.try_put(now, id, &request, Purpose::Metadata)
         };
         match sent {
             Ok(()) => self.metadata.handle_asked(),
@@ -517,7 +448,7 @@ impl Link {
     }
 
     /// The ready connection to an address; starts to dial if there is none.
-    pub(crate) fn connection_to(&mut self, now: &Now, address: &Address) -> Option<ConnectionId> {
+    pub fn connection_to(&mut self, now: &Now, address: &Address) -> Option<ConnectionId> {
         let dial = self.dials.entry(address.clone()).or_default();
         if let Some(id) = dial.connection {
             let connection = self.connections.get(&id)?;
@@ -543,7 +474,7 @@ impl Link {
             activity: Activity::default(),
         };
         self.connections.insert(id, connection);
-        self.outputs.push_back(Output::Connect {
+        self.outputs.push_back(LinkOutput::Connect {
             connection: id,
             address: address.clone(),
         });
@@ -551,18 +482,18 @@ impl Link {
     }
 
     /// The ready connection to an address, without dialling.
-    pub(crate) fn ready_connection(&self, address: &Address) -> Option<ConnectionId> {
+    pub fn ready_connection(&self, address: &Address) -> Option<ConnectionId> {
         let id = self.dials.get(address)?.connection?;
         self.connections.get(&id)?.is_ready.then_some(id)
     }
 
     /// Why an address cannot be reached, if it cannot.
-    pub(crate) fn fault_of(&self, address: &Address) -> Option<&str> {
+    pub fn fault_of(&self, address: &Address) -> Option<&str> {
         self.dials.get(address)?.fault.as_deref()
     }
 
     /// Any connection that requests may go to, if possible one without a fetch ahead of them.
-    pub(crate) fn any_ready(&self) -> Option<ConnectionId> {
+    pub fn any_ready(&self) -> Option<ConnectionId> {
         self.connections
             .iter()
             .filter(|(_, connection)| connection.is_ready && connection.room() > 0)
@@ -571,7 +502,7 @@ impl Link {
     }
 
     /// As [`Link::any_ready`]; dials when there is none.
-    pub(crate) fn any_connection(&mut self, now: &Now) -> Option<ConnectionId> {
+    pub fn any_connection(&mut self, now: &Now) -> Option<ConnectionId> {
         let ready = self.any_ready();
         if ready.is_none() {
             self.dial_bootstrap(now);
@@ -604,18 +535,21 @@ impl Link {
     }
 
     /// Whether a request on this connection has no response yet.
-    pub(crate) fn is_busy(&self, id: ConnectionId) -> bool {
+    pub fn is_busy(&self, id: ConnectionId) -> bool {
         let connection = self.connections.get(&id);
         connection.is_some_and(|connection| !connection.pending.is_empty())
     }
 
     /// How many more requests the connection takes.
-    pub(crate) fn room(&self, id: ConnectionId) -> usize {
+    pub fn room(&self, id: ConnectionId) -> usize {
         self.connections.get(&id).map_or(0, Connection::room)
     }
 
     /// The highest version of an API that both sides speak.
-    pub(crate) fn version(&self, id: ConnectionId, api: ApiKey) -> Result<i16, SendFault> {
+    ///
+    /// # Errors
+    /// The connection is gone, or there is no such version.
+    pub fn version(&self, id: ConnectionId, api: ApiKey) -> Result<i16, SendFault> {
         let connection = self.connections.get(&id).ok_or(SendFault::Busy)?;
         let range = connection.versions.get(&api.code());
         let (first, last) = range.copied().ok_or(SendFault::Unsupported)?;
@@ -627,13 +561,41 @@ impl Link {
         Ok(version)
     }
 
-    /// Sends a request in the highest common version.
-    pub(crate) fn send<'a, Q: RequestMessage<'a>>(
+    /// Sends an ordinary request in the highest common version.
+    ///
+    /// # Errors
+    /// Why it did not leave.
+    pub fn send<'a, Q: RequestMessage<'a>>(
         &mut self,
         now: &Now,
         id: ConnectionId,
         request: &Q,
-        purpose: Purpose,
+        purpose: P,
+    ) -> Result<(), SendFault> {
+        self.send_as(now, id, request, purpose, RequestKind::Ordinary)
+    }
+
+    /// As [`Link::send`], for any kind of request.
+    ///
+    /// # Errors
+    /// Why it did not leave.
+    pub fn send_as<'a, Q: RequestMessage<'a>>(
+        &mut self,
+        now: &Now,
+        id: ConnectionId,
+        request: &Q,
+        purpose: P,
+        kind: RequestKind,
+    ) -> Result<(), SendFault> {
+        self.try_put(now, id, request, Purpose::Owner(purpose, kind))
+    }
+
+    fn try_put<'a, Q: RequestMessage<'a>>(
+        &mut self,
+        now: &Now,
+        id: ConnectionId,
+        request: &Q,
+        purpose: Purpose<P>,
     ) -> Result<(), SendFault> {
         if self.room(id) == 0 {
             return Err(SendFault::Busy);
@@ -649,7 +611,7 @@ impl Link {
         id: ConnectionId,
         version: i16,
         request: &Q,
-        purpose: Purpose,
+        purpose: Purpose<P>,
     ) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
@@ -677,14 +639,14 @@ impl Link {
         }
         let size = u64::try_from(frame.byte_count()).unwrap_or(0);
         self.sent_bytes = self.sent_bytes.saturating_add(size);
-        self.outputs.push_back(Output::Send {
+        self.outputs.push_back(LinkOutput::Send {
             connection: id,
             frame,
         });
     }
 
     /// Gives the last request of a connection the time that it takes on the slowest link.
-    pub(crate) fn allow_slow_request(&mut self, now: &Now, id: ConnectionId, bytes: u64) {
+    pub fn allow_slow_request(&mut self, now: &Now, id: ConnectionId, bytes: u64) {
         if let Some(connection) = self.connections.get_mut(&id) {
             let sending = Duration::from_secs(bytes.div_ceil(SLOWEST_LINK_BYTES));
             connection.sending_until = connection.sending_until.max(now.monotonic) + sending;
@@ -692,28 +654,28 @@ impl Link {
     }
 
     /// Whether such a request may still be on its way.
-    pub(crate) fn is_sending(&self, now: &Now) -> bool {
+    pub fn is_sending(&self, now: &Now) -> bool {
         let mut connections = self.connections.values();
         connections.any(|one| one.sending_until > now.monotonic)
     }
 
     /// Every connection.
-    pub(crate) fn ids(&self) -> BTreeSet<ConnectionId> {
+    pub fn ids(&self) -> BTreeSet<ConnectionId> {
         self.connections.keys().copied().collect_by_insert()
     }
 
     /// Whether a broker has said what it speaks.
-    pub(crate) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.connections.values().any(|one| one.is_ready)
     }
 
     /// Whether nobody could be reached the last time.
-    pub(crate) fn is_failing(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         !self.is_up() && self.dials.values().any(|dial| dial.backoff.failures() > 0)
     }
 
     /// When something behind `after` is due without an input.
-    pub(crate) fn poll_timeout(&self, is_wanted: bool, after: Duration) -> Option<Duration> {
+    pub fn poll_timeout(&self, is_wanted: bool, after: Duration) -> Option<Duration> {
         let deadlines = self.connections.values().filter_map(Connection::deadline);
         let dials = self.dials.values().filter(|dial| dial.connection.is_none());
         let dials = dials.map(|dial| dial.not_before).filter(|_| is_wanted);
@@ -726,7 +688,7 @@ impl Link {
     }
 }
 
-impl Connection {
+impl<P> Connection<P> {
     fn deadline(&self) -> Option<Duration> {
         self.deadline.map(|at| at.max(self.sending_until))
     }
@@ -742,17 +704,5 @@ impl Connection {
                 large.min(SMALL_REQUESTS_PER_CONNECTION_MAX.saturating_sub(self.pending.len()))
             }
         }
-    }
-}
-
-impl Answer {
-    /// Decodes it.
-    ///
-    /// Errors: a broker that does not speak Kafka's protocol.
-    pub(crate) fn read<'a, R: ResponseMessage<'a>>(&'a self) -> Result<R, String> {
-        let failed = |error| format!("{}: {error}", R::API.key.name());
-        let (_, body) =
-            decode_response_header(R::API, self.version, &self.frame).map_err(failed)?;
-        decode_body(self.version, body).map_err(failed)
     }
 }

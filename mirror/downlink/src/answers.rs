@@ -7,16 +7,16 @@ use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::{RecordData, Uuid};
+use mirror_client::fetched::WITHHELD;
+use mirror_client::{Answer, ConnectionId};
+use mirror_policy::fault::{Fault, Right};
+use mirror_policy::limits::{EXCHANGE_BYTES, FETCH_PARTITION_BYTES};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 
 use super::inlet::{Inlet, Locating, Phase};
 use super::records::Fetched;
 use super::{Downlink, Question};
-use crate::fault::{Fault, Right};
-use crate::fetched::WITHHELD;
-use crate::limits::{EXCHANGE_BYTES, FETCH_PARTITION_BYTES};
-use crate::link::{Answer, Purpose};
-use crate::output::{ConnectionId, SourceKey};
-use crate::time::Now;
 
 /// The fault of a partition whose fetched bytes cannot be used.
 pub(super) const NO_BATCH: &str = "the Fetch response holds no complete batch";
@@ -27,12 +27,9 @@ impl Downlink {
         &mut self,
         now: &Now,
         id: ConnectionId,
-        answer: &Answer,
+        answer: &Answer<Question>,
     ) -> Result<(), String> {
-        let Purpose::Downlink(question) = &answer.purpose else {
-            return Ok(());
-        };
-        match question {
+        match &answer.purpose {
             Question::Policies => {
                 let response = answer.read().unwrap_or_default();
                 self.policies.handle_response(now, &response);
@@ -111,7 +108,7 @@ impl Downlink {
     fn handle_fetched(
         &mut self,
         now: &Now,
-        answer: &Answer,
+        answer: &Answer<Question>,
         keys: &[SourceKey],
         (response, is_incremental): (&FetchResponse<'_>, bool),
     ) {
@@ -164,7 +161,7 @@ impl Downlink {
     fn take_fetched(
         &mut self,
         now: &Now,
-        answer: &Answer,
+        answer: &Answer<Question>,
         inlet: &mut Inlet,
         found: &PartitionData<'_>,
     ) {

@@ -11,17 +11,18 @@
 use std::collections::VecDeque;
 
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use mirror_policy::limits::HISTORY_RECORDS_MAX;
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
+use mirror_state::origin::stable_hash;
+use mirror_state::progress::Anchor;
 
 use super::Downlink;
 use super::answers::NO_BATCH;
 use super::inlet::{Inlet, Locating, Phase};
 use super::returned::fingerprint;
-use crate::limits::HISTORY_RECORDS_MAX;
-use crate::origin::stable_hash;
-use crate::progress::Anchor;
 use crate::schema_aliases::without_aliases;
-use crate::time::Now;
-use crate::warnings::Kind;
 
 /// What must be cleared up before a partition copies more.
 #[derive(Debug, Default)]
@@ -43,40 +44,38 @@ pub(super) enum Check {
     LocalLoss { records: i64, last: Option<Anchor> },
 }
 
-impl Anchor {
-    fn of(record: &Record<'_>, offset: i64, timestamp: Option<i64>) -> Self {
-        let half = |hash: u64| u32::try_from(hash >> 32 ^ hash & 0xffff_ffff).unwrap_or(0);
-        let timestamp = timestamp.filter(|ms| *ms >= 0);
-        Self {
-            offset,
-            content: half(without_aliases(record, fingerprint)),
-            timestamp: timestamp.map_or(0, |ms| half(stable_hash(&ms.to_be_bytes())).max(1)),
-        }
+fn anchor_of(record: &Record<'_>, offset: i64, timestamp: Option<i64>) -> Anchor {
+    let half = |hash: u64| u32::try_from(hash >> 32 ^ hash & 0xffff_ffff).unwrap_or(0);
+    let timestamp = timestamp.filter(|ms| *ms >= 0);
+    Anchor {
+        offset,
+        content: half(without_aliases(record, fingerprint)),
+        timestamp: timestamp.map_or(0, |ms| half(stable_hash(&ms.to_be_bytes())).max(1)),
     }
+}
 
-    /// Of the original of a local record. A local topic may have replaced its timestamp.
-    pub(super) fn of_copy(record: &Record<'_>, offset: i64, is_append_time: bool) -> Self {
-        Self::of(
-            record,
-            offset,
-            (!is_append_time).then_some(record.timestamp),
-        )
-    }
+/// The anchor of the original of a local record. A local topic may have replaced its timestamp.
+pub(super) fn anchor_of_copy(record: &Record<'_>, offset: i64, is_append_time: bool) -> Anchor {
+    anchor_of(
+        record,
+        offset,
+        (!is_append_time).then_some(record.timestamp),
+    )
+}
 
-    /// Of the last record below `end` in fetched batches, if the last batch there has one.
-    pub(super) fn below(batches: &[u8], end: i64) -> Option<Self> {
-        let below = views(batches).take_while(|view| view.header().base_offset < end);
-        let (view, mut scratch) = (below.last()?, Vec::new());
-        let records = view.records(&DecompressLimits::default(), &mut scratch);
-        let records = records.ok()?.map_while(Result::ok);
-        let last = records.take_while(|record| record.offset < end).last()?;
-        Some(Self::of(&last, last.offset, Some(last.timestamp)))
-    }
+/// The anchor of the last record below `end` in fetched batches, if the last batch there has one.
+pub(super) fn anchor_below(batches: &[u8], end: i64) -> Option<Anchor> {
+    let below = views(batches).take_while(|view| view.header().base_offset < end);
+    let (view, mut scratch) = (below.last()?, Vec::new());
+    let records = view.records(&DecompressLimits::default(), &mut scratch);
+    let records = records.ok()?.map_while(Result::ok);
+    let last = records.take_while(|record| record.offset < end).last()?;
+    Some(anchor_of(&last, last.offset, Some(last.timestamp)))
+}
 
-    fn is_same(self, record: &Record<'_>) -> bool {
-        let timestamp = (self.timestamp != 0).then_some(record.timestamp);
-        self == Self::of(record, record.offset, timestamp)
-    }
+fn is_same(anchor: Anchor, record: &Record<'_>) -> bool {
+    let timestamp = (anchor.timestamp != 0).then_some(record.timestamp);
+    anchor == anchor_of(record, record.offset, timestamp)
 }
 
 /// The whole batches at the start of fetched bytes.
@@ -128,7 +127,7 @@ impl Comparison {
         else {
             return;
         };
-        if !anchor.is_same(record) {
+        if !is_same(*anchor, record) {
             self.mismatch.get_or_insert(record.offset);
         } else if self.mismatch.is_none() || anchor.timestamp != 0 {
             // The record that differed may be left over from an earlier divergence. Equal content

@@ -4,19 +4,22 @@ use bytes::Bytes;
 use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, TimestampType};
+use mirror_client::SendFault;
+use mirror_policy::limits::{DOWNLINK_APPENDS_MAX, EXCHANGE_BYTES};
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
+use mirror_state::SourceKey;
+use mirror_state::dead_letter::dead_letter;
+use mirror_state::origin::{Site, origins};
+use mirror_state::progress::{Found, Identity, StateKey};
 
 use super::answers::NO_BATCH;
+use super::divergence::anchor_of_copy;
 use super::inlet::{Appending, Inlet, Locating, Phase};
 use super::records::{Conversion, Converted, Taken, Taking};
 use super::{Downlink, DownlinkOutput, LocalRead, Start, returned};
-use crate::dead_letter::dead_letter;
-use crate::limits::{DOWNLINK_APPENDS_MAX, EXCHANGE_BYTES};
-use crate::link::{Purpose, Question, SendFault};
-use crate::origin::{Site, origins};
-use crate::output::SourceKey;
-use crate::progress::{Anchor, Found, Identity, StateKey};
-use crate::time::Now;
-use crate::warnings::Kind;
+use crate::question::Question;
 
 /// Timestamps by which ListOffsets asks for the ends of a partition.
 const LATEST: i64 = -1;
@@ -217,11 +220,11 @@ impl Downlink {
                 for record in records {
                     let record = record.map_err(|error| error.to_string())?;
                     let last = origins(record.headers).last();
-                    let is_own = |origin: &crate::Origin<'_>| {
+                    let is_own = |origin: &mirror_state::origin::Origin<'_>| {
                         origin.site == centre.name() && origin.source == source
                     };
                     if let Some(origin) = last.filter(is_own) {
-                        inlet.handle_found(Anchor::of_copy(&record, origin.offset, is_append_time));
+                        inlet.handle_found(anchor_of_copy(&record, origin.offset, is_append_time));
                     }
                 }
             }
@@ -319,7 +322,7 @@ impl Downlink {
             }],
             ..ListOffsetsRequest::default()
         };
-        let purpose = Purpose::Downlink(Question::Offset(inlet.key));
+        let purpose = Question::Offset(inlet.key);
         match self.link.send(now, id, &request, purpose) {
             Ok(()) => inlet.is_asking = true,
             Err(SendFault::Busy) => {

@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use mirror_client::{Address, ConnectionId};
+use mirror_policy::limits::{DOWNLINK_FETCH_BYTES, VERIFY_FETCH_BYTES};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 
 use super::divergence::Check;
 use super::{Downlink, Inlet};
-use crate::limits::{DOWNLINK_FETCH_BYTES, VERIFY_FETCH_BYTES};
-use crate::link::{Purpose, Question};
-use crate::output::{Address, ConnectionId, SourceKey};
-use crate::time::Now;
+use crate::question::Question;
 
 /// Read only what is committed.
 const READ_COMMITTED: i8 = 1;
@@ -166,8 +167,12 @@ impl Downlink {
             ..FetchRequest::default()
         };
         self.sessions.entry(id).or_default().shorten(&mut request);
-        let purpose = Purpose::Downlink(question);
-        if self.link.send(now, id, &request, purpose).is_err() {
+        let kind = question.kind();
+        if self
+            .link
+            .send_as(now, id, &request, question, kind)
+            .is_err()
+        {
             return;
         }
         self.fetching.insert(id, now.monotonic + wait);

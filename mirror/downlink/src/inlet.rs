@@ -6,19 +6,20 @@
 
 use std::time::Duration;
 
+use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::random::Random;
+use mirror_policy::fault::Fault;
+use mirror_policy::limits::{CURSOR_DELAY, RETRY_PAUSE, SPARSE_RECORDS, WRITE_PAUSE};
+use mirror_policy::planted;
+use mirror_policy::refusal::Streak;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Cursor, Identity};
 
 use super::InletStart;
 use super::divergence::Check;
 use super::records::{Fetched, Taken};
-use crate::backoff::Backoff;
-use crate::fault::Fault;
-use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, SPARSE_RECORDS, WRITE_PAUSE};
-use crate::output::SourceKey;
-use crate::progress::{Cursor, Identity};
-use crate::random::Random;
-use crate::refusal::Streak;
-use crate::time::Now;
 
 /// What a partition waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use mirror_policy::limits::DOWNLINK_APPENDS_MAX;
+
 use super::Downlink;
 use super::inlet::{Inlet, Phase};
-use crate::limits::DOWNLINK_APPENDS_MAX;
-use crate::link::{Purpose, Question};
+use crate::question::Question;
 
 impl Downlink {
     /// Asserts the invariants of the downlink and of its partitions:
@@ -21,7 +22,7 @@ impl Downlink {
     pub fn check_invariants(&self) {
         let (mut connections, mut partitions) = (BTreeSet::new(), BTreeSet::new());
         for (connection, purpose) in self.link.unanswered() {
-            if let Purpose::Downlink(Question::Records(keys) | Question::Check(keys)) = purpose {
+            if let Question::Records(keys) | Question::Check(keys) = purpose {
                 assert!(
                     connections.insert(connection) && keys.iter().all(|key| partitions.insert(key)),
                     "[downlink fetches] a second fetch on {connection:?}, of {keys:?}"

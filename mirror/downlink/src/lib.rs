@@ -9,10 +9,11 @@
 //! Invariants        1. a partition has one fetch and one append under way. 2. what is appended
 //!                   comes from offsets that rise. 3. nothing that came from this gateway is
 //!                   brought back. 4. what is kept is bounded: one fetch for each broker, and
-//!                   [`crate::limits::DOWNLINK_APPENDS_MAX`] batches.
+//!                   [`mirror_policy::limits::DOWNLINK_APPENDS_MAX`] batches.
 //! Source            `docs/internals/decisions/downlink.md`; KIP-74, KIP-98, KIP-516.
 //! Reading order     `options`, `inlet`, `records`, then the inputs here, `drive`, `answers`,
 //!                   `divergence`.
+#![forbid(unsafe_code)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,15 +21,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::random::Random;
+use mirror_client::indexed::{ByLeader, Indexed, Queues};
+use mirror_client::metadata::Selection;
+use mirror_client::{CloseCause, ConnectionId, Link, LinkOutput};
+use mirror_policy::refusal::Streak;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Cursor, Found, Identity};
 
-use crate::indexed::{ByLeader, Indexed, Queues};
-use crate::link::metadata::Selection;
-use crate::link::{Link, Purpose, Question};
-use crate::output::{CloseCause, ConnectionId, Output, SourceKey};
-use crate::progress::{Cursor, Found, Identity};
-use crate::random::Random;
-use crate::refusal::Streak;
-use crate::time::Now;
+use crate::question::Question;
 
 mod answers;
 mod divergence;
@@ -38,15 +40,18 @@ mod inlet;
 mod invariants;
 mod options;
 mod policies;
+mod question;
 mod records;
 pub mod repeats;
 mod returned;
+pub mod schema_aliases;
+pub mod schema_fetches;
 mod session;
 mod status;
 mod waking;
 
 use inlet::Inlet;
-pub use options::{DownlinkOptions, DownlinkTopics, ORDER_TOPIC, Start, TopicPatterns, matches};
+pub use options::{DownlinkOptions, DownlinkTopics, Start};
 pub use policies::{CleanupPolicy, Compaction};
 pub use records::{Conversion, Converted};
 pub use returned::{Returned, fingerprints};
@@ -81,8 +86,8 @@ pub struct LocalRead {
 /// What is to be done outside.
 #[derive(Debug)]
 pub enum DownlinkOutput {
-    /// [`Output::Connect`], [`Output::Send`] or [`Output::Close`].
-    Link(Output),
+    /// Open, write to or close a connection.
+    Link(LinkOutput),
     /// Make sure that a local topic has at least so many partitions; then `handle_created`.
     CreateTopic {
         /// Its name.
@@ -150,7 +155,7 @@ pub enum DownlinkOutput {
         /// Its value.
         value: Vec<u8>,
     },
-    /// Make durable what [`crate::ProgressTable::first_found`] says; then `handle_found` with it.
+    /// Make durable what [`mirror_state::progress::ProgressTable::first_found`] says; then `handle_found` with it.
     Find {
         /// Topic at the centre.
         topic: String,
@@ -170,7 +175,7 @@ pub enum DownlinkOutput {
 pub struct Downlink {
     options: DownlinkOptions,
     random: Random,
-    link: Link,
+    link: Link<Question>,
     inlets: Indexed<SourceKey, Inlet>,
     due: BTreeSet<SourceKey>,
     /// Partitions with a request for a connection that is full.
@@ -228,10 +233,10 @@ impl Downlink {
                 options.fetch_wait,
             ),
             options,
-            inlets: Indexed::new(),
-            blocked: Queues::new(),
-            ready: ByLeader::new(),
-            busy: ByLeader::new(),
+            inlets: Indexed::default(),
+            blocked: Queues::default(),
+            ready: ByLeader::default(),
+            busy: ByLeader::default(),
             must_create: true,
             was_open: true,
             is_stopping: false,
@@ -280,7 +285,7 @@ impl Downlink {
             return;
         };
         let topic = topic.to_owned();
-        for id in self.link.awaiting(key) {
+        for id in self.link.awaiting(|question| question.concerns(key)) {
             self.close(now, id, "new leadership");
         }
         if let Some(cursor) = &start.cursor {
@@ -329,7 +334,7 @@ impl Downlink {
                     "failed to create local topic {topic}: {}",
                     code.name()
                 ));
-                let again = now.monotonic + crate::limits::RETRY_PAUSE.1;
+                let again = now.monotonic + mirror_policy::limits::RETRY_PAUSE.1;
                 self.creating.insert(topic.to_owned(), Some(again));
             }
         }
@@ -369,7 +374,7 @@ impl Downlink {
             .link
             .handle_frame(now, &mut self.random, connection, frame);
         let is_offset = matches!(&answer, Ok(Some(one))
-            if matches!(one.purpose, Purpose::Downlink(Question::Offset(_))));
+            if matches!(one.purpose, Question::Offset(_)));
         let handled = match answer {
             Ok(Some(answer)) => self.handle_answer(now, connection, &answer),
             Ok(None) => Ok(()),
@@ -458,7 +463,7 @@ impl Downlink {
     }
 
     /// Uses the credentials of `login` for all later authentication.
-    pub fn replace_credentials(&mut self, login: &crate::Login) {
+    pub fn replace_credentials(&mut self, login: &mirror_client::Login) {
         self.link.replace_credentials(login);
     }
 
@@ -558,15 +563,12 @@ impl Downlink {
     }
 
     /// Requests that will not be answered.
-    fn handle_lost(&mut self, now: &Now, connection: ConnectionId, lost: Vec<Purpose>) {
+    fn handle_lost(&mut self, now: &Now, connection: ConnectionId, lost: Vec<Question>) {
         self.fetching.remove(&connection);
         self.sessions.remove(&connection);
         // The broker may come back with another log.
         self.inlets.values_mut().for_each(Inlet::doubt_centre);
-        for purpose in lost {
-            let Purpose::Downlink(question) = purpose else {
-                continue;
-            };
+        for question in lost {
             let keys = match question {
                 Question::Offset(key) => vec![key],
                 Question::Records(keys) | Question::Check(keys) => keys,

@@ -2,24 +2,11 @@
 
 use std::time::Duration;
 
-use crate::dead_letter::DEAD_LETTER_SUFFIX;
-use crate::limits;
-use crate::naming::SiteSpelling;
-use crate::options::{Login, TargetName};
-use crate::origin::Site;
-use crate::output::Address;
-
-/// Where a schema registry keeps its state. Records of another registry would corrupt it, so no
-/// wildcard matches it.
-const SCHEMAS_TOPIC: &str = "_schemas";
-
-/// What follows a site's name and a dot in the name of its topic of orders. No pattern matches such
-/// a topic, in either direction.
-pub const ORDER_TOPIC: &str = "sluice-orders";
-
-/// Patterns for names of topics, in which `*` stands for any characters.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TopicPatterns(Vec<String>);
+use mirror_client::{Address, Login};
+use mirror_policy::limits;
+use mirror_policy::topic_names::{TargetName, TopicPatterns};
+use mirror_state::SiteSpelling;
+use mirror_state::origin::Site;
 
 /// Which topics of the centre are brought, and what they are called here.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,37 +80,6 @@ impl DownlinkOptions {
     }
 }
 
-impl TopicPatterns {
-    /// Takes patterns as they are.
-    #[must_use]
-    pub fn new(patterns: Vec<String>) -> Self {
-        Self(patterns)
-    }
-
-    /// Whether a name fits one of them and is not that of the dead letters of another that does:
-    /// what the local topic refuses goes there.
-    #[must_use]
-    pub fn matches(&self, name: &str) -> bool {
-        let of = name.strip_suffix(DEAD_LETTER_SUFFIX);
-        self.fits(name) && !of.is_some_and(|of| self.fits(of))
-    }
-
-    fn fits(&self, name: &str) -> bool {
-        self.0.iter().any(|pattern| matches(pattern, name))
-    }
-
-    /// Whether one of them stands for more than one name.
-    #[must_use]
-    pub fn has_wildcard(&self) -> bool {
-        self.0.iter().any(|pattern| pattern.contains('*'))
-    }
-
-    /// The patterns.
-    pub fn iter(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(String::as_str)
-    }
-}
-
 impl DownlinkTopics {
     /// Topics that fit `patterns`, in which `{site}` stands for this gateway, under the names that
     /// `target` gives them.
@@ -138,7 +94,7 @@ impl DownlinkTopics {
             let label = spelling.label(site);
             let named = patterns.iter().map(|one| one.replace("{site}", &label));
             Self {
-                patterns: TopicPatterns(named.collect()),
+                patterns: TopicPatterns::new(named.collect()),
                 target: target.clone(),
                 site: label,
                 plain: None,
@@ -180,64 +136,11 @@ impl DownlinkTopics {
     }
 }
 
-/// Whether a name fits a pattern in which `*` stands for any characters. A pattern that starts
-/// with `.*` can only be meant as a regular expression: there `.*` stands for any characters.
-#[must_use]
-pub fn matches(pattern: &str, name: &str) -> bool {
-    if name == SCHEMAS_TOPIC && !planted!(WildcardMatchesSchemas) {
-        return pattern == name;
-    }
-    if (name.strip_suffix(ORDER_TOPIC)).is_some_and(|site| site.is_empty() || site.ends_with('.')) {
-        return false;
-    }
-    match pattern.starts_with(".*") {
-        true => matches_glob(&pattern.replace(".*", "*"), name),
-        false => matches_glob(pattern, name),
-    }
-}
-
-fn matches_glob(pattern: &str, name: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = name.strip_prefix(first) else {
-        return false;
-    };
-    let mut parts: Vec<&str> = parts.collect();
-    let Some(last) = parts.pop() else {
-        return rest.is_empty();
-    };
-    for part in parts {
-        let Some((_, after)) = rest.split_once(part) else {
-            return false;
-        };
-        rest = after;
-    }
-    rest.ends_with(last)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{DownlinkTopics, matches};
-    use crate::options::TargetName;
+    use mirror_policy::topic_names::TargetName;
 
-    #[test]
-    fn patterns_match_whole_names() {
-        for (pattern, name, fits) in [
-            ("*", "a", true),
-            (".*", "a", true),
-            (".*b.*", "abc", true),
-            ("a.*", "ab", false),
-            ("a*", "ab", true),
-            ("a*", "ba", false),
-            ("a", "ab", false),
-            ("*.t", "x.t", true),
-            ("a*b*c", "a1b2c", true),
-            ("a*b*c", "acb", false),
-            ("ab*ba", "aba", false),
-        ] {
-            assert_eq!(matches(pattern, name), fits, "{pattern} {name}");
-        }
-    }
+    use super::DownlinkTopics;
 
     #[test]
     fn names_lead_both_ways() {

@@ -6,13 +6,11 @@ use std::time::Duration;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResponse, DescribeConfigsResult,
 };
+use mirror_client::{ConnectionId, SendFault, configs_request, is_elsewhere};
+use mirror_policy::time::Now;
 
 use super::Downlink;
-use crate::link::{Purpose, Question, SendFault};
-use crate::mirror::configs_request;
-use crate::output::ConnectionId;
-use crate::tail::is_elsewhere;
-use crate::time::Now;
+use crate::question::Question;
 
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const RETENTION_MS: &str = "retention.ms";
@@ -192,10 +190,7 @@ impl Downlink {
                     .resources;
             request.resources.extend(resources);
         }
-        match self
-            .link
-            .send(now, id, &request, Purpose::Downlink(Question::Policies))
-        {
+        match self.link.send(now, id, &request, Question::Policies) {
             Ok(()) => policies.requested = topics,
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => {

@@ -13,14 +13,24 @@ use bytes::Bytes;
 use kafka_lite::api::fetch::AbortedTransaction;
 use kafka_lite::order::StableSort;
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchError, BatchHeader, BatchOptions, BatchReadError, BatchView,
+    BatchBuilder, BatchError, BatchHeader, BatchOptions, BatchReadError, BatchView, BuildError,
     DecompressLimits, Record, RecordHeader,
 };
+use mirror_state::SourceKey;
+use mirror_state::origin::{GAP_HEADER, ORIGIN_HEADER, OriginWriter, Site, TIMESTAMP_HEADER};
+use mirror_state::progress::Anchor;
+use thiserror::Error;
 
-use crate::batching::BuildFault;
-use crate::origin::{GAP_HEADER, ORIGIN_HEADER, OriginWriter, Site, TIMESTAMP_HEADER};
-use crate::output::SourceKey;
-use crate::progress::Anchor;
+use crate::divergence::anchor_below;
+
+/// Why fetched records cannot be made into a local batch.
+#[derive(Debug, Error)]
+pub(super) enum ConversionFault {
+    #[error("failed to read source records: {0}")]
+    Source(#[from] BatchReadError),
+    #[error("failed to build a batch: {0}")]
+    Target(#[from] BuildError),
+}
 
 /// Type of a control record that ends an aborted transaction; big-endian, behind a version.
 const ABORT_MARKER: [u8; 2] = [0, 0];
@@ -93,7 +103,7 @@ pub struct Conversion {
 #[derive(Debug)]
 pub struct Converted {
     pub(super) conversion: Conversion,
-    pub(super) result: Result<Taken, BuildFault>,
+    pub(super) result: Result<Taken, ConversionFault>,
 }
 
 impl Conversion {
@@ -144,7 +154,7 @@ impl Fetched {
     /// Takes one local batch, or as far as it goes.
     ///
     /// Errors: what the centre sent cannot be read.
-    pub(super) fn take(&mut self, taking: &Taking) -> Result<Taken, BuildFault> {
+    pub(super) fn take(&mut self, taking: &Taking) -> Result<Taken, ConversionFault> {
         let mut building = Building::new(taking);
         let (batches, mut scratch) = (self.rest.clone(), Vec::new());
         while building.has_room {
@@ -166,7 +176,7 @@ impl Fetched {
                 self.rest = bytes.slice(size..);
             }
         }
-        building.taken.anchor = Anchor::below(&batches, building.taken.next_offset);
+        building.taken.anchor = anchor_below(&batches, building.taken.next_offset);
         building.finish()
     }
 
@@ -175,7 +185,7 @@ impl Fetched {
         view: &BatchView<'_>,
         building: &mut Building<'_>,
         scratch: &mut Vec<u8>,
-    ) -> Result<(), BuildFault> {
+    ) -> Result<(), ConversionFault> {
         let header = view.header();
         self.begin_aborted(header.last_offset());
         let producer = header.producer().map_or(-1, |producer| producer.id);
@@ -207,7 +217,7 @@ impl Fetched {
 }
 
 /// Whether a control batch ends a transaction by aborting it.
-fn is_abort(view: &BatchView<'_>, scratch: &mut Vec<u8>) -> Result<bool, BuildFault> {
+fn is_abort(view: &BatchView<'_>, scratch: &mut Vec<u8>) -> Result<bool, ConversionFault> {
     let mut records = view.records(&DecompressLimits::default(), scratch)?;
     let Some(record) = records.next() else {
         return Ok(false);
@@ -251,7 +261,7 @@ impl<'a> Building<'a> {
         view: &BatchView<'_>,
         replies: Option<&BTreeSet<i64>>,
         scratch: &mut Vec<u8>,
-    ) -> Result<(), BuildFault> {
+    ) -> Result<(), ConversionFault> {
         for record in view.records(&DecompressLimits::default(), scratch)? {
             let record = record.map_err(BatchReadError::from)?;
             if record.offset < self.taking.first_offset {
@@ -281,7 +291,7 @@ impl<'a> Building<'a> {
         &mut self,
         record: &Record<'_>,
         header: &BatchHeader,
-    ) -> Result<bool, BuildFault> {
+    ) -> Result<bool, ConversionFault> {
         let size = [record.key, record.value].into_iter().flatten();
         let size = size.map(<[u8]>::len).sum::<usize>() + self.origin.record_overhead_bytes();
         let headers = record.headers;
@@ -311,7 +321,7 @@ impl<'a> Building<'a> {
         &mut self,
         builder: &mut BatchBuilder,
         record: &Record<'_>,
-    ) -> Result<(), BuildFault> {
+    ) -> Result<(), ConversionFault> {
         let taking = self.taking;
         let format = taking.centre.header_format();
         let gap = taking.gap.filter(|_| self.taken.records == 0);
@@ -336,7 +346,7 @@ impl<'a> Building<'a> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Taken, BuildFault> {
+    fn finish(mut self) -> Result<Taken, ConversionFault> {
         if let Some(builder) = self.builder {
             self.taken.batch = builder.finish()?;
         }

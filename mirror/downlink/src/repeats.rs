@@ -12,16 +12,9 @@
 use std::ops::Range;
 
 use kafka_lite::primitive::Uuid;
+use mirror_state::SourceKey;
 
 use super::Downlink;
-use crate::mirror::StoredPosition;
-use crate::output::SourceKey;
-
-/// The header of a record that is stored, but not published to MQTT subscribers.
-pub const REPEAT_HEADER: &[u8] = b"mqtt.repeat";
-
-/// The header that says whether a record has inherited its `mqtt.topic` from a reading.
-pub const INHERITED_HEADER: &[u8] = b"mqtt.inherited";
 
 /// How sure it is that an earlier gateway has had a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +26,7 @@ pub enum Repeat {
 }
 
 impl Repeat {
-    /// The value of [`REPEAT_HEADER`].
+    /// The value of [`mirror_state::origin::REPEAT_HEADER`].
     #[must_use]
     pub const fn header_value(self) -> &'static [u8] {
         match self {
@@ -54,6 +47,15 @@ pub struct Position {
     pub end_offset: i64,
     /// When the partition began to read this cluster in place of another, in ms since 1970.
     pub moved_at_ms: Option<i64>,
+}
+
+/// What the centre keeps for one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredPosition {
+    /// The first offset that the site had not stored.
+    pub next_offset: i64,
+    /// It was committed under this gateway's cluster id.
+    pub is_own: bool,
 }
 
 impl Downlink {

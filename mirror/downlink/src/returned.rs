@@ -11,11 +11,10 @@ use std::collections::BTreeMap;
 
 use kafka_lite::order::StableSort;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
+use mirror_state::SourceKey;
+use mirror_state::origin::{Site, is_mirror_header, is_mirrored, read_text_delivery, stable_hash};
+use mirror_state::schemas::{Ids, ids_of, with_id};
 use serde::{Deserialize, Serialize};
-
-use crate::origin::{Site, is_mirror_header, is_mirrored, read_text_delivery, stable_hash};
-use crate::output::SourceKey;
-use crate::schemas::{Ids, ids_of, with_id};
 
 /// A fetched record that claims to be a copy of a local one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,7 @@
 //! Layout            `docs/formats/schemas.md`.
 
 use kafka_lite::record_batch::{BatchBuilder, BatchView, DecompressLimits, Record};
-
-use crate::schemas::{Binary, Ids, ids_of, with_id};
+use mirror_state::schemas::{Binary, Ids, ids_of, with_id};
 
 /// The first alias. It is above the ids that a Sluice registry derives from the content.
 pub const ALIAS_MIN: i32 = 0x7800_0000;
@@ -74,9 +73,9 @@ pub fn with_aliases(batch: &[u8], aliases: &Ids, binary: &Binary) -> Result<Vec<
 #[cfg(test)]
 mod tests {
     use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+    use mirror_state::schemas::{Binary, Ids, Part, visit};
 
     use super::{ALIAS_COUNT, alias, with_aliases, without_aliases};
-    use crate::schemas::{Binary, Ids, Part, visit};
 
     #[test]
     fn an_alias_replaces_the_id_except_in_binary_data_and_can_be_undone() {

@@ -8,8 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::limits::MISSING_SCHEMAS_MAX;
-use crate::schemas::{Part, ids_of, visit};
+use mirror_policy::limits::MISSING_SCHEMAS_MAX;
+use mirror_state::schemas::{Part, ids_of, visit};
 
 /// An id in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,7 @@
 //! A session only repeats a request. The first repetition opens it, and any change closes it.
 
 use kafka_lite::api::fetch::{FetchRequest, FetchResponse};
-
-use crate::limits::FETCH_SESSION_PARTITIONS_MIN;
+use mirror_policy::limits::FETCH_SESSION_PARTITIONS_MIN;
 
 /// Topic id and name, partition, offset, epoch and size of a partition in a request.
 type Position = ([u8; 16], String, i32, i64, Option<i32>, i32);

@@ -1,9 +1,10 @@
 //! What a downlink says of itself.
 
+use mirror_client::LinkState;
+use mirror_policy::fault::{FailedStep, Right};
+use mirror_state::SourceKey;
+
 use super::{Downlink, Inlet};
-use crate::fault::{FailedStep, Right};
-use crate::output::SourceKey;
-use crate::status::LinkState;
 
 /// What a downlink counts since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

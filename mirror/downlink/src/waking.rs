@@ -1,10 +1,11 @@
 //! Which partitions an input drives, and the stop.
 
+use mirror_client::indexed::{Queues, Summary};
+use mirror_policy::limits::DOWNLINK_APPENDS_MAX;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+
 use super::{Downlink, Inlet};
-use crate::indexed::{Queues, Summary};
-use crate::limits::DOWNLINK_APPENDS_MAX;
-use crate::output::SourceKey;
-use crate::time::Now;
 
 impl Downlink {
     /// Fetches and appends nothing more, and stores the cursors.
@@ -59,7 +60,7 @@ impl Downlink {
     }
 
     pub(super) fn wake_all(&mut self) {
-        (self.blocked, self.must_create) = (Queues::new(), true);
+        (self.blocked, self.must_create) = (Queues::default(), true);
         self.due.extend(self.inlets.keys().copied());
     }
 

@@ -4,6 +4,24 @@
 //! The crate `mirror` re-exports what its users need.
 #![forbid(unsafe_code)]
 
+/// Whether a test has planted the named bug.
+#[cfg(feature = "planted-bugs")]
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident) => {
+        $crate::planted::is_planted($crate::planted::Bug::$bug)
+    };
+}
+
+/// Whether a test has planted the named bug: never, in a build without the feature `planted-bugs`.
+#[cfg(not(feature = "planted-bugs"))]
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident) => {
+        false
+    };
+}
+
 pub mod expiry;
 pub mod fault;
 pub mod handover;
@@ -11,6 +29,8 @@ pub mod interruptions;
 pub mod limits;
 pub mod nat;
 pub mod pace;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 pub mod private_topics;
 pub mod rate;
 pub mod refusal;
@@ -18,3 +38,5 @@ pub mod refused_times;
 pub mod sequence;
 pub mod target_codec;
 pub mod time;
+pub mod topic_names;
+pub mod warnings;

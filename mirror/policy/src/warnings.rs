@@ -76,35 +76,50 @@ impl Limit {
 
 /// What a warning is about. Each kind has a rate limit of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// A failed connection.
     Connection,
+    /// A partition that does not advance.
     Partition,
+    /// The codec of a target.
     Compression,
+    /// A change of the centre's cluster id.
     Cluster,
+    /// Records that the centre has lost.
     CentreLoss,
+    /// A change of a target.
     Destination,
+    /// The configs of a target topic.
     Settings,
+    /// A pattern that matches no topic.
     Pattern,
+    /// Records that were deleted before they were forwarded.
     Gap,
+    /// A log that differs from what was read earlier.
     Diverged,
+    /// Records that have returned to where they came from.
     Loop,
+    /// A warning of the daemon.
     Caller,
+    /// The status record.
     Status,
+    /// A limit that was reached.
     Limit(Limit),
 }
 
 /// The warnings of one link.
 #[derive(Debug, Default)]
-pub(crate) struct Warnings {
+pub struct Warnings {
     /// Per kind: when the interval ends, and the texts reported in it.
     recent: BTreeMap<Kind, (Duration, Vec<String>)>,
     queue: VecDeque<String>,
-    pub(crate) limits_reached: BTreeMap<Limit, u64>,
+    /// How often each limit was reached.
+    pub limits_reached: BTreeMap<Limit, u64>,
 }
 
 impl Warnings {
     /// Reports a text unless the rate limit forbids it.
-    pub(crate) fn warn(&mut self, now: &Now, kind: Kind, text: &str) {
+    pub fn warn(&mut self, now: &Now, kind: Kind, text: &str) {
         let (until, texts) = self.recent.entry(kind).or_default();
         if now.monotonic >= *until {
             *until = now.monotonic + WARNING_INTERVAL;
@@ -117,13 +132,13 @@ impl Warnings {
     }
 
     /// Counts that a limit was reached, and warns of it.
-    pub(crate) fn reach(&mut self, now: &Now, limit: Limit) {
+    pub fn reach(&mut self, now: &Now, limit: Limit) {
         *self.limits_reached.entry(limit).or_default() += 1;
         self.warn(now, Kind::Limit(limit), limit.warning());
     }
 
     /// The next line for the log.
-    pub(crate) fn poll(&mut self) -> Option<String> {
+    pub fn poll(&mut self) -> Option<String> {
         self.queue.pop_front()
     }
 }

@@ -7,12 +7,15 @@ use kafka_lite::record_batch::{
     StreamingBuilder,
 };
 use kafka_lite::wall_clock::{CLOCK_SET_MS, Correction};
+use mirror_policy::limits::{BATCH_READS_MAX, CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
+use mirror_state::origin::{
+    GAP_HEADER, ORIGIN_HEADER, OriginWriter, TIMESTAMP_HEADER, UNVERIFIED_HEADER,
+};
+use mirror_state::schemas::with_id;
 
 use super::{Batching, BuildFault, Built, Timestamps, correction_of};
-use crate::limits::{BATCH_READS_MAX, CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
-use crate::origin::{GAP_HEADER, ORIGIN_HEADER, OriginWriter, TIMESTAMP_HEADER, UNVERIFIED_HEADER};
-use crate::schemas::{Unknown, with_id};
 use crate::selection::{Selected, select};
+use crate::translation::Unknown;
 
 /// A batch is full when less than one in so many of its bytes are free.
 const FREE_SHARE_MIN: usize = 32;

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use kafka_lite::record_batch::Compression;
-
-use crate::limits::{BATCH_EXPANSION_MAX, CODEC_FALLBACK_TIME};
-use crate::refused_times::RefusedTimes;
-use crate::target_codec::TargetCodec;
-use crate::time::Now;
+use mirror_policy::limits::{BATCH_EXPANSION_MAX, CODEC_FALLBACK_TIME};
+use mirror_policy::refused_times::RefusedTimes;
+use mirror_policy::target_codec::TargetCodec;
+use mirror_policy::time::Now;
 
 /// A limit on the records of a batch, which isolates a refused record.
 #[derive(Clone, Copy, Debug)]

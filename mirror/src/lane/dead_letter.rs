@@ -1,10 +1,10 @@
 //! A refused record on its way to the dead-letter topic. Its lane waits until it is stored there.
 
 use bytes::Bytes;
+use mirror_policy::limits::WRITE_PAUSE;
+use mirror_policy::time::Now;
 
 use super::Lane;
-use crate::limits::WRITE_PAUSE;
-use crate::time::Now;
 
 /// A dead letter that is not durable yet.
 #[derive(Debug)]

@@ -10,11 +10,12 @@
 
 use std::ops::Range;
 
+use mirror_policy::limits::DESTINATIONS_MAX;
+use mirror_policy::time::Now;
+use mirror_state::progress::{Destination, Progress, Receipts, Target};
+
 use super::{Batch, Inheritance, Lane};
-use crate::limits::DESTINATIONS_MAX;
 use crate::outcomes::Outcome;
-use crate::progress::{Destination, Progress, Receipts, Target};
-use crate::time::Now;
 
 /// What a change of the destination has done.
 #[derive(Debug)]

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use kafka_lite::random::Random;
+use mirror_policy::limits::{CURSOR_DELAY, RETRY_PAUSE};
+use mirror_policy::time::Now;
+
 use super::Lane;
-use crate::limits::{CURSOR_DELAY, RETRY_PAUSE};
-use crate::random::Random;
-use crate::time::Now;
 
 impl Lane {
     /// The progress to write down now, if it is time.

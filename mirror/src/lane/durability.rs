@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::limits::{CURSOR_DELAY, SPARSE_RECORDS, WRITE_PAUSE};
-use crate::time::Now;
+use mirror_policy::limits::{CURSOR_DELAY, SPARSE_RECORDS, WRITE_PAUSE};
+use mirror_policy::time::Now;
 
 /// The state of a lane's progress, as far as writing it is concerned.
 #[derive(Clone, Copy, Debug)]

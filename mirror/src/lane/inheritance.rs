@@ -12,12 +12,13 @@
 
 use std::ops::Range;
 
+use mirror_policy::time::Now;
+use mirror_policy::{planted, sequence};
+use mirror_state::progress::Intent;
+
 use super::{Lane, Phase};
 use crate::batching::Built;
-use crate::progress::Intent;
-use crate::sequence;
 use crate::tail::Tail;
-use crate::time::Now;
 
 /// What follows for a lane from not knowing its directory's past.
 #[derive(Debug, Default)]

@@ -1,11 +1,11 @@
 //! The invariants of a lane, as assertions. The simulators check them after each input.
 
 use kafka_lite::record_batch::BatchHeader;
+use mirror_policy::limits::IN_FLIGHT_MAX;
+use mirror_policy::sequence;
+use mirror_state::progress::Producer;
 
 use super::{BatchState, Lane};
-use crate::limits::IN_FLIGHT_MAX;
-use crate::progress::Producer;
-use crate::sequence;
 
 /// Sequences whose batches were given up although the centre may have stored them.
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +106,7 @@ impl Lane {
     }
 
     /// Whether a batch waits for a write of its intent that has not been started.
-    pub(crate) fn has_unstarted_write(&self, now: &crate::Now) -> bool {
+    pub(crate) fn has_unstarted_write(&self, now: &mirror_policy::time::Now) -> bool {
         let mut versions = self.batches.iter().map(|batch| batch.version);
         versions.any(|version| !self.durability.is_durable(version))
             && !self.is_writing()

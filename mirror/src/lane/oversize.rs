@@ -8,12 +8,13 @@
 //!                      close also discards the responses to earlier requests (`mirror::send`).
 
 use bytes::Bytes;
-
-use super::{Lane, Phase};
-use crate::limits::{
+use mirror_policy::limits::{
     LARGE_BATCH_BYTES, LOSSES_BEFORE_DEAD_LETTER, LOSSES_BEFORE_PROBE, LOSSES_BEFORE_SPLIT,
 };
-use crate::time::Now;
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+
+use super::{Lane, Phase};
 
 /// The empty Produce request that precedes the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

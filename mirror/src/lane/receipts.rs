@@ -10,13 +10,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use mirror_client::ConnectionId;
+use mirror_policy::limits::RECEIPTS_WRITE_INTERVAL;
+use mirror_policy::target_codec::TargetCodec;
+use mirror_policy::time::Now;
+use mirror_state::progress::{Intent, Receipt, Receipts, Target};
+
 use super::Lane;
-use crate::limits::RECEIPTS_WRITE_INTERVAL;
-use crate::output::ConnectionId;
-use crate::progress::{Intent, Receipt, Receipts, Target};
 use crate::receipt_check::{ReceiptCheck, Truncation};
-use crate::target_codec::TargetCodec;
-use crate::time::Now;
 
 /// What a lane keeps in memory about its receipts.
 #[derive(Debug, Default)]

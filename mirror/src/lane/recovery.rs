@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::partitioner::murmur2;
+use mirror_policy::limits::{FIRST_EPOCHS, REPLICATION_TIME, TAIL_CHECKS_MAX};
+use mirror_policy::time::Now;
+use mirror_policy::{planted, sequence};
+use mirror_state::origin::Site;
+use mirror_state::progress::Producer;
 
 use super::sending::is_old;
 use super::{Batch, BatchState, Lane, Phase};
-use crate::limits::{FIRST_EPOCHS, REPLICATION_TIME, TAIL_CHECKS_MAX};
-use crate::origin::Site;
-use crate::progress::Producer;
-use crate::sequence;
 use crate::tail::Tail;
-use crate::time::Now;
 
 impl Lane {
     /// Looks for target and tail anew.

@@ -4,13 +4,14 @@
 //!                      unknown ones included, makes the partition wait.
 //! Source            Kafka 4.3 `Errors`; KIP-467 (record errors).
 
+use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Compression;
+use mirror_policy::planted;
+use mirror_policy::refusal::Streak;
+use mirror_policy::time::Now;
 
 use super::{BatchState, Lane};
-use crate::backoff::Backoff;
-use crate::refusal::Streak;
-use crate::time::Now;
 
 /// The attempts of a lane since its last acknowledgement.
 #[derive(Debug, Default)]

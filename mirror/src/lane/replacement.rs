@@ -5,12 +5,13 @@
 //!                      producer and first sequence. 2. a transformed batch is alone in flight,
 //!                      because the sequences of later ones would depend on which is stored.
 
+use kafka_lite::random::Random;
+use mirror_policy::sequence;
+use mirror_policy::time::Now;
+use mirror_state::progress::Producer;
+
 use super::Lane;
 use crate::batching::{self, Built};
-use crate::progress::Producer;
-use crate::random::Random;
-use crate::sequence;
-use crate::time::Now;
 
 impl Lane {
     /// Notes whether the read that has just ended went through a transform.

@@ -7,9 +7,11 @@
 //!                      unmarked request may rewind again. 2. retention keeps the range from the
 //!                      request on.
 
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_state::progress::Replay;
+
 use super::{Lane, Phase};
-use crate::progress::Replay;
-use crate::time::Now;
 
 /// A replay, and how much of it is durable.
 #[derive(Debug)]

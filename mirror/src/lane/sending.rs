@@ -4,18 +4,19 @@
 //! Invariants        1. batches are sent in their order, each behind its durable intent. 2. the
 //!                   cursor moves over acknowledged batches from the front on only.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
+use mirror_policy::limits::{IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
+use mirror_policy::time::Now;
+use mirror_policy::{planted, sequence};
+use mirror_state::progress::Intent;
 
 use super::refusal::{Refused, verdict};
 use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
 use crate::batching::Built;
-use crate::limits::{IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
 use crate::outcomes::Outcome;
-use crate::progress::Intent;
-use crate::sequence;
-use crate::time::Now;
-use std::time::Duration;
 
 impl Lane {
     /// The next intent that must be read again before it can be sent.

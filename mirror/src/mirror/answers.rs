@@ -9,18 +9,19 @@ use kafka_lite::api::init_producer_id::InitProducerIdResponse;
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
+use mirror_client::fetched::{WITHHELD, throttle_time};
+use mirror_policy::fault::{Fault, Right};
+use mirror_policy::limits::EXCHANGE_BYTES;
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_policy::warnings::{Kind, Limit};
+use mirror_state::progress::{LaneKey, Producer};
 
 use super::Mirror;
-use crate::fault::{Fault, Right};
-use crate::fetched::{WITHHELD, throttle_time};
 use crate::lane::{Lane, Phase, names_the_record};
-use crate::limits::EXCHANGE_BYTES;
-use crate::link::{Answer, Purpose};
-use crate::progress::{LaneKey, Producer};
+use crate::purpose::{Answer, Purpose};
 use crate::receipt_check::Truncation;
 use crate::tail::{Landed, TailFault, is_forbidden};
-use crate::time::Now;
-use crate::warnings::{Kind, Limit};
 
 impl Mirror {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
@@ -81,13 +82,6 @@ impl Mirror {
             Purpose::CopySearch => self.handle_copy_response(now, answer),
             Purpose::Group => self.handle_group_response(now, answer),
             Purpose::Verify(id) => self.handle_verify_response(now, *id, answer)?,
-            Purpose::Versions(_)
-            | Purpose::Handshake
-            | Purpose::Token
-            | Purpose::Identity
-            | Purpose::Metadata
-            | Purpose::CreateTopics
-            | Purpose::Downlink(_) => {}
         }
         Ok(())
     }

@@ -6,15 +6,15 @@
 //!                   2. a result is used only if the lane would still build the batch in that way.
 
 use bytes::Bytes;
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
+use mirror_state::progress::{Intent, LaneKey};
+use mirror_state::schemas::Binary;
 
 use super::Mirror;
 use crate::batching::{self, Batching, BuildFault, Built, Draft};
 use crate::lane::{Lane, NewBatch, Phase, Reading};
 use crate::output::{Output, ReadKind};
-use crate::progress::{Intent, LaneKey};
-use crate::schemas::Binary;
-use crate::time::Now;
-use crate::warnings::Kind;
 
 impl Mirror {
     /// A read has failed.
@@ -221,7 +221,10 @@ impl Mirror {
             end_offset: built.end_offset,
             records: built.records,
             first_sequence: lane.progress.next_sequence,
-            built_ms: batching.timestamps.applied_to(&built).built_ms(),
+            built_ms: batching
+                .timestamps
+                .applied_to(built.max_timestamp)
+                .built_ms(),
             shift_ms: batching.shift_ms,
             gap_start,
             max_timestamp: built.max_timestamp,

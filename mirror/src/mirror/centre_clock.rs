@@ -18,15 +18,15 @@ use kafka_lite::api::describe_quorum::{
 };
 use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::wall_clock::{CLOCK_TOLERANCE_MS, ClockStatus};
+use mirror_client::{ConnectionId, SendFault};
+use mirror_policy::limits::STATUS_TIME_WAIT;
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
 
 use super::Mirror;
 use crate::lane::{BatchState, Lane};
-use crate::limits::STATUS_TIME_WAIT;
-use crate::link::{Purpose, SendFault};
-use crate::output::ConnectionId;
-use crate::progress::LaneKey;
+use crate::purpose::Purpose;
 use crate::schedule::Gate;
-use crate::time::Now;
 
 /// Time between two readings of the centre's clock. A free-running clock drifts by seconds in it.
 const READ_INTERVAL: Duration = Duration::from_secs(86_400);

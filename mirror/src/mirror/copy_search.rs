@@ -8,14 +8,15 @@
 use std::time::Duration;
 
 use kafka_lite::order::StableSort;
+use mirror_client::SendFault;
+use mirror_client::fetched::{listed_offset, visit_records};
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
 
 use super::Mirror;
 use super::place::EARLIEST;
-use crate::fetched::{listed_offset, visit_records};
-use crate::link::{Answer, Purpose, SendFault};
-use crate::progress::LaneKey;
+use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
-use crate::time::Now;
 
 /// The lanes that are searched: those that have sent the most.
 const LANES_MAX: usize = 4;
@@ -113,7 +114,7 @@ impl Mirror {
         let lane = self.lanes.get(&search.key)?;
         let placed = lane.progress.target.as_ref();
         let partition = placed.map_or(lane.key.source.partition, |target| target.partition);
-        let target = self.link.metadata.target(&lane.target_topic, partition)?;
+        let target = self.find_target(&lane.target_topic, partition)?;
         let leader = self.link.metadata.leader(&lane.target_topic, partition)?;
         let Some(connection) = self.link.connection_to(now, &leader) else {
             return Some(Err(SendFault::Busy));

@@ -3,10 +3,10 @@
 //! Releases up to 0.2.0 stored each shard's count as the progress of a lane of the topic id zero.
 
 use kafka_lite::primitive::Uuid;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Claimed, LaneKey, StateRequest};
 
 use super::Mirror;
-use crate::output::SourceKey;
-use crate::progress::{Claimed, LaneKey, StateRequest};
 
 impl Mirror {
     /// The request whose response goes to [`Mirror::handle_deleted_loaded`].

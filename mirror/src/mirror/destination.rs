@@ -1,12 +1,26 @@
 //! Notices that a lane's destination has changed, and says what follows. The steps are in
 //! `lane::destination`.
 
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
+use mirror_state::progress::Target;
+
 use super::Mirror;
 use crate::lane::{Lane, Switch};
-use crate::time::Now;
-use crate::warnings::Kind;
 
 impl Mirror {
+    /// A partition of the centre, if it exists.
+    pub(super) fn find_target(&self, topic: &str, partition: i32) -> Option<Target> {
+        let info = self.link.metadata.topic(topic)?;
+        info.leaders.get(usize::try_from(partition).ok()?)?;
+        Some(Target {
+            cluster_id: self.link.metadata.cluster_id().to_owned(),
+            topic: topic.to_owned(),
+            topic_id: info.topic_id,
+            partition,
+        })
+    }
+
     /// Follows a change of the centre; returns whether the lane must wait before that.
     pub(super) fn follow_centre(&mut self, now: &Now, lane: &mut Lane) -> bool {
         if !self.link.metadata.is_current() {
@@ -37,7 +51,7 @@ impl Mirror {
             return;
         };
         let is_missing = metadata.is_current()
-            && metadata.lacks_partition(left)
+            && metadata.lacks_partition(&left.topic, left.partition)
             && left.topic == lane.target_topic
             && !self.is_replaced(left);
         if !is_missing || !lane.is_lagging() || lane.awaits_result() {
@@ -49,7 +63,7 @@ impl Mirror {
         let chosen = self.choose_partition(lane, i32::try_from(count).unwrap_or(i32::MAX));
         let Some(target) = chosen
             .ok()
-            .and_then(|index| metadata.target(&left.topic, index))
+            .and_then(|index| self.find_target(&left.topic, index))
         else {
             return;
         };

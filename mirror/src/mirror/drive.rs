@@ -2,16 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use mirror_policy::fault::{Fault, Right};
+use mirror_policy::limits::READS_MAX;
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_policy::warnings::{Kind, Limit};
+use mirror_state::SourceKey;
+use mirror_state::dead_letter::dead_letter;
+use mirror_state::progress::{LaneKey, StateKey};
+
 use super::waking::is_resting;
 use super::{Mirror, SourceStart};
-use crate::dead_letter::dead_letter;
-use crate::fault::{Fault, Right};
 use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
-use crate::limits::READS_MAX;
-use crate::output::{Output, ReadKind, SourceKey};
-use crate::progress::{LaneKey, StateKey};
-use crate::time::Now;
-use crate::warnings::{Kind, Limit};
+use crate::output::{Output, ReadKind};
 
 impl Mirror {
     /// Does everything that can be done now.
@@ -191,12 +194,11 @@ impl Mirror {
         }
         self.leave_missing_partition(now, lane);
         let metadata = &self.link.metadata;
-        let has_shrunk = !matches!(lane.phase, Phase::Placing)
-            && lane
-                .progress
-                .target
-                .as_ref()
-                .is_some_and(|target| metadata.lacks_partition(target));
+        let has_shrunk =
+            !matches!(lane.phase, Phase::Placing)
+                && lane.progress.target.as_ref().is_some_and(|target| {
+                    metadata.lacks_partition(&target.topic, target.partition)
+                });
         if (has_shrunk || metadata.is_unneeded(&lane.target_topic)) && lane.outstanding() == 0 {
             // The target partition does not exist, so no response would move the lane.
             lane.enter_placing();

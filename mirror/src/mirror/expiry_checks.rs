@@ -1,4 +1,4 @@
-//! Notices records that the centre deletes on arrival. The rule is in [`crate::expiry`].
+//! Notices records that the centre deletes on arrival. The rule is in [`mirror_policy::expiry`].
 //!
 //! Each Produce response has the centre's log start, so a busy lane needs no request. A lane that
 //! falls silent asks for it a few times, if its records were old or their time is unconfirmed.
@@ -11,17 +11,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kafka_lite::wall_clock::ClockTag;
+use mirror_client::SendFault;
+use mirror_client::configs_request;
+use mirror_client::fetched::listed_offset;
+use mirror_policy::expiry::{Arrival, Arrivals, CentreTime, OLD_MS, RETENTION_CONFIGS, Retention};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::progress::{LaneKey, Target};
 
 use super::Mirror;
 use super::place::EARLIEST;
-use super::verification::configs_request;
-use crate::expiry::{Arrival, Arrivals, CentreTime, OLD_MS, RETENTION_CONFIGS, Retention};
-use crate::fetched::listed_offset;
-use crate::link::{Answer, Purpose, SendFault};
-use crate::output::SourceKey;
-use crate::progress::{LaneKey, Target};
+use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
-use crate::time::Now;
 
 /// The first and the last pause between the checks of a lane. It doubles, so they span 8 minutes.
 const CHECK_PAUSE: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(256));

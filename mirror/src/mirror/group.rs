@@ -11,17 +11,18 @@ mod requests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use mirror_client::{Address, SendFault};
+use mirror_downlink::repeats::Position;
+use mirror_downlink::repeats::StoredPosition;
+use mirror_policy::time::Now;
 
 use self::requests::Offset;
 use super::Mirror;
-use crate::backoff::Backoff;
-use crate::downlink::repeats::Position;
-use crate::link::{Answer, Purpose, SendFault};
-use crate::output::Address;
+use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
-use crate::time::Now;
 
 /// Kafka forgets an offset a week after its commit, so all are committed again at this interval.
 /// A centre that denies the group is asked as rarely, because each attempt enters its audit log.
@@ -35,15 +36,6 @@ const FAILURES_MAX: u32 = 8;
 
 /// A topic of the centre and a partition of it.
 type PartitionKey = (String, i32);
-
-/// What the centre keeps for one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredPosition {
-    /// The first offset that the site had not stored.
-    pub next_offset: i64,
-    /// It was committed under this gateway's cluster id.
-    pub is_own: bool,
-}
 
 /// Identifies a read of the positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

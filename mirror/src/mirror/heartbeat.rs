@@ -9,17 +9,18 @@
 use std::time::Duration;
 
 use kafka_lite::api::produce::{PartitionProduceData, ProduceResponse, TopicProduceData};
+use kafka_lite::backoff::Backoff;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
+use mirror_client::RequestKind;
+use mirror_policy::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE};
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
 
 use super::Mirror;
 use super::send::produce_request;
-use crate::backoff::Backoff;
-use crate::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE};
-use crate::link::Purpose;
+use crate::purpose::Purpose;
 use crate::schedule::Gate;
-use crate::time::Now;
-use crate::warnings::Kind;
 
 /// The default topic of status records.
 pub const STATUS_TOPIC: &str = "sluice-fleet";
@@ -136,7 +137,10 @@ impl Mirror {
             .push(PartitionProduceData { index, records });
         let request = produce_request(vec![data]);
         let before = self.link.sent_bytes;
-        let sent = self.link.send(now, connection, &request, Purpose::Status);
+        let kind = RequestKind::Records(Duration::ZERO);
+        let sent = self
+            .link
+            .send_as(now, connection, &request, Purpose::Status, kind);
         self.schedule.spend(now, self.link.sent_bytes - before);
         Ok(sent.is_ok())
     }

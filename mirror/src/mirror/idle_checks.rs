@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
-use super::Mirror;
-use super::waking::Fact;
-use crate::lane::Lane;
-use crate::limits::{
+use mirror_policy::limits::{
     IDLE_CHECK_DEBT, IDLE_CHECK_INTERVAL, IDLE_CHECK_MONTH_BYTES, IDLE_CHECK_PATIENCE,
     IDLE_CHECK_SHARE,
 };
-use crate::time::Now;
+use mirror_policy::time::Now;
+
+use super::Mirror;
+use super::waking::Fact;
+use crate::lane::Lane;
 
 const MONTH: Duration = Duration::from_secs(31 * 86_400);
 

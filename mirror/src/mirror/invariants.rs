@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use mirror_policy::limits::READS_MAX;
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
+
 use super::Mirror;
 use crate::lane::Lane;
-use crate::limits::READS_MAX;
-use crate::link::Purpose;
 use crate::output::Output;
-use crate::progress::LaneKey;
-use crate::time::Now;
+use crate::purpose::Purpose;
 
 impl Mirror {
     /// Asserts the invariants of the mirror and of its lanes. Call it before the outputs are taken.

@@ -4,17 +4,17 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchHeader, BatchReadError, BatchView, DecompressLimits, Record};
+use mirror_policy::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_FINGERPRINTS_MAX, VERIFY_RUNS_MAX};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::dead_letter::Letter;
+use mirror_state::origin::{Site, origins};
+use mirror_state::progress::{LaneKey, Progress};
 
 use super::{Mirror, lanes_of};
 use crate::batching::{Batching, lane_of};
-use crate::dead_letter::Letter;
 use crate::lane::Lane;
-use crate::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_FINGERPRINTS_MAX, VERIFY_RUNS_MAX};
-use crate::origin::{Site, origins};
-use crate::output::SourceKey;
-use crate::progress::{LaneKey, Progress};
 use crate::selection::{Selected, select};
-use crate::time::Now;
 use crate::verify::{
     Class, Conclusion, Fingerprint, Fingerprints, LanePlan, Origins, Plan, Response,
 };

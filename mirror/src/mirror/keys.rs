@@ -8,12 +8,13 @@
 
 use std::collections::BTreeMap;
 
+use mirror_policy::limits::{KEY_LANES_MAX, WIDE_KEY_LANES_MAX};
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
+
 use super::{Mirror, SourceStart, lanes_of};
 use crate::lane::Lane;
-use crate::limits::{KEY_LANES_MAX, WIDE_KEY_LANES_MAX};
 use crate::options::PartitionMapping;
-use crate::progress::LaneKey;
-use crate::time::Now;
 
 /// A target whose keys are not where Kafka's producers put them, in spite of `partitions = "key"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,17 +6,18 @@ use kafka_lite::api::describe_producers::{DescribeProducersRequest, TopicRequest
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_lite::api::init_producer_id::InitProducerIdRequest;
 use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use mirror_client::metadata::TopicInfo;
+use mirror_client::{ConnectionId, SendFault};
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
+use mirror_state::SourceKey;
+use mirror_state::progress::Target;
 
 use super::{Mirror, lanes_of};
 use crate::lane::{Lane, Phase};
-use crate::link::metadata::TopicInfo;
-use crate::link::{Purpose, SendFault};
 use crate::options::{PartitionMapping, sticky_partition};
-use crate::output::{ConnectionId, SourceKey};
-use crate::progress::Target;
+use crate::purpose::Purpose;
 use crate::tail::{Landed, Question};
-use crate::time::Now;
-use crate::warnings::Kind;
 
 /// ListOffsets' timestamps for the end and the start of the log.
 pub(super) const LATEST: i64 = -1;

@@ -4,13 +4,15 @@
 //!                   configured or known now. Only its codec, the corrections of the timestamps
 //!                   that the broker has set, and timestamps that the centre refuses may change.
 
+use mirror_policy::limits::BATCH_BYTES_DEFAULT;
+use mirror_policy::time::Now;
+use mirror_state::Timestamps;
+use mirror_state::progress::Intent;
+
 use super::Mirror;
-use crate::batching::{Batching, SizeLimits, Timestamps};
+use crate::batching::{Batching, SizeLimits};
 use crate::lane::Lane;
-use crate::limits::BATCH_BYTES_DEFAULT;
 use crate::options::PartitionMapping;
-use crate::progress::Intent;
-use crate::time::Now;
 
 impl Mirror {
     /// Bytes of a compressed batch. A size above the default must leave memory for the next ones.
@@ -120,14 +122,14 @@ impl Mirror {
 
 #[cfg(test)]
 mod tests {
+    use kafka_lite::primitive::Uuid;
+    use mirror_state::SourceKey;
+    use mirror_state::origin::Site;
+    use mirror_state::progress::{LaneKey, Usage};
+
     use super::{Lane, Mirror, Now};
     use crate::mirror::SourceStart;
     use crate::options::Options;
-    use crate::origin::Site;
-    use crate::output::SourceKey;
-    use crate::progress::LaneKey;
-    use crate::schedule::Usage;
-    use kafka_lite::primitive::Uuid;
 
     #[test]
     fn the_shift_of_the_clock_corrects_only_what_this_process_wrote() {

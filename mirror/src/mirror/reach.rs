@@ -1,7 +1,8 @@
 //! Whether this node reaches the centre: the inputs of [`crate::handover`].
 
+use mirror_policy::time::Now;
+
 use super::Mirror;
-use crate::time::Now;
 
 impl Mirror {
     /// Whether there is something to send, and no connection although one is allowed.

@@ -5,23 +5,24 @@ use std::ops::Range;
 use kafka_lite::api::ApiKey;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
+use mirror_client::fetched::listed_offset;
+use mirror_client::{ConnectionId, SendFault, is_elsewhere};
+use mirror_policy::fault::{Fault, Right};
+use mirror_policy::limits::{FETCH_WAIT, TARGET_ABSENCE_TIME, VERIFY_FETCH_BYTES};
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
+use mirror_state::SourceKey;
+use mirror_state::progress::Target;
 
 use super::place::{EARLIEST, LATEST};
 use super::waking::is_resting;
 use super::{Mirror, lanes_of};
 use crate::batching::lane_of;
-use crate::fault::{Fault, Right};
-use crate::fetched::listed_offset;
 use crate::lane::{Lane, Phase};
-use crate::limits::{FETCH_WAIT, TARGET_ABSENCE_TIME, VERIFY_FETCH_BYTES};
-use crate::link::{Answer, Purpose, SendFault};
-use crate::output::{ConnectionId, SourceKey};
-use crate::progress::Target;
+use crate::purpose::{Answer, Purpose};
 use crate::receipt_check::{Outcome, ReceiptCheck, Step, Truncation};
 use crate::status::resend_command;
-use crate::tail::is_elsewhere;
-use crate::time::Now;
-use crate::warnings::Kind;
 
 /// From this version on, Produce names a topic by its id (KIP-516).
 const PRODUCE_BY_ID_VERSION: i16 = 13;
@@ -123,7 +124,7 @@ impl Mirror {
 
     fn present_target(&self, lane: &Lane) -> Option<Target> {
         let known = lane.progress.target.as_ref()?;
-        self.link.metadata.target(&known.topic, known.partition)
+        self.find_target(&known.topic, known.partition)
     }
 
     fn handle_absent_target(&mut self, now: &Now, lane: &mut Lane) {
@@ -294,13 +295,9 @@ impl Mirror {
         // In a target that has shrunk, several lanes of a source write to one partition.
         let is_by_key = matches!(check.step, Step::Scan(_))
             && !source.is_retry()
-            && self
-                .link
-                .metadata
-                .target(&lane.target_topic, lanes - 1)
-                .is_none();
+            && self.find_target(&lane.target_topic, lanes - 1).is_none();
         let source_offset = |record: &Record<'_>| {
-            let origin = crate::origin::origins(record.headers).last()?;
+            let origin = mirror_state::origin::origins(record.headers).last()?;
             let is_own = self.options.site.has_written(&origin)
                 && origin.source == source
                 && (!is_by_key || lane_of(record.key, &source, lanes) == lane.key.lane);

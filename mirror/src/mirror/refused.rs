@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_lite::error_code::ErrorCode;
-
-use super::Mirror;
-use crate::lane::{Lane, Probe};
-use crate::limits::{
+use mirror_client::is_elsewhere;
+use mirror_policy::limits::{
     EXCHANGE_BYTES, HANDSHAKE_BYTES, PROBE_MISSES_MAX, PROBED_BATCH_BYTES, REFUSAL_GAP,
     REFUSAL_PROBES_MAX, REFUSAL_REST_MIN, REFUSAL_TURN_AGES, REFUSALS_FREE,
 };
-use crate::progress::LaneKey;
-use crate::tail::is_elsewhere;
-use crate::time::Now;
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
+
+use super::Mirror;
+use crate::lane::{Lane, Probe};
 
 /// The refused lanes of a mirror.
 #[derive(Debug, Default)]

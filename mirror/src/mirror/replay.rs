@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+
 use super::{Mirror, lanes_of};
-use crate::output::SourceKey;
-use crate::time::Now;
 
 impl Mirror {
     /// The offsets from `first_offset` on that the log has and that only a replay would send

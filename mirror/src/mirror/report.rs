@@ -1,8 +1,10 @@
 //! The status of a mirror, as the admin API and the metrics show it.
 
+use mirror_client::LinkState;
+
 use super::Mirror;
 use crate::lane::Lane;
-use crate::status::{LaneStatus, LinkState, MirrorStatus, ReplayStatus};
+use crate::status::{LaneStatus, MirrorStatus, ReplayStatus};
 
 impl Mirror {
     /// Everything that an operator may want to know.

@@ -14,16 +14,19 @@ use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduc
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use mirror_client::{Address, ConnectionId, RequestKind, SendFault};
+use mirror_policy::limits::{
+    LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX, REQUEST_LANES_MAX,
+};
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Limit;
+use mirror_state::SourceKey;
+use mirror_state::progress::LaneKey;
 
 use super::Mirror;
 use crate::lane::{Lane, Probe};
-use crate::limits::{LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX, REQUEST_LANES_MAX};
-use crate::link::{Purpose, SendFault};
-use crate::output::{Address, ConnectionId, SourceKey};
-use crate::progress::LaneKey;
+use crate::purpose::Purpose;
 use crate::schedule::Gate;
-use crate::time::Now;
-use crate::warnings::Limit;
 
 /// Above the key of every lane.
 const LAST_KEY: LaneKey = LaneKey {
@@ -104,10 +107,13 @@ impl Mirror {
             topic
         });
         let request = produce_request(topics.collect());
-        match self
-            .link
-            .send(now, connection, &request, Purpose::Probe(lane.key))
-        {
+        match self.link.send_as(
+            now,
+            connection,
+            &request,
+            Purpose::Probe(lane.key),
+            RequestKind::Probe,
+        ) {
             Ok(()) => lane.probe = Probe::Sent,
             Err(SendFault::Busy) => {
                 self.blocked.push(Some(connection), lane.key);
@@ -260,7 +266,9 @@ impl Mirror {
         let purpose = Purpose::Produce(batches.collect(), load);
         let before = self.link.sent_bytes;
         self.link.probe_before(now, connection, bytes);
-        if self.link.send(now, connection, &request, purpose).is_err() {
+        let kind = RequestKind::Records(load.expected_time);
+        let sent = self.link.send_as(now, connection, &request, purpose, kind);
+        if sent.is_err() {
             self.pace.handle_lost(load);
             return false;
         }

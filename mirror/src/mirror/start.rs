@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::progress::{Marks, Progress, Receipts, Replay};
+use mirror_policy::planted;
+use mirror_state::progress::{Marks, Progress, Receipts, Replay};
+
 use crate::selection::SourceKind;
 
 /// A source partition to forward.

@@ -2,9 +2,10 @@
 //!
 //! A stop may be cut short at any point: the successor recovers as after a crash.
 
+use mirror_policy::time::Now;
+
 use super::Mirror;
 use crate::lane::Lane;
-use crate::time::Now;
 
 impl Mirror {
     /// Sends nothing more, and stores the progress as the outstanding responses arrive.

@@ -6,10 +6,11 @@
 //!                   each other's topics without end. 2. what need not go is passed over all the
 //!                   same: the lane waits for nothing.
 
+use mirror_policy::time::Now;
+
 use super::Mirror;
 use crate::batching::Built;
 use crate::lane::{Lane, Reading};
-use crate::time::Now;
 
 impl Mirror {
     /// The target does not exist: looks for a record that goes there.

@@ -1,15 +1,15 @@
-//! Reads a batch back from the centre. The rule is in [`crate::target_codec`].
+//! Reads a batch back from the centre. The rule is in [`mirror_policy::target_codec`].
 
 use kafka_lite::api::fetch::FetchResponse;
+use mirror_client::fetched::first_header;
+use mirror_policy::limits::FETCH_WAIT;
+use mirror_policy::target_codec::BACKLOG_BATCHES_MIN;
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
 
 use super::Mirror;
-use crate::fetched::first_header;
 use crate::lane::Lane;
-use crate::limits::FETCH_WAIT;
-use crate::link::Purpose;
-use crate::progress::LaneKey;
-use crate::target_codec::BACKLOG_BATCHES_MIN;
-use crate::time::Now;
+use crate::purpose::Purpose;
 
 impl Mirror {
     /// Fetches the lane's last acknowledged batch, if its next ones could be large.

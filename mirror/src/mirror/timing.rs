@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kafka_lite::wall_clock::EvidenceWait;
+use mirror_policy::interruptions::Interruptions;
+use mirror_policy::limits::EVIDENCE_POLL_INTERVAL;
+use mirror_policy::refused_times::{RefusedBatch, timestamps_of};
+use mirror_policy::time::Now;
+use mirror_state::Timestamps;
+use mirror_state::progress::LaneKey;
 
 use super::Mirror;
-use crate::batching::{Built, Timestamps};
-use crate::interruptions::Interruptions;
+use crate::batching::Built;
 use crate::lane::Lane;
-use crate::limits::EVIDENCE_POLL_INTERVAL;
-use crate::progress::LaneKey;
-use crate::refused_times::{RefusedBatch, timestamps_of};
-use crate::time::Now;
 
 /// The lanes that wait for a time service or for the centre's clock.
 #[derive(Debug, Default)]

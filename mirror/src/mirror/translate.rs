@@ -7,15 +7,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kafka_lite::backoff::Backoff;
 use kafka_lite::order::CollectByInsert;
+use mirror_policy::limits::{RETRY_PAUSE, SCHEMA_RETRY_PAUSE};
+use mirror_policy::planted;
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
+use mirror_state::schemas::{Binary, Ids, Mapping};
 
 use super::Mirror;
-use crate::backoff::Backoff;
 use crate::lane::{BatchState, Lane};
-use crate::limits::{RETRY_PAUSE, SCHEMA_RETRY_PAUSE};
-use crate::progress::LaneKey;
-use crate::schemas::{Binary, Ids, Mapping, SchemaOutput, Translation, Unknown, Wanted};
-use crate::time::Now;
+use crate::translation::{SchemaOutput, Translation, Unknown, Wanted};
 
 /// What a mirror knows of schemas, and what it has asked.
 #[derive(Debug, Default)]

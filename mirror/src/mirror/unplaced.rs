@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
+use mirror_policy::limits::WRITE_PAUSE;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::progress::{LaneKey, Progress, StateKey};
+
 use super::{Mirror, SourceStart};
-use crate::limits::WRITE_PAUSE;
 use crate::options::PartitionMapping;
-use crate::output::SourceKey;
-use crate::progress::{LaneKey, Progress, StateKey};
-use crate::time::Now;
 
 /// A source partition without lanes.
 #[derive(Debug)]

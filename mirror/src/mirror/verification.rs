@@ -6,25 +6,25 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kafka_lite::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
-};
+use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
+use mirror_client::configs_request;
+use mirror_client::fetched::{WITHHELD, first_offset, listed_offset, visit_records};
+use mirror_client::{SendFault, is_elsewhere};
+use mirror_policy::limits::{
+    FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT,
+};
+use mirror_policy::time::Now;
+use mirror_state::origin::Site;
 
 use super::Mirror;
 use super::place::{EARLIEST, LATEST};
-use crate::fetched::{WITHHELD, first_offset, listed_offset, visit_records};
-use crate::limits::{FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT};
-use crate::link::{Answer, Purpose, SendFault};
-use crate::origin::Site;
+use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
-use crate::tail::is_elsewhere;
-use crate::time::Now;
 use crate::verify::{Origins, Query, Response, Subject};
 
-const TOPIC_RESOURCE: i8 = 2;
 const POLICY: &str = "cleanup.policy";
 
 #[derive(Debug)]
@@ -265,8 +265,8 @@ impl Mirror {
         if entry.query.subject == Subject::Topic {
             return Some(Response::Topic(metadata.cluster_id().to_owned(), count));
         }
-        let Some((target, leader)) = metadata
-            .target(topic, partition)
+        let Some((target, leader)) = self
+            .find_target(topic, partition)
             .zip(metadata.leader(topic, partition))
         else {
             let reason = format!("partition {partition} of {topic} has no leader at the centre");
@@ -376,17 +376,6 @@ impl Mirror {
                 Ok(Response::Pending)
             }
         }
-    }
-}
-
-pub(crate) fn configs_request<'a>(topic: &'a str, keys: &[&'a str]) -> DescribeConfigsRequest<'a> {
-    DescribeConfigsRequest {
-        resources: vec![DescribeConfigsResource {
-            resource_type: TOPIC_RESOURCE,
-            resource_name: topic.into(),
-            configuration_keys: Some(keys.iter().map(|key| (*key).into()).collect()),
-        }],
-        ..DescribeConfigsRequest::default()
     }
 }
 

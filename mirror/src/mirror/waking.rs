@@ -3,14 +3,15 @@
 //! An input drives the lanes that it concerns, and as many queued ones as it has freed resources
 //! for. Only a change of the connections or the metadata drives all of them.
 
+use mirror_client::ConnectionId;
+use mirror_client::indexed::{Queues, Summary};
+use mirror_policy::limits::{LONG_LINGER, STARTS_PER_PRODUCE};
+use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
+
 use super::Mirror;
-use crate::indexed::{Queues, Summary};
 use crate::lane::Lane;
-use crate::limits::{LONG_LINGER, STARTS_PER_PRODUCE};
 use crate::options::Options;
-use crate::output::ConnectionId;
-use crate::progress::LaneKey;
-use crate::time::Now;
 
 /// The facts of which the index counts the lanes.
 #[derive(Clone, Copy)]
@@ -44,7 +45,7 @@ impl Mirror {
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.blocked = Queues::new();
+        self.blocked = Queues::default();
         self.due.extend(self.lanes.keys().copied());
         self.unplaced_due.extend(self.unplaced.keys().copied());
     }

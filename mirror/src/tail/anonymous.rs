@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::progress::Intent;
+use mirror_state::progress::Intent;
 
 /// The records that a scan has seen in the offsets of one intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::limits::{SCAN_BUDGET_BYTES, SCAN_BUDGET_SHARE};
+use mirror_policy::limits::{SCAN_BUDGET_BYTES, SCAN_BUDGET_SHARE};
 
 #[derive(Debug)]
 pub(crate) struct ScanBudget {

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kafka_lite::order::CollectByInsert;
+use mirror_policy::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_PASS_OFFSETS};
+use mirror_state::progress::merge_ranges;
 
 use super::fingerprint::{Copied, Likeness};
 use super::{Class, Conclusion, Fingerprints, LanePlan, Origins, Plan, SourceId};
-use crate::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_PASS_OFFSETS};
-use crate::progress::merge_ranges;
 
 /// The states of an offset.
 const UNSEEN: u8 = 0;

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::record_batch::{BatchHeader, Record, TimestampType};
+use mirror_state::origin::{TIMESTAMP_HEADER, read_timestamp, stable_hash};
 use serde::{Deserialize, Serialize};
 
 use super::{Origins, SourceId};
-use crate::origin::{TIMESTAMP_HEADER, read_timestamp, stable_hash};
 
 /// Bytes of the prefix with a schema id, which the mirror may have translated.
 const SCHEMA_PREFIX_BYTES: usize = 5;

@@ -9,9 +9,6 @@ use kafka_lite::record_batch::{
 
 use crate::origin::{ORIGIN_HEADER, Origin, origins};
 
-/// After the name of a topic: where what the other side refuses goes.
-pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
-
 /// Header of a dead letter that says why it was refused.
 pub const ERROR_HEADER: &[u8] = b"_error";
 
@@ -72,15 +69,16 @@ impl LetterWriter {
 }
 
 /// What the headers of a dead letter say.
-pub(crate) struct Letter<'a> {
-    pub(crate) origin: Origin<'a>,
+pub struct Letter<'a> {
+    /// Where the refused record is stored.
+    pub origin: Origin<'a>,
     /// Mirror and target partition; `None` in those of the downlink and of release 0.1.0.
-    pub(crate) target: Option<(&'a str, i32)>,
+    pub target: Option<(&'a str, i32)>,
 }
 
 impl<'a> Letter<'a> {
     /// `None` for a record that no mirror has put aside.
-    pub(crate) fn of(headers: RecordHeaders<'a>) -> Option<Self> {
+    pub fn of(headers: RecordHeaders<'a>) -> Option<Self> {
         headers.last().filter(|last| last.key == ERROR_HEADER)?;
         let target = headers.filter(|one| one.key == TARGET_HEADER).last();
         let target = target.and_then(|header| {
@@ -93,12 +91,12 @@ impl<'a> Letter<'a> {
 }
 
 /// Whether a transform put the record aside. It then holds what the transform was to remove.
-pub(crate) fn is_of_transform(mut headers: RecordHeaders<'_>) -> bool {
+pub fn is_of_transform(mut headers: RecordHeaders<'_>) -> bool {
     headers.any(|header| header.key == TRANSFORM_HEADER)
 }
 
 /// The headers that a dead letter had when it was first sent.
-pub(crate) fn original_headers(headers: RecordHeaders<'_>) -> Vec<RecordHeader<'_>> {
+pub fn original_headers(headers: RecordHeaders<'_>) -> Vec<RecordHeader<'_>> {
     let mut all: Vec<RecordHeader<'_>> = headers.collect();
     all.pop_if(|last| last.key == ERROR_HEADER);
     all.pop_if(|last| last.key == TARGET_HEADER);
@@ -111,11 +109,7 @@ pub(crate) fn original_headers(headers: RecordHeaders<'_>) -> Vec<RecordHeader<'
 
 /// The records of a batch with headers for the reason and for the mirror and partition that refused
 /// them; `None` if it cannot be read.
-pub(crate) fn dead_letter(
-    batch: &[u8],
-    reason: &str,
-    target: Option<(&str, i32)>,
-) -> Option<Bytes> {
+pub fn dead_letter(batch: &[u8], reason: &str, target: Option<(&str, i32)>) -> Option<Bytes> {
     let target = target.map(|(mirror, partition)| format!("{mirror}/{partition}"));
     let (view, _) = BatchView::split_first(batch).ok()??;
     let mut scratch = Vec::new();

@@ -1,10 +1,10 @@
-//! How a site appears in topic names, and patterns that match less than their author meant.
+//! How a site appears in topic names.
 //!
 //! Invariants        1. two sites with non-ASCII names get different labels, unless their mirrors
 //!                      already ran under release 0.1.0: those keep their topics.
 
-use crate::downlink::matches;
-use crate::options::TargetName;
+use mirror_policy::topic_names::TargetName;
+
 use crate::origin::stable_hash;
 use crate::progress::StateKey;
 
@@ -74,30 +74,9 @@ impl SiteSpelling {
     }
 }
 
-/// A warning for a pattern that matches none of these topics, but would match one as a regular
-/// expression or without regard to case.
-#[must_use]
-pub fn near_miss<'a>(pattern: &str, topics: impl Iterator<Item = &'a str>) -> Option<String> {
-    let loose = pattern.replace(".*", "*").to_ascii_lowercase();
-    let mut missed = None;
-    for topic in topics {
-        if matches(pattern, topic) {
-            return None;
-        }
-        if missed.is_none() && matches(&loose, &topic.to_ascii_lowercase()) {
-            missed = Some(topic);
-        }
-    }
-    Some(format!(
-        "pattern `{pattern}` matches no topic, not even {}: patterns are case-sensitive and not \
-         regular expressions; `*` stands for any characters and `.` for a dot",
-        missed?
-    ))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{SiteSpelling, near_miss};
+    use super::SiteSpelling;
     use crate::progress::StateKey;
 
     #[test]
@@ -133,18 +112,5 @@ mod tests {
                 SiteSpelling::Hashed
             );
         }
-    }
-
-    #[test]
-    fn a_pattern_that_only_nearly_matches_is_reported() {
-        let miss = |pattern, topics: &[&'static str]| near_miss(pattern, topics.iter().copied());
-        assert!(
-            miss("sensors.*", &["sensors_1"])
-                .unwrap()
-                .contains("sensors_1")
-        );
-        assert!(miss("Alarms", &["alarms"]).is_some());
-        assert_eq!(miss("sensors.*", &["sensors_1", "sensors.1"]), None);
-        assert_eq!(miss("sensors.*", &["alarms"]), None);
     }
 }

@@ -8,15 +8,14 @@
 //!                   through which ones it went.
 
 use kafka_lite::record_batch::{BatchHeader, RecordHeader, RecordHeaders};
+use mirror_policy::limits::SITE_BYTES_MAX;
 
-use crate::downlink::repeats::{INHERITED_HEADER, REPEAT_HEADER};
-use crate::limits::SITE_BYTES_MAX;
-use crate::output::SourceKey;
+use crate::SourceKey;
 
 mod format;
 
 pub use format::{HeaderFormat, read_gap, read_timestamp};
-pub(crate) use format::{OriginWriter, read_text_delivery};
+pub use format::{OriginWriter, read_text_delivery};
 
 /// Key of the origin header.
 pub const ORIGIN_HEADER: &[u8] = b"_o";
@@ -30,6 +29,12 @@ pub const UNVERIFIED_HEADER: (&[u8], &[u8]) = (b"_clock", b"unverified");
 /// Key of the gap marker: first missing offset and the end (exclusive). The record
 /// that carries it is the first one behind the gap.
 pub const GAP_HEADER: &[u8] = b"_gap";
+
+/// The header of a record that is stored, but not published to MQTT subscribers.
+pub const REPEAT_HEADER: &[u8] = b"mqtt.repeat";
+
+/// The header that says whether a record has inherited its `mqtt.topic` from a reading.
+pub const INHERITED_HEADER: &[u8] = b"mqtt.inherited";
 
 /// Length of a cluster id that is 16 random bytes in base64.
 const KAFKA_ID_BYTES: usize = 22;
@@ -80,11 +85,13 @@ impl Site {
         }
     }
 
-    pub(crate) const fn header_format(&self) -> HeaderFormat {
+    /// How it writes its headers.
+    pub const fn header_format(&self) -> HeaderFormat {
         self.header_format
     }
 
-    pub(crate) const fn incarnation(&self) -> [u8; 8] {
+    /// Its cluster, as [`incarnation_of`] gives it.
+    pub const fn incarnation(&self) -> [u8; 8] {
         self.incarnation
     }
 
@@ -95,7 +102,7 @@ impl Site {
     }
 
     /// Writes the origin headers for a partition of `topic`.
-    pub(crate) fn origin_writer(&self, topic: &str, source: SourceKey) -> OriginWriter {
+    pub fn origin_writer(&self, topic: &str, source: SourceKey) -> OriginWriter {
         let origin = Origin {
             site: &self.name,
             incarnation: self.incarnation,
@@ -106,7 +113,7 @@ impl Site {
     }
 
     /// The offset of our record with these headers, if the last hop was ours and this partition.
-    pub(crate) fn own_offset(&self, source: &SourceKey, headers: RecordHeaders<'_>) -> Option<i64> {
+    pub fn own_offset(&self, source: &SourceKey, headers: RecordHeaders<'_>) -> Option<i64> {
         let origin = origins(headers).last()?;
         let is_own = origin.site == self.name
             && origin.incarnation == self.incarnation
@@ -115,19 +122,19 @@ impl Site {
     }
 
     /// The first hop of this site among these headers.
-    pub(crate) fn own_origin<'a>(&self, headers: RecordHeaders<'a>) -> Option<Origin<'a>> {
+    pub fn own_origin<'a>(&self, headers: RecordHeaders<'a>) -> Option<Origin<'a>> {
         origins(headers).find(|origin| origin.site == self.name)
     }
 
     /// Whether this gateway wrote the origin header.
-    pub(crate) fn has_written(&self, origin: &Origin<'_>) -> bool {
+    pub fn has_written(&self, origin: &Origin<'_>) -> bool {
         origin.incarnation == self.incarnation
     }
 
     /// Whether a copy with these headers went through this gateway before, or through the centre
     /// with this cluster id: forwarding it would close a loop. Names of sites do not count: on a
     /// way of several gateways two may have the same.
-    pub(crate) fn is_loop(&self, headers: RecordHeaders<'_>, centre: &str) -> bool {
+    pub fn is_loop(&self, headers: RecordHeaders<'_>, centre: &str) -> bool {
         origins(headers).any(|origin| self.has_written(&origin) || origin.is_of(centre))
     }
 }
@@ -135,7 +142,7 @@ impl Site {
 /// Whether another gateway's mirror produced this record, rather than a program that handed on the
 /// headers of a record it had consumed. A mirror is an idempotent producer without transactions,
 /// and puts its origin header last.
-pub(crate) fn is_mirrored(batch: &BatchHeader, headers: RecordHeaders<'_>) -> bool {
+pub fn is_mirrored(batch: &BatchHeader, headers: RecordHeaders<'_>) -> bool {
     let last = headers.last().filter(|header| header.key == ORIGIN_HEADER);
     let origin = last.and_then(|header| Origin::decode(header.value?));
     // Zeros are the downlink's, and it fills no topic that is forwarded.
@@ -144,7 +151,7 @@ pub(crate) fn is_mirrored(batch: &BatchHeader, headers: RecordHeaders<'_>) -> bo
 }
 
 /// Whether a mirror adds this header to records.
-pub(crate) fn is_mirror_header(header: &RecordHeader<'_>) -> bool {
+pub fn is_mirror_header(header: &RecordHeader<'_>) -> bool {
     match header.key {
         ORIGIN_HEADER => header.value.and_then(Origin::decode).is_some(),
         key if key == UNVERIFIED_HEADER.0 => header.value == Some(UNVERIFIED_HEADER.1),
@@ -166,7 +173,7 @@ pub fn incarnation_of(cluster_id: &str) -> [u8; 8] {
 }
 
 /// FNV-1a with 64 bits. Its values are in headers and topic names, so it must never change.
-pub(crate) fn stable_hash(bytes: &[u8]) -> u64 {
+pub fn stable_hash(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
@@ -195,9 +202,10 @@ impl<'a> Origin<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Origin, Site, incarnation_of};
-    use crate::output::SourceKey;
     use kafka_lite::primitive::Uuid;
+
+    use super::{Origin, Site, incarnation_of};
+    use crate::SourceKey;
 
     #[test]
     fn cluster_ids_with_a_common_prefix_are_told_apart() {

@@ -12,9 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Compression;
+use mirror_policy::limits::{IN_FLIGHT_MAX, TOPIC_BYTES_MAX};
 use thiserror::Error;
-
-use crate::limits::{IN_FLIGHT_MAX, TOPIC_BYTES_MAX};
 
 mod cursor;
 mod destination;
@@ -28,7 +27,7 @@ mod replay;
 mod usage;
 
 pub use cursor::{Anchor, Cursor, Identity};
-pub(crate) use destination::Destination;
+pub use destination::Destination;
 pub use found::Found;
 pub use keeper::{
     Admitted, Claimed, Sender, StateKeeper, StateRecord, StateRequest, StateResponse, WriterId,
@@ -37,9 +36,10 @@ use key::{KIND_DOWNLINK, KIND_LANE, KIND_MARKS};
 pub use key::{LaneKey, StateKey};
 pub use marks::Marks;
 pub use positions::Registration;
-pub(crate) use receipts::merge_ranges;
+pub use receipts::merge_ranges;
 pub use receipts::{Receipt, Receipts};
 pub use replay::Replay;
+pub use usage::{Share, Usage};
 
 /// Version of keys and values.
 const VERSION: u8 = 1;
@@ -181,7 +181,7 @@ impl Progress {
 
     /// Forgets what it says about offsets from `end` on, which the source log has lost and may use
     /// for other records. Returns whether there was any.
-    pub(crate) fn truncate(&mut self, end: i64) -> bool {
+    pub fn truncate(&mut self, end: i64) -> bool {
         if self.next_offset() <= end {
             return false;
         }
@@ -202,7 +202,7 @@ impl Progress {
     }
 
     /// The first sequence that the centre has not acknowledged.
-    pub(crate) fn first_open_sequence(&self) -> i32 {
+    pub fn first_open_sequence(&self) -> i32 {
         let first = self.in_flight.front();
         first.map_or(self.next_sequence, |first| first.first_sequence)
     }
@@ -316,7 +316,7 @@ impl Intent {
     /// Sequence of its last record.
     #[must_use]
     pub fn last_sequence(&self) -> i32 {
-        crate::sequence::advance(self.first_sequence, self.records - 1)
+        mirror_policy::sequence::advance(self.first_sequence, self.records - 1)
     }
 
     fn encode(&self, out: &mut Writer) {
@@ -502,10 +502,11 @@ impl Reader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Intent, LaneKey, Producer, Progress, ProgressTable, StateKey, Target};
-    use crate::output::SourceKey;
     use kafka_lite::primitive::Uuid;
     use kafka_lite::record_batch::Compression;
+
+    use super::{Intent, LaneKey, Producer, Progress, ProgressTable, StateKey, Target};
+    use crate::SourceKey;
 
     fn progress() -> Progress {
         let intent = |first_offset: i64, sequence| Intent {

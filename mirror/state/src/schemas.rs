@@ -1,18 +1,12 @@
-//! Schema ids in forwarded records: which local id becomes which id of the centre's registry.
+//! Schema ids in records, and the stored mappings from local ids to those of the centre.
 //!
-//! Invariants        1. a mapping is used only once it is durable, and the first one that is stored
-//!                   for a centre holds while that centre has the schema. So every copy of a record
-//!                   carries the same id, also after a crash or under another leader.
-//!                   2. a record passes unchanged only if the local registry, asked after the
-//!                   record was committed, did not have its id, or its schema cannot read it.
 //! Layout            kind 12 of `docs/formats/mirror-state.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 
-use crate::progress::{StateKey, StateRecord};
+use crate::progress::StateKey;
 
 /// The part of a record that has a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +46,7 @@ impl SchemaOptions {
     pub fn covers(&self, topic: &str) -> bool {
         self.topics
             .iter()
-            .any(|pattern| crate::downlink::matches(pattern, topic))
+            .any(|pattern| mirror_policy::topic_names::matches(pattern, topic))
     }
 
     /// The key of a mapping's state record.
@@ -62,7 +56,7 @@ impl SchemaOptions {
         StateKey::Schema(mirror.to_owned(), self.registry.clone(), subject, id).encode()
     }
 
-    /// The key of a partition's [`Missing`](crate::schema_fetches::Missing) schemas.
+    /// The key of a partition's missing schemas.
     #[must_use]
     pub fn missing_key(&self, mirror: &str, topic: &str, partition: i32) -> Vec<u8> {
         StateKey::Schema(
@@ -88,32 +82,6 @@ pub fn generation_key(key: &[u8], generation: u32) -> Vec<u8> {
 
 /// The offsets and parts that begin with a local id by chance.
 pub type Binary = BTreeSet<(i64, Part)>;
-
-/// A local id in the records of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Wanted {
-    /// Cluster id of the centre.
-    pub centre: String,
-    /// The local topic.
-    pub topic: String,
-    /// Its topic at the centre.
-    pub target: String,
-    /// Where the id stands, and the id.
-    pub id: (Part, i32),
-}
-
-/// What a mirror asks for to translate ids. Each has the input that it names as its result.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SchemaOutput {
-    /// List the ids of the local registry, confirmed by its leader: `handle_local_ids`.
-    ListLocal,
-    /// Read the state record with this key: `handle_mapping`.
-    Load(Wanted, Vec<u8>),
-    /// Find or register the local schema at the centre: `handle_registered`.
-    Register(Wanted),
-    /// Store the record unless [`Mapping::first`] prefers the present one: `handle_mapping`.
-    Keep(Wanted, StateRecord),
-}
 
 /// The value of a state record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,47 +129,9 @@ impl Mapping {
     }
 }
 
-/// What is known while a batch is built.
-#[derive(Clone, Debug)]
-pub struct Translation {
-    pub(crate) ids: Ids,
-    pub(crate) local: Arc<BTreeSet<i32>>,
-    /// Of the read that is being added.
-    pub(crate) binary: Binary,
-    /// Records below this offset were committed before `local` was listed.
-    pub(crate) listed_below: i64,
-}
-
-/// What must be found out before a record can be forwarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unknown {
-    /// Whether its id is a local one.
-    Origin,
-    /// The centre's id for a local one.
-    Mapping(Part, i32),
-}
-
-impl Translation {
-    /// The centre's ids for the key and the value; `None` leaves one unchanged.
-    pub(crate) fn translate(&self, record: &Record<'_>) -> Result<[Option<i32>; 2], Unknown> {
-        let of = |part: Part, bytes: Option<&[u8]>| {
-            let is_binary = || self.binary.contains(&(record.offset, part));
-            let Some(id) = bytes.and_then(id_of).filter(|_| !is_binary()) else {
-                return Ok(None);
-            };
-            match self.ids.get(&(part, id)) {
-                Some(remote) => Ok(Some(*remote)),
-                None if self.local.contains(&id) => Err(Unknown::Mapping(part, id)),
-                None if record.offset < self.listed_below => Ok(None),
-                None => Err(Unknown::Origin),
-            }
-        };
-        Ok([of(Part::Key, record.key)?, of(Part::Value, record.value)?])
-    }
-}
-
 /// The schema id of a serialised key or value: four bytes after a zero.
-fn id_of(bytes: &[u8]) -> Option<i32> {
+#[must_use]
+pub fn id_of(bytes: &[u8]) -> Option<i32> {
     let [0, id @ ..] = bytes.first_chunk::<5>()? else {
         return None;
     };
@@ -209,7 +139,7 @@ fn id_of(bytes: &[u8]) -> Option<i32> {
 }
 
 /// `bytes` with another id, which is written in `buffer`.
-pub(crate) fn with_id<'a>(
+pub fn with_id<'a>(
     bytes: Option<&'a [u8]>,
     id: Option<i32>,
     buffer: &'a mut Vec<u8>,
@@ -224,7 +154,8 @@ pub(crate) fn with_id<'a>(
     Some(buffer)
 }
 
-pub(crate) fn ids_of(record: &Record<'_>) -> [Option<(Part, i32)>; 2] {
+/// The ids that the key and the value begin with.
+pub fn ids_of(record: &Record<'_>) -> [Option<(Part, i32)>; 2] {
     [(Part::Key, record.key), (Part::Value, record.value)]
         .map(|(part, bytes)| Some((part, id_of(bytes?)?)))
 }
@@ -254,7 +185,8 @@ pub fn numeric_keys(pieces: &[impl AsRef<[u8]>], id: i32) -> Binary {
     keys
 }
 
-pub(crate) fn visit(pieces: &[impl AsRef<[u8]>], mut each: impl FnMut(&Record<'_>)) {
+/// Passes on each record of whole batches, except control records and what cannot be read.
+pub fn visit(pieces: &[impl AsRef<[u8]>], mut each: impl FnMut(&Record<'_>)) {
     let mut scratch = Vec::new();
     for mut rest in pieces.iter().map(AsRef::as_ref) {
         while let Ok(Some((batch, after))) = BatchView::split_first(rest) {

@@ -29,7 +29,7 @@ use kafka_lite::record_batch::{BatchView, DecompressLimits, patch_base_offset_an
 use mirror::downlink::{CleanupPolicy, InletStart, LocalRead, Start};
 use mirror::{
     Address, ConnectionId, Cursor, Downlink, DownlinkOptions, DownlinkOutput, DownlinkTopics,
-    Found, Now, Output, ProgressTable, Site, SourceKey, StateKey, TargetName,
+    Found, LinkOutput, Now, ProgressTable, Site, SourceKey, StateKey, TargetName,
 };
 
 pub(crate) const TOPIC: &str = "commands";
@@ -127,20 +127,19 @@ impl World {
         self.downlink.check_invariants();
         while let Some(output) = self.downlink.poll_output() {
             let task = match output {
-                DownlinkOutput::Link(Output::Connect { connection, .. }) => {
+                DownlinkOutput::Link(LinkOutput::Connect { connection, .. }) => {
                     Task::Connected(connection)
                 }
-                DownlinkOutput::Link(Output::Send { connection, frame }) => {
+                DownlinkOutput::Link(LinkOutput::Send { connection, frame }) => {
                     let frame = frame.to_vec().split_off(4);
                     Task::Answer(connection, self.centre.answer(&frame))
                 }
-                DownlinkOutput::Link(Output::Close { connection, .. }) => {
+                DownlinkOutput::Link(LinkOutput::Close { connection, .. }) => {
                     let is_its =
                         |task: &Task| matches!(task, Task::Answer(id, _) if *id == connection);
                     self.tasks.retain(|task| !is_its(task));
                     continue;
                 }
-                DownlinkOutput::Link(_) => continue,
                 DownlinkOutput::CreateTopic {
                     topic,
                     partitions,

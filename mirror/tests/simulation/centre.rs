@@ -1,6 +1,6 @@
 //! A centre in memory: logs with a high watermark, producer states, rights, and their faults.
 //!
-//! The cluster simulator (`tests/tests/simulators/cluster`) includes this file too.
+//! The cluster simulator (`tests/rust/harness/tests/simulators/cluster`) includes this file too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
 use mirror::{
-    ConnectionId, LaneKey, Marks, Mirror, Now, Options, Output, Progress, Site, SourceKey,
-    SourceStart, StateKey, Usage,
+    ConnectionId, LaneKey, LinkOutput, Marks, Mirror, Now, Options, Output, Progress, Site,
+    SourceKey, SourceStart, StateKey, Usage,
 };
 
 use crate::centre::Centre;
@@ -359,10 +359,10 @@ impl World {
     fn carry_out_one(&mut self, output: Output) {
         let life = self.life;
         match output {
-            Output::Connect {
+            Output::Link(LinkOutput::Connect {
                 connection,
                 address,
-            } => {
+            }) => {
                 self.hosts.insert((life, connection), address.host);
                 let is_open = self.link_down_until <= self.now_ms;
                 if is_open {
@@ -379,11 +379,13 @@ impl World {
                     },
                 );
             }
-            Output::Send { connection, frame } => {
+            Output::Link(LinkOutput::Send { connection, frame }) => {
                 let bytes = frame.to_vec().split_off(4);
                 self.travel(connection, true, bytes);
             }
-            Output::Close { connection, .. } => drop(self.open.remove(&connection)),
+            Output::Link(LinkOutput::Close { connection, .. }) => {
+                self.open.remove(&connection);
+            }
             Output::Read {
                 lane,
                 first_offset,

@@ -1,8 +1,8 @@
 //! Keys of mirrors and bridges that the other keys leave without effect.
 
 use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
-use mirror::downlink::matches;
 use mirror::private_topics::PrivateTopic;
+use mirror::topic_names::matches;
 
 use super::false_wildcard;
 use crate::Config;

@@ -1,22 +1,22 @@
 //! Giving up a connection on which the centre holds a fetch that is no longer wanted.
 
 use kafka_lite::api::ApiKey;
+use kafka_lite::random::Random;
+use mirror_policy::time::Now;
 
-use super::{Connection, Link, Purpose};
-use crate::output::ConnectionId;
-use crate::random::Random;
-use crate::time::Now;
+use super::{Connection, Link, Pending};
+use crate::ConnectionId;
 
-impl Connection {
+impl<P> Connection<P> {
     pub(super) fn is_fetching(&self) -> bool {
         let mut requests = self.pending.iter();
         requests.any(|request| request.api == ApiKey::Fetch)
     }
 }
 
-impl Link {
+impl<P> Link<P> {
     /// Whether a Metadata request waits for the response to a fetch.
-    pub(crate) fn is_metadata_queued(&self, id: ConnectionId) -> bool {
+    pub fn is_metadata_queued(&self, id: ConnectionId) -> bool {
         self.connections.get(&id).is_some_and(|connection| {
             let apis = connection.pending.iter().map(|request| request.api);
             apis.skip_while(|api| *api != ApiKey::Fetch)
@@ -25,22 +25,17 @@ impl Link {
     }
 
     /// Whether a response has begun to arrive.
-    pub(crate) fn is_receiving(&self, id: ConnectionId) -> bool {
+    pub fn is_receiving(&self, id: ConnectionId) -> bool {
         let connection = self.connections.get(&id);
         connection.is_some_and(|connection| connection.arrived_bytes > 0)
     }
 
     /// Closes a connection without counting that as a failure. Returns the unanswered requests.
-    pub(crate) fn abandon(
-        &mut self,
-        now: &Now,
-        random: &mut Random,
-        id: ConnectionId,
-    ) -> Vec<Purpose> {
+    pub fn abandon(&mut self, now: &Now, random: &mut Random, id: ConnectionId) -> Vec<P> {
         let connection = self.connections.get_mut(&id);
         let pending = connection.map(|connection| std::mem::take(&mut connection.pending));
         self.close(now, random, id, "its fetch delays another partition");
         let pending = pending.into_iter().flatten();
-        pending.map(|request| request.purpose).collect()
+        pending.filter_map(Pending::into_owner_purpose).collect()
     }
 }

@@ -11,12 +11,11 @@ use std::time::Duration;
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::sasl::{Exchange, SaltedPassword, nonce};
+use kafka_lite::sasl::{Credentials, Exchange, SaltedPassword, nonce};
+use mirror_policy::time::Now;
 
 use super::{Link, Purpose, SendFault};
-use crate::options::Login;
-use crate::output::ConnectionId;
-use crate::time::Now;
+use crate::ConnectionId;
 
 /// Version of SaslHandshake behind which tokens travel in SaslAuthenticate.
 const HANDSHAKE_VERSION: i16 = 1;
@@ -24,6 +23,15 @@ const HANDSHAKE_VERSION: i16 = 1;
 /// Part of a session's lifetime, in percent, after which it is renewed; Kafka's clients do it
 /// between 85 and 95.
 const RENEW_PERCENT: u64 = 85;
+
+/// How a mirror logs in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Login {
+    /// Who it is.
+    pub credentials: Credentials,
+    /// Random bytes from which the nonces of its exchanges come.
+    pub nonce_key: [u8; 32],
+}
 
 /// The login of all connections of a link.
 #[derive(Debug)]
@@ -65,9 +73,9 @@ impl Logins {
     }
 }
 
-impl Link {
+impl<P> Link<P> {
     /// Uses the credentials of `login` from now on. The nonce key stays: links must not share one.
-    pub(crate) fn replace_credentials(&mut self, login: &Login) {
+    pub fn replace_credentials(&mut self, login: &Login) {
         let Some(logins) = &mut self.logins else {
             return;
         };
@@ -206,12 +214,7 @@ impl Link {
 
     /// As much of a wait as ends before the session of a connection is to be renewed: what was
     /// sent behind a request that waits for longer would come to a session that is over.
-    pub(crate) fn wait_within_session(
-        &self,
-        now: &Now,
-        id: ConnectionId,
-        wait: Duration,
-    ) -> Duration {
+    pub fn wait_within_session(&self, now: &Now, id: ConnectionId, wait: Duration) -> Duration {
         let connection = self.connections.get(&id);
         let renew_at = connection.and_then(|one| one.session.renew_at());
         renew_at.map_or(wait, |at| wait.min(at.saturating_sub(now.monotonic)))
@@ -246,17 +249,17 @@ mod tests {
     use kafka_lite::api::{ApiKey, ResponseMessage, encode_response};
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::header::RequestHeader;
+    use kafka_lite::random::Random;
     use kafka_lite::sasl::{Credentials, Mechanism};
 
     use super::{Duration, Link, Login, Now};
-    use crate::output::{Address, ConnectionId, Output};
-    use crate::random::Random;
+    use crate::{Address, ConnectionId, LinkOutput};
 
     const ID: ConnectionId = ConnectionId(0);
 
     /// A link that logs in with PLAIN, and the broker at its other end, played by the test.
     struct Play {
-        link: Link,
+        link: Link<()>,
         now: Now,
         random: Random,
     }
@@ -280,7 +283,7 @@ mod tests {
             assert_eq!(play.link.connection_to(&play.now, &address), None);
             assert!(matches!(
                 play.link.outputs.pop_front(),
-                Some(Output::Connect { .. })
+                Some(LinkOutput::Connect { .. })
             ));
             play.link.handle_connected(&play.now, ID);
             play
@@ -288,7 +291,7 @@ mod tests {
 
         /// The next request: its API, correlation id and version.
         fn sent(&mut self) -> Option<(ApiKey, i32, i16)> {
-            let Some(Output::Send { frame, .. }) = self.link.outputs.pop_front() else {
+            let Some(LinkOutput::Send { frame, .. }) = self.link.outputs.pop_front() else {
                 return None;
             };
             let bytes: Vec<u8> = frame.pieces.iter().flatten().copied().collect();

@@ -61,7 +61,7 @@ impl From<&TopicConfig> for TopicSettings {
 
 /// The settings of the targets that differ from the centre's defaults.
 #[derive(Debug, Default)]
-pub(crate) struct Creation {
+pub struct Creation {
     settings: BTreeMap<String, TopicSettings>,
     status_topic: Option<String>,
     /// By target: the configs that the centre has refused.
@@ -71,7 +71,7 @@ pub(crate) struct Creation {
 impl Creation {
     /// Takes the settings of a source. A target that several sources share is never compacted:
     /// their keys have nothing to do with each other.
-    pub(crate) fn set(&mut self, target: &str, mut settings: TopicSettings, is_shared: bool) {
+    pub fn set(&mut self, target: &str, mut settings: TopicSettings, is_shared: bool) {
         let before = self.settings.remove(target).unwrap_or_default();
         if is_shared {
             settings.compaction = None;
@@ -84,7 +84,7 @@ impl Creation {
     }
 
     /// Names the topic of the status records.
-    pub(crate) fn set_status_topic(&mut self, topic: &str) {
+    pub fn set_status_topic(&mut self, topic: &str) {
         self.status_topic = Some(topic.to_owned());
     }
 

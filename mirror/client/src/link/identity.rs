@@ -9,24 +9,24 @@
 
 use kafka_lite::api::ApiKey;
 use kafka_lite::api::metadata::{MetadataRequest, MetadataResponse};
+use mirror_policy::time::Now;
+use mirror_policy::warnings::Kind;
 
 use super::{Link, Purpose};
-use crate::output::{Address, ConnectionId};
-use crate::time::Now;
-use crate::warnings::Kind;
+use crate::{Address, ConnectionId};
 
 /// The cluster ids that a broker's is compared with.
 #[derive(Debug, Default)]
-pub(crate) struct Clusters {
+pub struct Clusters {
     /// Of this gateway; empty if unknown.
     own: String,
     centre: Option<String>,
     /// The centre was replaced, and the owner of the link has not handled that yet.
-    pub(crate) has_changed: bool,
+    pub has_changed: bool,
 }
 
 impl Clusters {
-    pub(crate) fn new(own: &str) -> Self {
+    pub fn new(own: &str) -> Self {
         Self {
             own: own.to_owned(),
             ..Self::default()
@@ -34,14 +34,14 @@ impl Clusters {
     }
 
     /// Stored progress names this cluster as the centre.
-    pub(crate) fn expect(&mut self, cluster_id: &str) {
+    pub fn expect(&mut self, cluster_id: &str) {
         if self.centre.is_none() && !cluster_id.is_empty() && cluster_id != self.own {
             self.centre = Some(cluster_id.to_owned());
         }
     }
 }
 
-impl Link {
+impl<P> Link<P> {
     /// Asks a new connection for its cluster id.
     ///
     /// Errors: the broker cannot be asked.

@@ -10,23 +10,21 @@ use std::time::Duration;
 
 use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use kafka_lite::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
-
-use super::creation::Creation;
-use crate::backoff::Backoff;
-use crate::downlink::TopicPatterns;
-use crate::fault::{Fault, Right};
-use crate::limits::{
+use kafka_lite::random::Random;
+use mirror_policy::fault::{Fault, Right};
+use mirror_policy::limits::{
     EXCHANGE_BYTES, FREE_LISTING_BYTES, LISTING_INTERVAL_MAX, METADATA_AGE_DEFAULT, METADATA_PAUSE,
 };
-use crate::naming::near_miss;
-use crate::output::Address;
-use crate::progress::Target;
-use crate::random::Random;
-use crate::refusal::{Streak, price};
-use crate::time::Now;
+use mirror_policy::refusal::{Streak, price};
+use mirror_policy::time::Now;
+use mirror_policy::topic_names::{TopicPatterns, near_miss};
+
+use super::creation::Creation;
+use crate::Address;
 
 /// Time that the centre gets to create topics, ms.
 const CREATE_TIMEOUT_MS: i32 = 30_000;
@@ -36,18 +34,20 @@ const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// A topic of the centre.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TopicInfo {
-    pub(crate) topic_id: Uuid,
+pub struct TopicInfo {
+    /// Its id; zero if the centre has none.
+    pub topic_id: Uuid,
     /// Leader of each partition, in their order.
-    pub(crate) leaders: Vec<Option<i32>>,
+    pub leaders: Vec<Option<i32>>,
 }
 
 /// Topics that are looked for, whether they exist or not.
 #[derive(Clone, Debug)]
-pub(crate) struct Selection {
-    pub(crate) patterns: TopicPatterns,
+pub struct Selection {
+    /// Their names.
+    pub patterns: TopicPatterns,
     /// Time after which they are looked for again.
-    pub(crate) age: Duration,
+    pub age: Duration,
 }
 
 /// What is known, and what is to be asked.
@@ -56,9 +56,10 @@ pub(crate) struct Selection {
     reason = "independent facts about one table"
 )]
 #[derive(Debug)]
-pub(crate) struct Metadata {
+pub struct Metadata {
     creates_topics: bool,
-    pub(crate) creation: Creation,
+    /// How missing topics are created.
+    pub creation: Creation,
     selection: Option<Selection>,
     /// When the selection is looked for again.
     refresh_at: Option<Duration>,
@@ -82,7 +83,7 @@ pub(crate) struct Metadata {
     /// The last answer came after the last reason to doubt it.
     is_current: bool,
     /// When the last response came.
-    pub(crate) answered_at: Duration,
+    pub answered_at: Duration,
     is_asked: bool,
     /// A topic has become wanted since the last request was sent.
     has_unrequested: bool,
@@ -97,7 +98,7 @@ pub(crate) struct Metadata {
     refused: Streak,
     rest_until: Duration,
     /// Estimated cost of the last request and its response.
-    pub(crate) exchange_bytes: u64,
+    pub exchange_bytes: u64,
     /// The last request was for all topics.
     is_listing: bool,
     /// Until then, only the known topics of a selection are requested.
@@ -139,7 +140,7 @@ impl Metadata {
     }
 
     /// Wants a topic; `partitions` counts if it must be created.
-    pub(crate) fn want(&mut self, topic: &str, partitions: i32) {
+    pub fn want(&mut self, topic: &str, partitions: i32) {
         let known = self.wanted.get(topic).copied();
         if known.is_some_and(|count| count >= partitions) {
             return;
@@ -150,46 +151,34 @@ impl Metadata {
     }
 
     /// Whether the centre has said that a topic does not exist, and nobody needs it yet.
-    pub(crate) fn is_unneeded(&self, topic: &str) -> bool {
+    pub fn is_unneeded(&self, topic: &str) -> bool {
         self.missing.contains(topic) && !self.needed.contains(topic)
     }
 
     /// Whether the centre has said that a topic does not exist.
-    pub(crate) fn is_missing(&self, topic: &str) -> bool {
+    pub fn is_missing(&self, topic: &str) -> bool {
         self.missing.contains(topic)
     }
 
     /// Whether a selected topic did not exist when it was first requested by name.
-    pub(crate) fn was_awaited(&self, topic: &str) -> bool {
+    pub fn was_awaited(&self, topic: &str) -> bool {
         self.awaited.contains(topic)
     }
 
     /// Requests the metadata again at this time at the latest.
-    pub(crate) fn refresh_by(&mut self, at: Duration) {
+    pub fn refresh_by(&mut self, at: Duration) {
         self.doubt_at = Some(self.doubt_at.map_or(at, |earlier| earlier.min(at)));
         self.rest_until = self.rest_until.min(at);
     }
 
-    /// A partition, if it exists.
-    pub(crate) fn target(&self, topic: &str, partition: i32) -> Option<Target> {
-        let info = self.topics.get(topic)?;
-        info.leaders.get(usize::try_from(partition).ok()?)?;
-        Some(Target {
-            cluster_id: self.cluster_id.clone(),
-            topic: topic.to_owned(),
-            topic_id: info.topic_id,
-            partition,
-        })
-    }
-
-    /// Whether the topic of a target exists, and has too few partitions for it.
-    pub(crate) fn lacks_partition(&self, target: &Target) -> bool {
-        let index = usize::try_from(target.partition).unwrap_or(usize::MAX);
-        (self.topics.get(&target.topic)).is_some_and(|info| info.leaders.len() <= index)
+    /// Whether a topic exists, and has no such partition.
+    pub fn lacks_partition(&self, topic: &str, partition: i32) -> bool {
+        let index = usize::try_from(partition).unwrap_or(usize::MAX);
+        (self.topics.get(topic)).is_some_and(|info| info.leaders.len() <= index)
     }
 
     /// There is a record for a missing topic.
-    pub(crate) fn need(&mut self, topic: &str) {
+    pub fn need(&mut self, topic: &str) {
         if self.is_unneeded(topic) {
             self.needed.insert(topic.to_owned());
             self.end_rest();
@@ -198,14 +187,14 @@ impl Metadata {
     }
 
     /// What is known does not fit what a broker says.
-    pub(crate) fn mark_stale(&mut self) {
+    pub fn mark_stale(&mut self) {
         self.is_stale = true;
         self.is_current = false;
     }
 
     /// What is known holds, and somebody needs more: it is asked again behind a pause that all
     /// share, since the last answer said the same.
-    pub(crate) fn mark_stale_later(&mut self, now: &Now, random: &mut Random) {
+    pub fn mark_stale_later(&mut self, now: &Now, random: &mut Random) {
         if !self.is_stale && self.doubt_at.is_none() {
             let (first, longest) = METADATA_PAUSE;
             self.doubt_at = Some(now.monotonic + self.doubt.fail(random, first, longest));
@@ -220,7 +209,7 @@ impl Metadata {
     }
 
     /// There is a new reason to ask.
-    pub(crate) fn end_rest(&mut self) {
+    pub fn end_rest(&mut self) {
         (self.refused, self.rest_until) = (Streak::default(), Duration::ZERO);
     }
 
@@ -358,7 +347,7 @@ impl Metadata {
     }
 
     /// The full names of the selection that have not been found yet.
-    pub(crate) fn absent_names(&self) -> impl Iterator<Item = &str> {
+    pub fn absent_names(&self) -> impl Iterator<Item = &str> {
         let patterns = self
             .selection
             .iter()
@@ -553,18 +542,18 @@ impl Metadata {
     }
 
     /// Every topic that is known.
-    pub(crate) fn topics(&self) -> impl Iterator<Item = (&str, &TopicInfo)> {
+    pub fn topics(&self) -> impl Iterator<Item = (&str, &TopicInfo)> {
         let topics = self.topics.iter();
         topics.map(|(name, info)| (name.as_str(), info))
     }
 
     /// No lane wants the topic any more.
-    pub(crate) fn unwant(&mut self, topic: &str) {
+    pub fn unwant(&mut self, topic: &str) {
         self.wanted.remove(topic);
     }
 
     /// As [`Metadata::unwant`], and all that is known of the topic is dropped.
-    pub(crate) fn forget(&mut self, topic: &str) {
+    pub fn forget(&mut self, topic: &str) {
         self.unwant(topic);
         self.missing.remove(topic);
         self.needed.remove(topic);
@@ -573,29 +562,29 @@ impl Metadata {
     }
 
     /// A topic, if it is known.
-    pub(crate) fn topic(&self, name: &str) -> Option<&TopicInfo> {
+    pub fn topic(&self, name: &str) -> Option<&TopicInfo> {
         self.topics.get(name)
     }
 
     /// Where the leader of a partition listens.
-    pub(crate) fn leader(&self, topic: &str, partition: i32) -> Option<Address> {
+    pub fn leader(&self, topic: &str, partition: i32) -> Option<Address> {
         let place = usize::try_from(partition).ok()?;
         let leader = (*self.topics.get(topic)?.leaders.get(place)?)?;
         self.brokers.get(&leader).cloned()
     }
 
     /// What is wrong with a topic, if something is.
-    pub(crate) fn fault(&self, topic: &str) -> Option<&Fault> {
+    pub fn fault(&self, topic: &str) -> Option<&Fault> {
         self.faults.get(topic)
     }
 
     /// The id of the centre's cluster.
-    pub(crate) fn cluster_id(&self) -> &str {
+    pub fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
 
     /// Whether the last answer is good enough to place lanes by.
-    pub(crate) fn is_current(&self) -> bool {
+    pub fn is_current(&self) -> bool {
         self.is_current
     }
 
@@ -608,7 +597,7 @@ impl Metadata {
     }
 
     /// When something is to be asked.
-    pub(crate) fn poll_timeout(&self) -> Option<Duration> {
+    pub fn poll_timeout(&self) -> Option<Duration> {
         let has_reason = self.selection.is_some() || !self.wanted.is_empty();
         if self.is_asked || !has_reason {
             return None;

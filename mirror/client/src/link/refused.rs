@@ -1,12 +1,12 @@
 //! Connections that the centre refuses after they have cost a handshake.
 
 use kafka_lite::api::ApiKey;
+use mirror_policy::limits::{DROPPED_PRODUCES_MAX, EXCHANGE_BYTES, HANDSHAKE_BYTES};
+use mirror_policy::refusal::Streak;
+use mirror_policy::time::Now;
 
-use super::{Connection, Link, Purpose};
-use crate::limits::{DROPPED_PRODUCES_MAX, EXCHANGE_BYTES, HANDSHAKE_BYTES};
-use crate::output::{Address, CloseCause, ConnectionId};
-use crate::refusal::Streak;
-use crate::time::Now;
+use super::{Connection, Link, RequestKind};
+use crate::{Address, CloseCause, ConnectionId};
 
 /// The refusals of one address.
 #[derive(Debug, Default)]
@@ -18,10 +18,15 @@ pub(super) struct Refused {
     has_given_up: bool,
 }
 
-impl Link {
+impl<P> Link<P> {
     /// Extends the pause after a failed connection. An unreachable centre costs almost nothing, and
     /// keeps the short pauses.
-    pub(super) fn pause_refused(&mut self, now: &Now, connection: &Connection, cause: CloseCause) {
+    pub(super) fn pause_refused(
+        &mut self,
+        now: &Now,
+        connection: &Connection<P>,
+        cause: CloseCause,
+    ) {
         let refusing = self
             .dials
             .values()
@@ -62,20 +67,20 @@ impl Link {
     /// A response to records ends a refusal. So does one to a probe, because the search for an
     /// oversized record needs many connections. If the record after it fails too, the link may be
     /// at fault, and the pauses keep it from making a dead letter of each record.
-    pub(super) fn review_refusals(&mut self, id: ConnectionId, answered: &Purpose) {
+    pub(super) fn review_refusals(&mut self, id: ConnectionId, answered: RequestKind) {
         let connection = self.connections.get(&id);
         let Some(dial) = connection.and_then(|connection| self.dials.get_mut(&connection.address))
         else {
             return;
         };
-        let is_search = matches!(answered, Purpose::Probe(_)) && !dial.refused.has_given_up;
-        if is_search || matches!(answered, Purpose::Produce(..) | Purpose::Status) {
+        let is_search = answered == RequestKind::Probe && !dial.refused.has_given_up;
+        if is_search || matches!(answered, RequestKind::Records(_)) {
             dial.refused = Refused::default();
         }
     }
 
     /// A record becomes a dead letter because its connections were lost.
-    pub(crate) fn handle_undeliverable(&mut self) {
+    pub fn handle_undeliverable(&mut self) {
         for dial in self.dials.values_mut() {
             dial.refused.has_given_up = true;
         }

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use kafka_lite::api::ApiKey;
+use mirror_policy::limits::{ANSWER_TIMEOUT, CONNECT_TIMEOUT, LINK_PROOF_TIME, SILENCE_TIMEOUT};
+use mirror_policy::nat::{self, IDLE_TIME, LongPoll};
+use mirror_policy::time::Now;
 
-use super::{Address, Connection, ConnectionId, Link, Pending, Purpose};
-use crate::limits::{ANSWER_TIMEOUT, CONNECT_TIMEOUT, LINK_PROOF_TIME, SILENCE_TIMEOUT};
-use crate::nat::{self, IDLE_TIME, LongPoll};
-use crate::time::Now;
+use super::{Address, Connection, ConnectionId, Link, Pending, RequestKind};
 
 #[derive(Debug)]
 pub(super) struct Silence {
@@ -36,7 +36,7 @@ pub(super) struct Activity {
     is_suspect: bool,
 }
 
-impl Connection {
+impl<P> Connection<P> {
     pub(super) fn is_idle(&self) -> bool {
         self.is_ready && self.pending.is_empty()
     }
@@ -66,14 +66,14 @@ impl Silence {
     }
 
     /// Sets when a connection is given up, unless something arrives.
-    pub(super) fn set_deadline(&self, now: &Now, connection: &mut Connection) {
+    pub(super) fn set_deadline<P>(&self, now: &Now, connection: &mut Connection<P>) {
         let activity = &mut connection.activity;
         let Some(first) = connection.pending.front() else {
             (connection.deadline, activity.is_suspect) = (None, false);
             return;
         };
-        let sending = if let Purpose::Produce(_, passage) = &first.purpose {
-            passage.expected_time
+        let sending = if let RequestKind::Records(time) = first.purpose.kind() {
+            time
         } else {
             Duration::ZERO
         };
@@ -107,7 +107,7 @@ impl Silence {
         }
     }
 
-    pub(super) fn handle_closed(&mut self, now: &Now, connection: &Connection) {
+    pub(super) fn handle_closed<P>(&mut self, now: &Now, connection: &Connection<P>) {
         let wait = connection.activity.wait;
         if !connection.is_ready {
             self.poll.handle_outage();
@@ -128,11 +128,11 @@ impl Silence {
     }
 
     /// Records that pass quickly show that the shortest timeout is enough again.
-    pub(super) fn handle_response(
+    pub(super) fn handle_response<P>(
         &mut self,
         now: &Now,
-        request: &Pending,
-        connection: &mut Connection,
+        request: &Pending<P>,
+        connection: &mut Connection<P>,
     ) {
         let has_records = matches!(request.api, ApiKey::Produce | ApiKey::Fetch);
         let time = now.monotonic.saturating_sub(request.sent_at);
@@ -154,10 +154,10 @@ impl Silence {
     }
 }
 
-impl Link {
+impl<P> Link<P> {
     /// Connections whose time is over; the caller closes them. If a NAT has forgotten one, it has
     /// probably forgotten all idle ones.
-    pub(crate) fn overdue(&mut self, now: &Now) -> Vec<ConnectionId> {
+    pub fn overdue(&mut self, now: &Now) -> Vec<ConnectionId> {
         let mut late = self.connections.values().filter(|one| one.is_overdue(now));
         let is_any_forgotten = late.clone().any(|one| one.activity.is_suspect);
         if late.any(|one| !one.pending.is_empty() && !one.activity.is_suspect) {
@@ -170,15 +170,15 @@ impl Link {
     }
 
     /// Precedes a large request with a small one, which finds a forgotten connection sooner.
-    pub(crate) fn probe_before(&mut self, now: &Now, id: ConnectionId, bytes: usize) {
-        let is_suspect = |one: &Connection| one.may_be_forgotten(now) && one.room() > 1;
+    pub fn probe_before(&mut self, now: &Now, id: ConnectionId, bytes: usize) {
+        let is_suspect = |one: &Connection<P>| one.may_be_forgotten(now) && one.room() > 1;
         if bytes > nat::SMALL_REQUEST_BYTES && self.connections.get(&id).is_some_and(is_suspect) {
             let _supported: Result<(), String> = self.ask_identity(now, id);
         }
     }
 
     /// The longest time for which a broker may hold the next fetch.
-    pub(crate) fn fetch_wait(&self, address: &Address) -> Duration {
+    pub fn fetch_wait(&self, address: &Address) -> Duration {
         let connection = self
             .ready_connection(address)
             .and_then(|id| self.connections.get(&id));
@@ -188,13 +188,13 @@ impl Link {
     }
 
     /// Whether the centre is connected and was heard a moment ago.
-    pub(crate) fn is_proven(&self, now: &Now) -> bool {
+    pub fn is_proven(&self, now: &Now) -> bool {
         let is_recent = |at| now.monotonic < at + LINK_PROOF_TIME;
         self.is_up() && self.silence.heard_at.is_some_and(is_recent)
     }
 
     /// Has the centre say something: on an idle connection, or else on a new one.
-    pub(crate) fn probe(&mut self, now: &Now) {
+    pub fn probe(&mut self, now: &Now) {
         let mut connections = self.connections.values();
         if connections.any(|one| one.is_ready && !one.pending.is_empty()) {
             return;
@@ -206,14 +206,14 @@ impl Link {
     }
 
     /// Ends the pauses between attempts to connect.
-    pub(crate) fn end_backoff(&mut self) {
+    pub fn end_backoff(&mut self) {
         for dial in self.dials.values_mut() {
             dial.not_before = Duration::ZERO;
         }
     }
 
     /// The connections that have not become ready.
-    pub(crate) fn unready(&self) -> Vec<ConnectionId> {
+    pub fn unready(&self) -> Vec<ConnectionId> {
         let unready = self.connections.iter().filter(|(_, one)| !one.is_ready);
         unready.map(|(id, _)| *id).collect()
     }

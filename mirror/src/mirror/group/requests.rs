@@ -13,11 +13,11 @@ use kafka_lite::api::offset_fetch::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use mirror_client::Address;
+use mirror_downlink::repeats::Position;
 
 use super::PartitionKey;
-use crate::downlink::repeats::Position;
-use crate::link::Answer;
-use crate::output::Address;
+use crate::purpose::Answer;
 
 /// A committed offset. Depending on the version, its topic has either a name or an id.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::RecordHeader;
 
 use super::{GAP_HEADER, ORIGIN_HEADER, Origin, TIMESTAMP_HEADER};
-use crate::output::SourceKey;
+use crate::SourceKey;
 
 /// The MQTT listener adds this header, with 16 random bytes, to wills and to messages with QoS 2.
 const DELIVERY_HEADER: &[u8] = b"mqtt.delivery";
@@ -34,7 +34,7 @@ pub enum HeaderFormat {
 
 impl HeaderFormat {
     /// The value of [`TIMESTAMP_HEADER`].
-    pub(crate) fn timestamp(self, timestamp_ms: i64) -> Vec<u8> {
+    pub fn timestamp(self, timestamp_ms: i64) -> Vec<u8> {
         match self {
             Self::Binary => timestamp_ms.to_be_bytes().to_vec(),
             Self::Text => timestamp_ms.to_string().into_bytes(),
@@ -42,7 +42,7 @@ impl HeaderFormat {
     }
 
     /// The value of [`GAP_HEADER`]; `end` is exclusive.
-    pub(crate) fn gap(self, start: i64, end: i64) -> Vec<u8> {
+    pub fn gap(self, start: i64, end: i64) -> Vec<u8> {
         match self {
             Self::Binary => [start.to_be_bytes(), end.to_be_bytes()].concat(),
             Self::Text => format!("{start}..{end}").into_bytes(),
@@ -50,7 +50,7 @@ impl HeaderFormat {
     }
 
     /// New values for the binary headers that Sluice has added to a record before this hop.
-    pub(crate) fn convert(self, headers: &[RecordHeader<'_>]) -> Converted {
+    pub fn convert(self, headers: &[RecordHeader<'_>]) -> Converted {
         let mut values = Vec::new();
         if self == Self::Text {
             let has_origin = headers.iter().any(|header| header.key == ORIGIN_HEADER);
@@ -65,10 +65,10 @@ impl HeaderFormat {
 }
 
 /// New values for some headers of a record, by their index.
-pub(crate) struct Converted(Vec<(usize, Vec<u8>)>);
+pub struct Converted(Vec<(usize, Vec<u8>)>);
 
 impl Converted {
-    pub(crate) fn apply<'a>(&'a self, headers: &mut [RecordHeader<'a>]) {
+    pub fn apply<'a>(&'a self, headers: &mut [RecordHeader<'a>]) {
         for (index, value) in &self.0 {
             if let Some(header) = headers.get_mut(*index) {
                 header.value = Some(value);
@@ -102,7 +102,7 @@ fn text_of(header: &RecordHeader<'_>, has_origin: bool) -> Option<Vec<u8>> {
 }
 
 /// The original value of an MQTT delivery header that a mirror has converted to text.
-pub(crate) fn read_text_delivery(header: &RecordHeader<'_>) -> Option<[u8; DELIVERY_BYTES]> {
+pub fn read_text_delivery(header: &RecordHeader<'_>) -> Option<[u8; DELIVERY_BYTES]> {
     read_base64(header.value.filter(|_| header.key == DELIVERY_HEADER)?)
 }
 
@@ -142,7 +142,7 @@ fn read_base64<const BYTES: usize>(text: &[u8]) -> Option<[u8; BYTES]> {
 /// Writes the origin headers of one source partition. They differ only in the offset, which is
 /// last so that a codec finds one long match.
 #[derive(Debug)]
-pub(crate) struct OriginWriter {
+pub struct OriginWriter {
     format: HeaderFormat,
     value: Vec<u8>,
     prefix_bytes: usize,
@@ -178,7 +178,7 @@ impl OriginWriter {
     }
 
     /// The value for the record at `offset`.
-    pub(crate) fn value(&mut self, offset: i64) -> &[u8] {
+    pub fn value(&mut self, offset: i64) -> &[u8] {
         self.value.truncate(self.prefix_bytes);
         match self.format {
             HeaderFormat::Binary => self.value.extend(offset.to_be_bytes()),
@@ -188,7 +188,7 @@ impl OriginWriter {
     }
 
     /// An estimate of the bytes that a record needs besides its key, value and own headers.
-    pub(crate) fn record_overhead_bytes(&self) -> usize {
+    pub fn record_overhead_bytes(&self) -> usize {
         /// The fields of a record, the key of the origin header and its offset.
         const FIXED_BYTES: usize = 30;
         const BYTES_MIN: usize = 80;

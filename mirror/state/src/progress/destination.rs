@@ -6,15 +6,16 @@ use super::{Progress, ProgressError, Reader, Receipts, Writer};
 
 /// The state of a lane when the name of its target or the centre changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Destination {
-    pub(crate) progress: Progress,
+pub struct Destination {
+    /// How far the lane had come there.
+    pub progress: Progress,
     /// Without earlier destinations of their own.
-    pub(crate) receipts: Receipts,
+    pub receipts: Receipts,
 }
 
 impl Destination {
     /// Whether it is this topic, in the given cluster or in any.
-    pub(crate) fn is(&self, cluster_id: Option<&str>, topic: &str) -> bool {
+    pub fn is(&self, cluster_id: Option<&str>, topic: &str) -> bool {
         self.progress.target.as_ref().is_some_and(|target| {
             target.topic == topic && cluster_id.is_none_or(|id| id == target.cluster_id)
         })

@@ -48,7 +48,7 @@ impl Found {
     }
 
     /// Whether a partition was there when the topic was found.
-    pub(crate) fn had(&self, identity: &Identity, partition: i32) -> bool {
+    pub fn had(&self, identity: &Identity, partition: i32) -> bool {
         self.identity == *identity && partition < self.partitions
     }
 }

@@ -14,17 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_lite::primitive::Uuid;
+use mirror_policy::limits::ACTIVE_WRITER_TIMEOUT;
 use serde::{Deserialize, Serialize};
 
 use super::key::{KIND_DOWNLINK, KIND_EARLIER_CURSOR, KIND_REGISTRATION};
 use super::{
     Cursor, Found, LaneKey, Marks, Progress, ProgressTable, Receipts, Replay, StateKey, VERSION,
 };
-use crate::limits::ACTIVE_WRITER_TIMEOUT;
-use crate::naming::SiteSpelling;
-use crate::output::SourceKey;
-use crate::schedule::{Share, Usage};
+use crate::progress::{Share, Usage};
 use crate::schemas::Mapping;
+use crate::{SiteSpelling, SourceKey};
 
 /// Key and value of a state record.
 pub type StateRecord = (Vec<u8>, Vec<u8>);

@@ -5,7 +5,7 @@
 use kafka_lite::primitive::Uuid;
 
 use super::{ProgressError, Reader, VERSION, Writer, WriterId};
-use crate::output::SourceKey;
+use crate::SourceKey;
 
 /// Kinds of keys.
 pub(super) const KIND_LANE: u8 = 0;
@@ -230,9 +230,10 @@ impl StateKey {
 
 #[cfg(test)]
 mod tests {
-    use super::{LaneKey, StateKey};
-    use crate::output::SourceKey;
     use kafka_lite::primitive::Uuid;
+
+    use super::{LaneKey, StateKey};
+    use crate::SourceKey;
 
     #[test]
     fn keys_come_back() {

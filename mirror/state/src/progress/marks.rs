@@ -13,9 +13,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use mirror_policy::limits::{MARK_PAUSE_MIN, MARKS_MAX};
+use mirror_policy::time::Now;
+
 use super::{ProgressError, Reader, VERSION, Writer};
-use crate::limits::{MARK_PAUSE_MIN, MARKS_MAX};
-use crate::time::Now;
 
 /// One moment of a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,11 +184,13 @@ impl Marks {
 
 #[cfg(test)]
 mod tests {
-    use super::Marks;
-    use crate::limits::MARKS_MAX;
-    use crate::progress::{LaneKey, ProgressError, ProgressTable, StateKey};
-    use crate::time::Now;
     use std::time::Duration;
+
+    use mirror_policy::limits::MARKS_MAX;
+    use mirror_policy::time::Now;
+
+    use super::Marks;
+    use crate::progress::{LaneKey, ProgressError, ProgressTable, StateKey};
 
     const HOUR: Duration = Duration::from_secs(3600);
     const WALL_MS: i64 = 1_795_500_000_000;
@@ -328,7 +331,7 @@ mod tests {
     #[test]
     fn a_deposed_leader_writes_no_marks() {
         let lane = LaneKey {
-            source: crate::output::SourceKey {
+            source: crate::SourceKey {
                 topic_id: kafka_lite::primitive::Uuid([1; 16]),
                 partition: 0,
             },

@@ -12,7 +12,7 @@ use super::key::{KIND_LANE, KIND_REGISTRATION};
 use super::{
     LaneKey, Progress, ProgressTable, Reader, Receipts, StateKeeper, StateKey, StateRecord, VERSION,
 };
-use crate::output::SourceKey;
+use crate::SourceKey;
 
 /// Bytes of a lane's key after the mirror's name: topic id, partition and lane.
 const LANE_KEY_BYTES: usize = 24;

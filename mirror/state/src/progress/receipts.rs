@@ -7,10 +7,10 @@
 use std::ops::Range;
 
 use kafka_lite::order::StableSort;
+use mirror_policy::limits::{CENTRE_LOST_RANGES_MAX, RECEIPTS_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::{Destination, ProgressError, Reader, Target, VERSION, Writer};
-use crate::limits::{CENTRE_LOST_RANGES_MAX, RECEIPTS_MAX};
 use crate::origin::stable_hash;
 
 /// While the target has the lane's record at `target_offset`, it has lost none below `end_offset`.
@@ -27,7 +27,8 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    pub(crate) fn new(end_offset: i64, target_offset: i64) -> Self {
+    /// A receipt with these two offsets and nothing else.
+    pub fn new(end_offset: i64, target_offset: i64) -> Self {
         Self {
             end_offset,
             target_offset,
@@ -42,20 +43,22 @@ pub struct Receipts {
     /// Leader epoch of the source partition under which this was written.
     pub leader_epoch: i32,
     /// [`Target::fingerprint`] of the partition that the receipts are of.
-    pub(crate) target: u64,
+    pub target: u64,
     /// The centre is not expected to have source offsets below this.
-    pub(crate) first_offset: i64,
+    pub first_offset: i64,
     /// An acknowledged offset in the progress is a further receipt only if it is above this.
-    pub(crate) covered_offset: i64,
-    pub(crate) list: Vec<Receipt>,
+    pub covered_offset: i64,
+    /// The receipts, oldest first.
+    pub list: Vec<Receipt>,
     /// Source offsets that the centre has lost, and that are neither replayed nor in the loss list.
-    pub(crate) lost: Vec<Range<i64>>,
+    pub lost: Vec<Range<i64>>,
     /// The destinations that the lane has left, oldest first.
-    pub(crate) earlier: Vec<Destination>,
+    pub earlier: Vec<Destination>,
 }
 
 impl Target {
-    pub(crate) fn fingerprint(&self) -> u64 {
+    /// A hash that identifies this partition.
+    pub fn fingerprint(&self) -> u64 {
         let mut out = Writer(Vec::new());
         out.text(&self.cluster_id);
         out.text(&self.topic);
@@ -66,11 +69,13 @@ impl Target {
 }
 
 impl Receipts {
-    pub(crate) fn newest(&self) -> Option<Receipt> {
+    /// The receipt of the latest batch.
+    pub fn newest(&self) -> Option<Receipt> {
         self.list.last().copied()
     }
 
-    pub(crate) fn add(&mut self, mut receipt: Receipt) {
+    /// Adds the receipt of a later batch.
+    pub fn add(&mut self, mut receipt: Receipt) {
         if let Some(last) = self.list.last_mut() {
             receipt.end_offset = receipt.end_offset.max(last.end_offset);
             if receipt.target_offset <= last.target_offset {
@@ -102,7 +107,7 @@ impl Receipts {
     }
 
     /// The offsets from `cursor` on are waiting to be sent, whatever became of earlier copies.
-    pub(crate) fn rewind(&mut self, cursor: i64) {
+    pub fn rewind(&mut self, cursor: i64) {
         if let Some(newest) = self.newest().filter(|one| one.end_offset > cursor) {
             self.list.retain(|one| one.end_offset <= cursor);
             self.list.push(Receipt {
@@ -115,12 +120,14 @@ impl Receipts {
         self.remove_lost(&(cursor..i64::MAX));
     }
 
-    pub(crate) fn add_lost(&mut self, offsets: Range<i64>) {
+    /// Notes source offsets that the centre has lost.
+    pub fn add_lost(&mut self, offsets: Range<i64>) {
         self.lost.push(offsets);
         merge_ranges(&mut self.lost, CENTRE_LOST_RANGES_MAX);
     }
 
-    pub(crate) fn remove_lost(&mut self, offsets: &Range<i64>) {
+    /// These offsets no longer count as lost.
+    pub fn remove_lost(&mut self, offsets: &Range<i64>) {
         let outside = |one: &Range<i64>| {
             let before = one.start..one.end.min(offsets.start);
             [before, one.start.max(offsets.end)..one.end]
@@ -197,7 +204,7 @@ impl Receipts {
 }
 
 /// Sorts ranges and joins those that touch. Above `count_max`, the closest ones are joined too.
-pub(crate) fn merge_ranges(ranges: &mut Vec<Range<i64>>, count_max: usize) {
+pub fn merge_ranges(ranges: &mut Vec<Range<i64>>, count_max: usize) {
     ranges.retain(|one| !one.is_empty());
     ranges.stable_sort_by_key(|one| one.start);
     loop {

@@ -2,8 +2,29 @@
 //!
 //! Layout            kind 2 of `docs/formats/mirror-state.md`.
 
+use serde::{Deserialize, Serialize};
+
 use super::{ProgressError, Reader, VERSION, Writer};
-use crate::schedule::Usage;
+
+/// Bytes of the present month.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Months since 1970 (UTC); `None` before a synchronised clock was seen.
+    pub month: Option<i64>,
+    /// Bytes sent and received in it.
+    pub bytes: u64,
+}
+
+/// What the other shards of a cluster use of a mirror's link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// Their bytes in the latest month that any of them knows.
+    pub others: Usage,
+    /// How many of them run.
+    pub other_writers: u64,
+    /// How many of them have records to send.
+    pub other_senders: u64,
+}
 
 impl Usage {
     /// The bytes of the value.

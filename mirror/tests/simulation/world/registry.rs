@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::record_batch::BatchView;
-use mirror::schemas::{Mapping, SchemaOutput, Wanted};
+use mirror::schemas::Mapping;
+use mirror::translation::{SchemaOutput, Wanted};
 
 use super::{Event, TOPIC, World};
 

@@ -18,8 +18,8 @@ use kafka_lite::api::create_topics::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::{Credentials, Mechanism};
-use mirror::downlink::ORDER_TOPIC;
 use mirror::limits::STATUS_PARTITIONS;
+use mirror::topic_names::ORDER_TOPIC;
 use mirror::{STATUS_CONFIGS, SiteSpelling};
 use outbound::excess_rights;
 use rustls::ClientConfig;

@@ -11,8 +11,8 @@ use cluster::Leadership;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Compression;
 use mirror::{
-    Address, Claimed, LaneKey, Mirror, Now, Options, Output, Site, SourceKey, SourceStart,
-    StateRequest, StateResponse, Usage, WriterId,
+    Address, Claimed, LaneKey, LinkOutput, Mirror, Now, Options, Output, Site, SourceKey,
+    SourceStart, StateRequest, StateResponse, Usage, WriterId,
 };
 use storage::disk::Clock;
 use storage::join_parts;
@@ -291,9 +291,11 @@ impl Runner {
 
     fn carry_out(self: &Rc<Self>, output: Output) {
         match output {
-            Output::Connect { connection, .. } => self.connect(connection),
-            Output::Send { connection, frame } => self.send(connection, &frame),
-            Output::Close { connection, .. } => self.connections.close(connection),
+            Output::Link(LinkOutput::Connect { connection, .. }) => self.connect(connection),
+            Output::Link(LinkOutput::Send { connection, frame }) => self.send(connection, &frame),
+            Output::Link(LinkOutput::Close { connection, .. }) => {
+                self.connections.close(connection)
+            }
             Output::Read {
                 lane,
                 first_offset,

@@ -1,0 +1,66 @@
+//! What a [`crate::Link`] asks of the sockets, and the names of its connections.
+
+use std::fmt;
+
+use kafka_lite::primitive::EncodedFrame;
+
+/// Where a broker listens.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address {
+    /// Name or IP address, without brackets.
+    pub host: String,
+    /// TCP port.
+    pub port: u16,
+}
+
+/// Number of a connection; never used twice by one mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u64);
+
+/// Why a connection has ended, as far as that decides the pause before the next attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseCause {
+    /// The proxy has opened no tunnel.
+    Proxy,
+    /// The peer has closed the connection during the TLS handshake.
+    HandshakeClosed,
+    /// TLS has failed in another way, or only one side uses it.
+    Tls,
+    /// Any other cause, such as an unreachable centre or a broken link.
+    Other,
+}
+
+/// What is to be done with a socket.
+#[derive(Debug)]
+pub enum LinkOutput {
+    /// Open a connection; then `handle_connected` or `handle_closed`.
+    Connect {
+        /// Its number.
+        connection: ConnectionId,
+        /// Where to.
+        address: Address,
+    },
+    /// Write a frame behind all earlier ones of the connection; if that fails, `handle_closed`.
+    Send {
+        /// On which connection.
+        connection: ConnectionId,
+        /// The frame.
+        frame: EncodedFrame,
+    },
+    /// Close a connection at once; nothing is heard of it afterwards.
+    Close {
+        /// Which one.
+        connection: ConnectionId,
+        /// Why, for the log.
+        reason: String,
+    },
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.host.contains(':') {
+            return write!(formatter, "[{}]:{}", self.host, self.port);
+        }
+        write!(formatter, "{}:{}", self.host, self.port)
+    }
+}
