@@ -203,10 +203,10 @@ fn services(shard: &Shard) -> Services {
         .with(KafkaService::new(shard))
         .with(Rc::new(GroupService::default()))
         .with(Rc::new(TransactionService::default()));
-    MqttService::add_to(services, shard, Rc::<BridgeService>::clone(&bridges))
+    let services = MqttService::add_to(services, shard, Rc::<BridgeService>::clone(&bridges))
         .with(bridges)
-        .with(HttpService::new(shard))
-        .with(Rc::new(MirrorService::default()))
+        .with(HttpService::new(shard));
+    MirrorService::add_to(services)
         .with(TierService::new(shard))
         .with(Rc::new(TransformService::default()))
         .with(Rc::new(schema_service::SchemaService::default()))

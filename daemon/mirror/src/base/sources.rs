@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use mirror::{Claimed, SourceKey, StateRequest, StateResponse};
 use node::partition::{Leadership, Partition};
@@ -16,34 +17,47 @@ use runtime::task;
 use storage::notify::unless;
 use tracing::warn;
 
-use super::limits::{MIRROR_CLAIM_RETRY, MIRROR_WATCH_PAUSE};
-use super::schema_mappings::Pacing;
-use super::{MirrorService, state};
+use crate::base::BaseState;
+use crate::base::limits::{MIRROR_CLAIM_RETRY, MIRROR_WATCH_PAUSE};
+use crate::base::state;
 
 /// One partition during one leadership. A task that works on it holds a reference.
-pub(super) struct Source {
-    pub(super) key: SourceKey,
-    pub(super) partition: Rc<Partition>,
-    pub(super) leadership: Leadership,
+pub(crate) struct Source {
+    pub(crate) key: SourceKey,
+    pub(crate) partition: Rc<Partition>,
+    pub(crate) leadership: Leadership,
     /// The state machine has it.
-    pub(super) is_active: Cell<bool>,
+    pub(crate) is_active: Cell<bool>,
     /// Its mirror has stopped.
-    pub(super) stop: Step,
+    pub(crate) stop: Step,
     /// Whether the next read waits for a check of its schema ids.
-    pub(super) pacing: Cell<Pacing>,
+    pub(crate) pacing: Cell<Pacing>,
+}
+
+/// Whether the next read of a partition waits, so that more records share a check.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Pacing {
+    /// The last read needed no check, or was part of a backlog.
+    #[default]
+    Immediate,
+    /// The last read needed a check for a few records, those below `end`. Reading them again, as
+    /// after a registration, does not wait.
+    Paused { end: i64 },
+    /// A read has waited and then found no slot. Its records are those below `end`.
+    Waited { end: i64, committed_by: Duration },
 }
 
 /// The sources of one state machine.
 #[derive(Default)]
-pub(super) struct Sources(RefCell<BTreeMap<SourceKey, Rc<Source>>>);
+pub(crate) struct Sources(RefCell<BTreeMap<SourceKey, Rc<Source>>>);
 
 impl Source {
     /// Whether the leadership has ended, or the mirror has stopped.
-    pub(super) fn is_deposed(&self) -> bool {
+    pub(crate) fn is_deposed(&self) -> bool {
         self.stop.is_taken() || self.partition.leadership() != Some(self.leadership)
     }
 
-    pub(super) async fn wait_until_deposed(&self) {
+    pub(crate) async fn wait_until_deposed(&self) {
         unless(
             self.stop.taken(),
             self.partition.wait_until_deposed(self.leadership),
@@ -51,19 +65,19 @@ impl Source {
         .await;
     }
 
-    pub(super) fn epoch(&self) -> i32 {
+    pub(crate) fn epoch(&self) -> i32 {
         i32::try_from(self.leadership.term).unwrap_or(i32::MAX)
     }
 
     /// The offset at which the first leader epoch after `epoch` begins; `None` if all are later.
-    pub(super) fn end_of_epoch(&self, epoch: u32) -> Option<i64> {
+    pub(crate) fn end_of_epoch(&self, epoch: u32) -> Option<i64> {
         let is_known = self.partition.end_offset_of_term(epoch).is_some();
         let may_be_evicted = self.partition.tier_state().is_some();
         (is_known || may_be_evicted).then(|| self.partition.end_of_epoch(epoch))
     }
 
     /// Fences earlier leaders and returns how far they got; `None` if the leadership ends first.
-    pub(super) async fn claim(
+    pub(crate) async fn claim(
         &self,
         shard: &Rc<Shard>,
         mirror: &str,
@@ -102,7 +116,7 @@ impl Source {
 
 impl Sources {
     /// Takes the place of `key`, if this shard leads the partition and the place is free.
-    pub(super) fn reserve(&self, key: SourceKey, partition: &Rc<Partition>) -> Option<Rc<Source>> {
+    pub(crate) fn reserve(&self, key: SourceKey, partition: &Rc<Partition>) -> Option<Rc<Source>> {
         if self.0.borrow().contains_key(&key) {
             return None;
         }
@@ -119,7 +133,7 @@ impl Sources {
     }
 
     /// Frees a place when no task refers to the source any more.
-    pub(super) async fn release(&self, shard: &Shard, source: Rc<Source>) {
+    pub(crate) async fn release(&self, shard: &Shard, source: Rc<Source>) {
         // This reference and the map's.
         while Rc::strong_count(&source) > 2 {
             // Boxed, because a timer would double the task of each partition.
@@ -128,31 +142,31 @@ impl Sources {
         self.0.borrow_mut().remove(&source.key);
         if source.is_deposed() {
             // This shard may lead it again, and another partition may wait for its lanes.
-            shard.service::<MirrorService>().changed.notify();
+            BaseState::of(shard).changed.notify();
         }
     }
 
     /// The source that the state machine has under `key`.
-    pub(super) fn active(&self, key: SourceKey) -> Option<Rc<Source>> {
+    pub(crate) fn active(&self, key: SourceKey) -> Option<Rc<Source>> {
         let sources = self.0.borrow();
         sources.get(&key).filter(|one| one.is_active.get()).cloned()
     }
 
-    pub(super) fn contains(&self, key: SourceKey) -> bool {
+    pub(crate) fn contains(&self, key: SourceKey) -> bool {
         self.0.borrow().contains_key(&key)
     }
 
     /// Ends the work on all sources.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.0.borrow().values().for_each(|one| one.stop.take());
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.borrow().is_empty()
     }
 
     /// The partitions of the active sources.
-    pub(super) fn partitions(&self) -> Vec<Rc<Partition>> {
+    pub(crate) fn partitions(&self) -> Vec<Rc<Partition>> {
         let sources = self.0.borrow();
         let active = sources.values().filter(|one| one.is_active.get());
         active.map(|one| Rc::clone(&one.partition)).collect()

@@ -17,17 +17,16 @@ use node::state::{self, Acks, StateLog};
 use runtime::memory_budget::MemoryBudget;
 use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::Urgency;
 use storage::disk::Clock;
+use storage::{LogKey, Urgency};
 use tracing::warn;
 
-use super::MirrorService;
-use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_STATE_REQUESTS_MAX};
+use crate::base::BaseState;
+use crate::base::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_STATE_REQUESTS_MAX};
 
 /// The state partition, as one shard sees it.
 #[derive(Default)]
-pub(super) struct MirrorState {
+pub(crate) struct MirrorState {
     /// While this shard leads the partition.
     led: RefCell<Option<Rc<Led>>>,
     /// Sequence number of this shard's next request.
@@ -73,7 +72,7 @@ impl LeaderCall for StateCall {
     }
 
     async fn handle(self, shard: &Rc<Shard>, _: &Rc<Partition>, _: Bytes) -> Answered<Self> {
-        let led = shard.service::<MirrorService>().state.led.borrow().clone();
+        let led = BaseState::of(shard).state.led.borrow().clone();
         match led {
             Some(led) => (led.handle(shard, self).await, Vec::new()),
             None => (None, Vec::new()),
@@ -92,7 +91,7 @@ impl LeaderCall for StateCall {
 impl MirrorState {
     /// Loads the partition, then serves requests until the leadership ends. Lost progress
     /// makes the mirrors send records again, which they count.
-    pub(super) fn lead(&self, shard: &Rc<Shard>, partition: &Partition, leadership: Leadership) {
+    pub(crate) fn lead(&self, shard: &Rc<Shard>, partition: &Partition, leadership: Leadership) {
         let led = Rc::new(Led {
             log: state::open(shard, partition, leadership, Acks::Majority),
             keeper: RefCell::default(),
@@ -120,7 +119,7 @@ impl MirrorState {
         });
     }
 
-    pub(super) fn resign(&self) {
+    pub(crate) fn resign(&self) {
         self.led.replace(None);
     }
 }
@@ -166,18 +165,18 @@ pub(crate) fn serve(shard: &Shard) {
 }
 
 /// Reads the state on the shard that leads it.
-pub(super) async fn with_keeper<T>(
+pub(crate) async fn with_keeper<T>(
     shard: Rc<Shard>,
     read: impl FnOnce(&StateKeeper) -> T,
 ) -> Result<T, String> {
-    let led = shard.service::<MirrorService>().state.led.borrow().clone();
+    let led = BaseState::of(&shard).state.led.borrow().clone();
     let led = led.ok_or("it is not loaded")?;
     led.log.ready().await.map_err(|error| error.to_string())?;
     Ok(read(&led.keeper.borrow()))
 }
 
 /// This shard as a writer of state records.
-pub(super) fn writer(shard: &Shard) -> WriterId {
+pub(crate) fn writer(shard: &Shard) -> WriterId {
     WriterId {
         node: shard.is_clustered().then(|| shard.node_id()),
         shard: shard.id(),
@@ -186,7 +185,7 @@ pub(super) fn writer(shard: &Shard) -> WriterId {
 
 /// Sends a request to the leader of the state partition, and waits briefly if there is none. `None`
 /// if it was refused or its outcome is unknown.
-pub(super) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
+pub(crate) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
     request_with(shard, request, Urgency::Prompt).await
 }
 
@@ -195,7 +194,7 @@ async fn request_with(
     request: StateRequest,
     urgency: Urgency,
 ) -> Option<StateResponse> {
-    let turns = &shard.service::<MirrorService>().state.turns;
+    let turns = &BaseState::of(shard).state.turns;
     let turns = turns.get_or_init(|| MemoryBudget::new("mirror state", MIRROR_STATE_REQUESTS_MAX));
     let _turn = match matches!(request, StateRequest::Claim { .. } | StateRequest::Write(_)) {
         true => Some(turns.reserve(1).await),
@@ -208,7 +207,7 @@ async fn request_with(
 
 async fn send(shard: &Rc<Shard>, request: StateRequest, urgency: Urgency) -> Option<StateResponse> {
     // Now, so that the numbers follow the order of the calls also for requests that have to wait.
-    let sequence = &shard.service::<MirrorService>().state.next_sequence;
+    let sequence = &BaseState::of(shard).state.next_sequence;
     let endpoint = shard.process().endpoint.as_ref();
     let sender = Sender {
         writer: writer(shard),
@@ -225,13 +224,13 @@ async fn send(shard: &Rc<Shard>, request: StateRequest, urgency: Urgency) -> Opt
 }
 
 /// Makes a state record durable; returns whether it is known to be.
-pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
+pub(crate) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
     write_state_with(shard, (key, value), Urgency::Prompt).await
 }
 
 /// As [`write_state`], for a [`StateKeeper::registration`].
-pub(super) async fn write_registration(shard: &Rc<Shard>, record: mirror::StateRecord) -> bool {
-    let turns = &shard.service::<MirrorService>().state.registration_turns;
+pub(crate) async fn write_registration(shard: &Rc<Shard>, record: mirror::StateRecord) -> bool {
+    let turns = &BaseState::of(shard).state.registration_turns;
     let new = || MemoryBudget::new("mirror registrations", MIRROR_STATE_REQUESTS_MAX);
     let _turn = turns.get_or_init(new).reserve(1).await;
     let written = Box::pin(send(shard, StateRequest::Write(record), Urgency::Prompt));
@@ -239,11 +238,19 @@ pub(super) async fn write_registration(shard: &Rc<Shard>, record: mirror::StateR
 }
 
 /// As [`write_state`], for a record that may wait for other appends on flash.
-pub(super) async fn write_state_with(
+pub(crate) async fn write_state_with(
     shard: &Rc<Shard>,
     record: mirror::StateRecord,
     urgency: Urgency,
 ) -> bool {
     let written = request_with(shard, StateRequest::Write(record), urgency);
     written.await.is_some()
+}
+
+/// The value in a [`StateResponse::Found`].
+pub(crate) async fn stored(shard: &Rc<Shard>, request: StateRequest) -> Option<Vec<u8>> {
+    match self::request(shard, request).await {
+        Some(StateResponse::Found(value)) => Some(value),
+        Some(_) | None => None,
+    }
 }

@@ -19,19 +19,19 @@ use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use tracing::warn;
 
-use super::MirrorService;
-use super::limits::{
+use crate::base::limits::{
     MIRROR_CALL_TIMEOUT, MIRROR_ORIGINAL_LEADER_TIMEOUT, MIRROR_ORIGINAL_READ_ATTEMPTS,
     MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY,
 };
+use crate::forward::Forwarders;
 
 /// Offsets of the records in the centre's topic `fetched` that are not copies of local ones.
-pub(super) async fn find(
+pub(crate) async fn find(
     shard: &Rc<Shard>,
     fetched: &str,
     records: BTreeMap<SourceKey, Vec<Returned>>,
 ) -> BTreeSet<i64> {
-    let runners = shard.service::<MirrorService>().runners.borrow().clone();
+    let runners = Forwarders::of(shard).runners.borrow().clone();
     let mut replies = BTreeSet::new();
     for (source, records) in records {
         let catalog = shard.catalog();
@@ -170,7 +170,7 @@ async fn read_originals(
         {
             Ok(pieces) => {
                 if let Some(translations) =
-                    super::schemas::translations(shard, partition.topic(), &pieces).await
+                    crate::forward::schemas::translations(shard, partition.topic(), &pieces).await
                 {
                     return Some(all_forms(&pieces, &translations));
                 }

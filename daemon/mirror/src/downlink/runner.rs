@@ -5,93 +5,94 @@
 //!                   its records are appended.
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use config::mirror::MirrorConfig;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Uuid;
 use mirror::downlink::{CleanupPolicy, Compaction, DownlinkStatus, InletStart, LocalRead};
 use mirror::{
-    CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now,
-    Output, SourceKey, StateRequest, StateResponse,
+    CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, LinkOutput,
+    Mirror, Now, SourceKey, StateRequest, StateResponse,
 };
 use node::append::{Location, append_request, own_request};
 use node::controller;
 use node::dead_letter::append_to;
+use node::losses::{Cause, Certainty, Loss, Recipient, RecipientKind};
 use node::partition::{AppendRequest, Author, Isolation, Partition};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
-use runtime::notify::Notify;
 use runtime::promise::promise;
 use runtime::task;
 use storage::disk::Clock;
 use tracing::{debug, info, warn};
 
-use super::commands::Commands;
-use super::connection::{Host, Links};
-use super::lookup::Lookups;
-use super::runner::{Runner, now};
-use super::sources::{Source, Sources};
-use super::state::{self, write_state};
-use super::transport::Transport;
-use super::{replies, source_key};
-use crate::limits::MIRROR_STATE_READ_BYTES;
+use super::schemas::Fetches;
+use crate::base::limits::MIRROR_STATE_READ_BYTES;
+use crate::base::sources::{Source, Sources};
+use crate::base::state::{self, write_state};
+use crate::base::{now, source_key};
+use crate::downlink::commands::Commands;
+use crate::downlink::replies;
+use crate::forward::runner::Runner;
+use crate::link::connection::{Host, Links};
+use crate::link::inbox::Inbox;
+use crate::link::transport::Credentials;
 
 /// The downlink of one mirror of this shard.
 pub(crate) struct DownlinkRunner {
     /// The way up: the link's bytes, its windows and whether it is paused are counted there.
-    uplink: Rc<Runner>,
+    pub(super) uplink: Rc<Runner>,
     downlink: RefCell<Downlink>,
     links: Links,
-    pub(super) commands: Commands,
-    pub(super) sources: Rc<Sources>,
+    pub(crate) commands: Commands,
+    pub(super) fetches: Fetches,
+    pub(crate) sources: Rc<Sources>,
     /// Memory of answers whose records are not appended yet.
     reserved: RefCell<Vec<Reservation>>,
     /// Bytes of the link that the way up has counted.
     counted: Cell<(u64, u64)>,
     is_draining: Cell<bool>,
-    timer_changed: Notify,
+    inbox: Rc<Inbox>,
 }
 
 impl DownlinkRunner {
-    /// Sets the password of later connections; the certificates are those of the uplink.
-    pub(super) fn replace_credentials(&self, login: &mirror::Login) {
-        self.downlink.borrow_mut().replace_credentials(login);
-    }
-
-    pub(super) fn new(uplink: &Rc<Runner>, downlink: Downlink) -> Rc<Self> {
+    pub(crate) fn new(uplink: &Rc<Runner>, downlink: Downlink) -> Rc<Self> {
         Rc::new(Self {
             uplink: Rc::clone(uplink),
             commands: Commands::new(uplink, &downlink),
             downlink: RefCell::new(downlink),
             links: Links::default(),
+            fetches: Fetches::default(),
             sources: Rc::default(),
             reserved: RefCell::default(),
             counted: Cell::default(),
             is_draining: Cell::new(false),
-            timer_changed: Notify::default(),
+            inbox: uplink.credentials().subscribe(),
         })
     }
 
     /// Whether it has partitions to fill, and no connection.
-    pub(super) fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_cut_off(&self) -> bool {
         !self.sources.is_empty() && !self.downlink.borrow().is_connected()
     }
 
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.downlink.borrow().is_settled()
     }
 
-    pub(super) fn set_batch_bytes(&self, bytes: usize) {
+    pub(crate) fn set_batch_bytes(&self, bytes: usize) {
         self.downlink.borrow_mut().set_batch_bytes(bytes);
     }
 
-    pub(super) fn status(&self) -> DownlinkStatus {
+    pub(crate) fn status(&self) -> DownlinkStatus {
         self.downlink.borrow().status()
     }
 
-    pub(super) fn kept_bytes(&self) -> usize {
+    pub(crate) fn kept_bytes(&self) -> usize {
         self.downlink.borrow().kept_bytes()
     }
 
@@ -102,21 +103,27 @@ impl DownlinkRunner {
     }
 
     /// The centre's policy for a local topic that it fills, once that has been requested.
-    pub(super) fn cleanup_policy(&self, local: &str) -> Option<CleanupPolicy> {
+    pub(crate) fn cleanup_policy(&self, local: &str) -> Option<CleanupPolicy> {
         let downlink = self.downlink.borrow();
         downlink.cleanup_policy(downlink.centre_of(local)?)
     }
 
     /// First local offset that must stay; `None` if nothing is brought into the partition.
-    pub(super) fn hold_from(&self, key: SourceKey) -> Option<i64> {
+    pub(crate) fn hold_from(&self, key: SourceKey) -> Option<i64> {
         self.downlink.borrow().hold_from(key)
     }
 
     /// Gives the downlink an input and does what follows.
-    pub(super) fn input(self: &Rc<Self>, input: impl FnOnce(&mut Downlink, &Now)) {
+    pub(crate) fn input(self: &Rc<Self>, input: impl FnOnce(&mut Downlink, &Now)) {
         let now = now(self.shard());
         let gate = self.uplink.gate(&now);
         self.downlink.borrow_mut().set_gate(gate);
+        if let Some(login) = self.inbox.login.take() {
+            self.downlink.borrow_mut().replace_credentials(&login);
+        }
+        if self.inbox.must_retry.take() {
+            self.downlink.borrow_mut().retry_now(&now);
+        }
         input(&mut self.downlink.borrow_mut(), &now);
         if self.is_draining.replace(true) {
             return;
@@ -138,7 +145,7 @@ impl DownlinkRunner {
         self.commands
             .note_awaited(self.downlink.borrow().awaited_topics());
         self.count_bytes();
-        self.timer_changed.notify();
+        self.inbox.timer_changed.notify();
     }
 
     /// Tells the way up what went over the link.
@@ -191,12 +198,7 @@ impl DownlinkRunner {
                 offsets,
             } => {
                 if let Some(source) = self.sources.active(lane) {
-                    let loss = crate::losses::of_downlink(
-                        &self.config().name,
-                        &source.partition,
-                        topic_id,
-                        offsets,
-                    );
+                    let loss = loss_of(&self.config().name, &source.partition, topic_id, offsets);
                     node::losses::record(self.shard(), loss);
                 }
             }
@@ -209,22 +211,18 @@ impl DownlinkRunner {
         }
     }
 
-    fn carry_out_link(self: &Rc<Self>, output: Output) {
+    fn carry_out_link(self: &Rc<Self>, output: LinkOutput) {
         match output {
-            Output::Connect {
+            LinkOutput::Connect {
                 connection,
                 address,
             } => Links::connect(self, connection, address),
-            Output::Send { connection, frame } => self.links.send(connection, frame),
-            Output::Close { connection, reason } => {
+            LinkOutput::Send { connection, frame } => self.links.send(connection, frame),
+            LinkOutput::Close { connection, reason } => {
                 let mirror = &self.config().name;
                 debug!(%mirror, reason, "closing a connection of the downlink");
                 self.links.close(connection);
             }
-            Output::Read { .. }
-            | Output::Write { .. }
-            | Output::Note { .. }
-            | Output::DeadLetter { .. } => {}
         }
     }
 
@@ -272,7 +270,7 @@ impl DownlinkRunner {
         lane: SourceKey,
         conversion: Box<mirror::downlink::Conversion>,
     ) {
-        let work_bytes = crate::reads::estimated_record_bytes(conversion.input());
+        let work_bytes = crate::forward::reads::estimated_record_bytes(conversion.input());
         let helper = self.shard().helper();
         let converted = helper.compute(work_bytes, move || conversion.run()).await;
         self.input(|downlink, now| downlink.handle_converted(now, lane, converted));
@@ -293,14 +291,18 @@ impl DownlinkRunner {
     }
 
     /// The batch as it is stored, or why it has to wait.
-    async fn prepare_batch(&self, source: &Rc<Source>, batch: Bytes) -> Result<Bytes, String> {
+    async fn prepare_batch(
+        self: &Rc<Self>,
+        source: &Rc<Source>,
+        batch: Bytes,
+    ) -> Result<Bytes, String> {
         // The topic may have got its publish rule since the start.
         if let Some(topic) = self.centre_of(source.partition.topic()) {
             self.commands.start(source, &topic, true).await?;
         }
         let position = self.downlink.borrow().position(source.key);
         let batch = Box::pin(self.commands.mark(source, position, batch)).await?;
-        self.uplink.fetch_schemas(source, batch).await
+        self.fetch_schemas(source, batch).await
     }
 
     async fn dead_letter(self: Rc<Self>, lane: SourceKey, topic: String, batch: Bytes) {
@@ -329,13 +331,16 @@ impl DownlinkRunner {
     }
 
     /// Runs the timers for ever; sleeps while there are none.
-    pub(super) async fn run_timers(self: Rc<Self>) {
+    pub(crate) async fn run_timers(self: Rc<Self>) {
         loop {
+            if self.inbox.must_retry.take() {
+                self.input(Downlink::retry_now);
+            }
             let due = self.downlink.borrow().poll_timeout();
             let left = due.map(|due| due.saturating_sub(self.shard().clock().now()));
             match left {
                 Some(Duration::ZERO) => self.input(Downlink::handle_timeout),
-                left => self.timer_changed.wait_at_most(left).await,
+                left => self.inbox.timer_changed.wait_at_most(left).await,
             }
         }
     }
@@ -350,7 +355,7 @@ impl DownlinkRunner {
     }
 
     /// Brings records into a partition while this shard leads it, if it is one of the downlink.
-    pub(super) fn fill(self: &Rc<Self>, partition: &Rc<Partition>) {
+    pub(crate) fn fill(self: &Rc<Self>, partition: &Rc<Partition>) {
         let Some(topic) = self.centre_of(partition.topic()) else {
             return;
         };
@@ -369,12 +374,8 @@ impl DownlinkRunner {
 
     async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {
         let (key, partition, name) = (source.key, &source.partition, &self.config().name);
-        Box::pin(self.uplink.resume_fetches(source)).await;
-        let claimed = Box::pin(
-            self.uplink
-                .claim_filled(source, topic.clone(), &self.commands),
-        )
-        .await;
+        Box::pin(self.resume_fetches(source)).await;
+        let claimed = Box::pin(self.claim_filled(source, topic.clone())).await;
         let Some(claimed) = claimed else { return };
         let cursor = claimed.cursor.as_ref();
         let has_cursor = cursor.is_some_and(|cursor| cursor.next_offset >= 0);
@@ -413,8 +414,8 @@ impl Host for DownlinkRunner {
         self.uplink.config()
     }
 
-    fn transport(&self) -> Option<Transport> {
-        self.uplink.transport()
+    fn credentials(&self) -> &Credentials {
+        self.uplink.credentials()
     }
 
     fn handle_connected(self: &Rc<Self>, id: ConnectionId) {
@@ -446,10 +447,6 @@ impl Host for DownlinkRunner {
 
     fn links(&self) -> &Links {
         &self.links
-    }
-
-    fn lookups(&self) -> &Rc<Lookups> {
-        self.uplink.lookups()
     }
 
     fn answer_wait(&self) -> Duration {
@@ -495,4 +492,19 @@ async fn append_to_log(shard: &Rc<Shard>, source: &Source, batch: Bytes) -> Resu
     append_request(shard, location, request, |result| fulfil.fulfil(result));
     let appended = result.await.map_err(|fault| fault.error)?;
     Ok(appended.base_offset.saturating_add(count))
+}
+
+/// The entry for [`DownlinkOutput::Missed`].
+fn loss_of(mirror: &str, partition: &Partition, topic_id: Uuid, offsets: Range<i64>) -> Loss {
+    let (cause, certainty) = match offsets.is_empty() {
+        true => (Cause::CentreLost, Certainty::Possible),
+        false => (Cause::CentreDeleted, Certainty::Lost),
+    };
+    let downlink = Recipient::new(RecipientKind::Downlink, mirror);
+    let mut loss = partition.loss(downlink, offsets, cause);
+    // A topic that the centre creates again has the same offsets for other records.
+    if let Some(source) = loss.source.as_mut().filter(|_| !topic_id.is_zero()) {
+        source.key.topic_id = topic_id.0;
+    }
+    loss.with_certainty(certainty)
 }

@@ -5,11 +5,11 @@ use mirror::downlink::{CleanupPolicy, Start};
 use node::partition::Partition;
 use node::shard::Shard;
 
-use super::MirrorService;
-use super::connection::Host;
+use crate::downlink::Downlinks;
+use crate::link::connection::Host;
 
-pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Tables) {
-    for downlink in service.downlinks.borrow().iter() {
+pub(crate) fn report(shard: &Shard, facts: &mut Tables) {
+    for downlink in Downlinks::of(shard).runners.borrow().iter() {
         for lane in downlink.status().lanes {
             let policy = downlink.cleanup_policy(&lane.local_topic);
             let Some(CleanupPolicy::Compact(times)) = policy else {

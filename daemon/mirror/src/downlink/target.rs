@@ -9,20 +9,18 @@ use mirror::downlink::Start;
 use mirror::{Claimed, Cursor, SourceKey, StateKey, StateRequest, StateResponse};
 use runtime::task;
 
-use super::commands::Commands;
-use super::connection::Host;
-use super::limits::MIRROR_CLAIM_RETRY;
-use super::runner::Runner;
-use super::sources::Source;
-use super::state;
+use crate::base::limits::MIRROR_CLAIM_RETRY;
+use crate::base::sources::Source;
+use crate::base::state;
+use crate::downlink::runner::DownlinkRunner;
+use crate::link::connection::Host;
 
-impl Runner {
+impl DownlinkRunner {
     /// Claims a partition for the downlink from this topic of the centre.
-    pub(super) async fn claim_filled(
+    pub(crate) async fn claim_filled(
         self: &Rc<Self>,
         source: &Source,
         topic: String,
-        commands: &Commands,
     ) -> Option<Claimed> {
         let (shard, config) = (self.shard(), self.config());
         let mut claimed = source
@@ -63,7 +61,7 @@ impl Runner {
             claimed.cursor = Some(earlier);
             "it continues where it stopped, so the records since then are copied again"
         } else if (exists || is_table) && config.downlink.start == Start::Earliest {
-            commands.expect_repeats(source.key);
+            self.commands.expect_repeats(source.key);
             "all records that the centre has are copied again"
         } else {
             claimed.cursor = Some(left);
@@ -72,7 +70,7 @@ impl Runner {
         let local = source.partition.topic();
         let text =
             format!("downlink: topic {topic} now goes to another local topic, {local}: {effect}");
-        self.input(|mirror, now| mirror.warn(now, &text));
+        self.uplink.input(|mirror, now| mirror.warn(now, &text));
         Some(claimed)
     }
 

@@ -9,14 +9,14 @@ use node::shard::Shard;
 use runtime::task;
 use storage::LogKey;
 
-use super::connection::Host;
-use super::runner::Runner;
-use super::sources::Source;
-use super::state::with_keeper;
+use crate::base::sources::Source;
+use crate::base::state::with_keeper;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 impl Runner {
     /// The mirror forgets a range only when the list has it durably.
-    pub(super) fn list_unrecoverable(self: &Rc<Self>) {
+    pub(crate) fn list_unrecoverable(self: &Rc<Self>) {
         let next = |runner: &Self| {
             let (key, offsets) = runner.inspect(|mirror, _| mirror.unrecoverable())?;
             Some((runner.sources.active(key)?, offsets))
@@ -36,7 +36,7 @@ impl Runner {
     }
 
     /// The topic of a source was deleted, so nothing of it can be replayed.
-    pub(super) fn list_unreplayed(&self, source: &Source) {
+    pub(crate) fn list_unreplayed(&self, source: &Source) {
         for offsets in self.inspect(|mirror, _| mirror.lost_ranges(source.key)) {
             self.list_centre_loss(source, offsets);
         }
@@ -51,7 +51,7 @@ impl Runner {
 }
 
 /// A mirror that is forgotten replays nothing. To be called on the leader of the state topic.
-pub(super) async fn list_forgotten(
+pub(crate) async fn list_forgotten(
     shard: &Rc<Shard>,
     name: &str,
     topic_id: [u8; 16],

@@ -10,10 +10,11 @@ use node::limit_events::Limit;
 use node::losses::{self, Cause, Certainty, Recipient, RecipientKind};
 use runtime::notify::Notify;
 
-use super::MirrorService;
-use super::connection::Host;
-use super::limits::UNTIMED_WARNING_TIME;
-use super::runner::{Runner, now};
+use crate::base::limits::UNTIMED_WARNING_TIME;
+use crate::base::now;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 static RESTAMPED: Limit = Limit::new(
     "mirror_append_time",
@@ -23,7 +24,7 @@ static RESTAMPED: Limit = Limit::new(
 
 /// What a runner remembers about the clock.
 #[derive(Default)]
-pub(super) struct ClockState {
+pub(crate) struct ClockState {
     /// The generation of the status that the mirror has.
     generation: Cell<u64>,
     has_started: Cell<bool>,
@@ -31,7 +32,7 @@ pub(super) struct ClockState {
     /// This shard has requested a status record for the records that wait.
     has_requested_status: Cell<bool>,
     /// On shard 0: records of some shard wait for the centre's time.
-    pub(super) status_requests: Notify,
+    pub(crate) status_requests: Notify,
 }
 
 /// The last topic of which the centre has refused a timestamp.
@@ -44,7 +45,7 @@ struct Untimed {
 
 impl Runner {
     /// Gives the mirror the node's corrections if they have changed.
-    pub(super) fn follow_clock(&self, mirror: &mut mirror::Mirror) {
+    pub(crate) fn follow_clock(&self, mirror: &mut mirror::Mirror) {
         let config = self.config();
         let is_start = !self.clock.has_started.replace(true);
         // The response to the first status record may show that the certificate has expired.
@@ -60,7 +61,7 @@ impl Runner {
     }
 
     /// Passes on what the last input has revealed about the centre's clock and its retention.
-    pub(super) fn record_centre_findings(&self, mirror: &mut mirror::Mirror) {
+    pub(crate) fn record_centre_findings(&self, mirror: &mut mirror::Mirror) {
         if let Some(time_ms) = mirror.poll_centre_time() {
             let reading = CentreReading {
                 centre_id: u32::from_be_bytes(murmur2(self.config().name.as_bytes()).to_be_bytes()),
@@ -113,14 +114,14 @@ impl Runner {
     fn request_status_record(&self) {
         let name = self.config().name.clone();
         self.shard().send(0, move |shard| {
-            if let Some(runner) = shard.service::<MirrorService>().runner(&name) {
+            if let Some(runner) = Forwarders::of(shard).runner(&name) {
                 runner.clock.status_requests.notify();
             }
         });
     }
 
     /// The topic of which a timestamp was refused recently, unless the clock has changed.
-    pub(super) fn untimed_topic(&self) -> Option<String> {
+    pub(crate) fn untimed_topic(&self) -> Option<String> {
         let (shard, untimed) = (self.shard(), self.clock.untimed.borrow());
         let untimed = untimed.as_ref()?;
         let is_current =
@@ -129,12 +130,12 @@ impl Runner {
     }
 
     /// From now on, the mirror reads the centre's clock even if it has nothing to send.
-    pub(super) fn request_centre_time(self: &Rc<Self>) {
+    pub(crate) fn request_centre_time(self: &Rc<Self>) {
         self.input(mirror::Mirror::keep_reading_centre_time);
     }
 
     /// Whether a reading of the centre's clock is needed, and may arrive soon.
-    pub(super) fn awaits_centre_time(&self) -> bool {
+    pub(crate) fn awaits_centre_time(&self) -> bool {
         let shard = self.shard();
         if !self.inspect(|mirror, _| mirror.is_timed_by_status()) {
             return self.inspect(mirror::Mirror::is_reading_centre_time);
@@ -144,7 +145,7 @@ impl Runner {
     }
 
     /// The downlink has reached the centre, so that reading need not wait for its turn.
-    pub(super) fn hasten_centre_time(self: &Rc<Self>) {
+    pub(crate) fn hasten_centre_time(self: &Rc<Self>) {
         self.shard().expire_centre_time();
         self.request_status_record();
         self.input(mirror::Mirror::hasten_positions);

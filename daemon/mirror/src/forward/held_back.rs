@@ -7,7 +7,7 @@ use config::mirror::MirrorConfig;
 use kafka_lite::producer::OpenTransaction;
 use node::shard::Shard;
 
-use super::selection::select;
+use crate::forward::selection::select;
 
 /// What waits on one shard.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,7 @@ pub(crate) struct HeldBack {
 }
 
 impl HeldBack {
-    pub(super) fn of(shard: &Shard, config: &MirrorConfig) -> Self {
+    pub(crate) fn of(shard: &Shard, config: &MirrorConfig) -> Self {
         let mut held = Self::default();
         for partition in shard.state().partitions().all() {
             let is_read = || {

@@ -8,7 +8,7 @@ use kafka_lite::catalog::CatalogSnapshot;
 use node::shard::Shard;
 use runtime::task;
 
-use crate::limits::MIRROR_STATE_RETRY;
+use crate::base::limits::MIRROR_STATE_RETRY;
 
 const SPACE: &str = "mirror.wide";
 const VERSION: u8 = 1;

@@ -13,12 +13,12 @@ use node::partition::{Partition, ReadSignal};
 use node::shard::Shard;
 use runtime::task;
 
-use super::MirrorService;
-use super::limits::{LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
+use crate::base::limits::{LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
+use crate::forward::Forwarders;
 
 /// The dead-letter topics that this shard leads, by their ids.
 #[derive(Default)]
-pub(super) struct LetterWriters(RefCell<BTreeMap<Uuid, Rc<Letters>>>);
+pub(crate) struct LetterWriters(RefCell<BTreeMap<Uuid, Rc<Letters>>>);
 
 #[derive(Default)]
 struct Letters {
@@ -30,7 +30,7 @@ struct Letters {
 
 impl LetterWriters {
     /// Examines the letters of a partition while this shard leads it.
-    pub(super) fn follow(&self, shard: &Rc<Shard>, partition: &Rc<Partition>) {
+    pub(crate) fn follow(&self, shard: &Rc<Shard>, partition: &Rc<Partition>) {
         let (topic_id, mut all) = (partition.topic_id(), self.0.borrow_mut());
         let has_letters = partition.topic().ends_with(DEAD_LETTER_SUFFIX) && partition.index() == 0;
         let Some(leadership) = partition
@@ -48,13 +48,13 @@ impl LetterWriters {
                 () = letters.examine(&partition, incarnation) => {}
                 () = partition.wait_until_deposed(leadership) => {}
             }
-            let service = shard.service::<MirrorService>();
-            service.letter_writers.0.borrow_mut().remove(&topic_id);
+            let forwarders = Forwarders::of(&shard);
+            forwarders.letter_writers.0.borrow_mut().remove(&topic_id);
         });
     }
 
     /// Whether the writers of all committed letters are known.
-    pub(super) fn has_examined(&self, partition: &Partition) -> bool {
+    pub(crate) fn has_examined(&self, partition: &Partition) -> bool {
         let all = self.0.borrow();
         let letters = all.get(&partition.topic_id());
         let end = letters.map_or(0, |letters| letters.end_offset.get());
@@ -63,7 +63,7 @@ impl LetterWriters {
 
     /// Counts the letters from `first_offset` on whose writer `is_wanted`. Those that are not
     /// examined yet count too.
-    pub(super) fn count(
+    pub(crate) fn count(
         &self,
         partition: &Partition,
         first_offset: i64,

@@ -1,18 +1,14 @@
-//! Connects mirrors and downlinks to the node's loss list.
+//! Connects mirrors to the node's loss list.
 
-use std::ops::Range;
-
-use kafka_lite::primitive::Uuid;
 use mirror::{MirrorStatus, Outcome, Outcomes};
 use node::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
-use node::partition::Partition;
 use storage::LogKey;
 
-use super::connection::Host;
-use super::runner::Runner;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 impl Runner {
-    pub(super) fn record_outcomes(&self, outcomes: Outcomes) {
+    pub(crate) fn record_outcomes(&self, outcomes: Outcomes) {
         for (key, outcome, offsets) in outcomes.into_ranges() {
             let Some(source) = self.sources.active(key) else {
                 continue;
@@ -28,7 +24,7 @@ impl Runner {
     }
 
     /// Lists durably that any record of a topic so far may have an id that names another schema.
-    pub(super) async fn record_lost_schema(&self, kind: RecipientKind, name: &str) {
+    pub(crate) async fn record_lost_schema(&self, kind: RecipientKind, name: &str) {
         let Some(topic) = self.shard().catalog().topic(name).cloned() else {
             return;
         };
@@ -48,7 +44,7 @@ impl Runner {
     }
 
     /// Adds this shard's part of the loss list to a status.
-    pub(super) fn with_losses(&self, mut status: MirrorStatus) -> MirrorStatus {
+    pub(crate) fn with_losses(&self, mut status: MirrorStatus) -> MirrorStatus {
         let (shard, name) = (self.shard(), &self.config().name);
         let count = |certainty| losses::shard_counts(shard, RecipientKind::Mirror, name, certainty);
         let ((of_led, of_deleted), (possible, _)) =
@@ -63,24 +59,4 @@ impl Runner {
         status.missing_records += of_led + of_deleted;
         status
     }
-}
-
-/// The entry for [`mirror::DownlinkOutput::Missed`].
-pub(super) fn of_downlink(
-    mirror: &str,
-    partition: &Partition,
-    topic_id: Uuid,
-    offsets: Range<i64>,
-) -> Loss {
-    let (cause, certainty) = match offsets.is_empty() {
-        true => (Cause::CentreLost, Certainty::Possible),
-        false => (Cause::CentreDeleted, Certainty::Lost),
-    };
-    let downlink = Recipient::new(RecipientKind::Downlink, mirror);
-    let mut loss = partition.loss(downlink, offsets, cause);
-    // A topic that the centre creates again has the same offsets for other records.
-    if let Some(source) = loss.source.as_mut().filter(|_| !topic_id.is_zero()) {
-        source.key.topic_id = topic_id.0;
-    }
-    loss.with_certainty(certainty)
 }

@@ -12,12 +12,12 @@ use node::shard::Shard;
 use runtime::task;
 use tracing::{info, warn};
 
-use super::connection::Host;
-use super::limits::{MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT};
-use super::runner::Runner;
+use crate::base::limits::{MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT};
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 /// Says how topic names spell the site, where that is not its name, and if the name can change.
-pub(super) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: SiteSpelling) {
+pub(crate) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: SiteSpelling) {
     let site = config.site_name();
     let label = spelling.label(&site);
     if shard.id() != 0 || !uses_site(config) {
@@ -49,7 +49,7 @@ fn uses_site(config: &MirrorConfig) -> bool {
 }
 
 /// Warns of patterns that forward nothing although a topic nearly matches.
-pub(super) fn check_patterns(shard: &Shard, runner: &Rc<Runner>) {
+pub(crate) fn check_patterns(shard: &Shard, runner: &Rc<Runner>) {
     if shard.id() != 0 {
         return;
     }
@@ -63,7 +63,7 @@ pub(super) fn check_patterns(shard: &Shard, runner: &Rc<Runner>) {
 }
 
 /// Warns if a mirror that is no longer configured has sent the same records, as after a rename.
-pub(super) async fn report_predecessors(runner: Rc<Runner>) {
+pub(crate) async fn report_predecessors(runner: Rc<Runner>) {
     // The stored positions load in the background.
     for pause in [MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT] {
         task::sleep(pause).await;

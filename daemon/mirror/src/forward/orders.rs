@@ -8,16 +8,16 @@ use node::site::order_gate::POLL_INTERVAL;
 use node::site::routes::Destination;
 use runtime::task;
 
-use super::connection::Host;
-use super::runner::Runner;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 impl Runner {
-    pub(super) fn destination(&self) -> Destination {
+    pub(crate) fn destination(&self) -> Destination {
         Destination::Mirror(self.config().name.clone())
     }
 
     /// Starts the wait. Batches that were built before the outage are read again, so they wait too.
-    pub(super) fn expect_orders(self: &Rc<Self>) {
+    pub(crate) fn expect_orders(self: &Rc<Self>) {
         let site = &self.shard().process().site;
         if site.handle_connected(self.destination()) {
             self.input(Mirror::discard_waiting_batches);
@@ -25,7 +25,7 @@ impl Runner {
     }
 
     /// Waits for the orders for a bounded time. Any other hold fails at once, with its reason.
-    pub(super) async fn permit<'a>(
+    pub(crate) async fn permit<'a>(
         &'a self,
         destination: &'a Destination,
         content: Content<'a>,

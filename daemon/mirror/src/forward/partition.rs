@@ -9,15 +9,15 @@ use runtime::task;
 use storage::notify::unless;
 use tracing::info;
 
-use super::connection::Host;
-use super::limits::MIRROR_WATCH_PAUSE;
-use super::runner::Runner;
-use super::source_key;
-use super::sources::Source;
+use crate::base::limits::MIRROR_WATCH_PAUSE;
+use crate::base::source_key;
+use crate::base::sources::Source;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 impl Runner {
     /// Forwards a partition that this shard leads, unless it does so already.
-    pub(super) fn forward(self: &Rc<Self>, partition: &Rc<Partition>, priority: u8) {
+    pub(crate) fn forward(self: &Rc<Self>, partition: &Rc<Partition>, priority: u8) {
         let Some(source) = self.sources.reserve(source_key(partition), partition) else {
             return;
         };
@@ -42,7 +42,7 @@ impl Runner {
     }
 
     /// Claims a source, if there are lanes for it before and after.
-    pub(super) async fn claim(self: &Rc<Self>, source: &Source) -> Option<Claimed> {
+    pub(crate) async fn claim(self: &Rc<Self>, source: &Source) -> Option<Claimed> {
         if !self.has_room() {
             return None;
         }
@@ -50,7 +50,7 @@ impl Runner {
         claimed.filter(|_| self.has_room())
     }
 
-    pub(super) fn start_of(
+    pub(crate) fn start_of(
         &self,
         source: &Source,
         claimed: Claimed,
@@ -85,14 +85,14 @@ impl Runner {
         Some(start.with_epoch_ends(|epoch| source.end_of_epoch(epoch)))
     }
 
-    pub(super) fn add_source(self: &Rc<Self>, source: &Source, start: SourceStart) {
+    pub(crate) fn add_source(self: &Rc<Self>, source: &Source, start: SourceStart) {
         info!(mirror = %self.config().name, partition = ?source.partition, "mirroring partition");
         source.is_active.set(true);
         self.input(|mirror, now| mirror.handle_source(now, source.key, start));
         self.tell_kept_mappings();
     }
 
-    pub(super) fn remove_source(self: &Rc<Self>, source: &Source) {
+    pub(crate) fn remove_source(self: &Rc<Self>, source: &Source) {
         source.is_active.set(false);
         if self
             .shard()

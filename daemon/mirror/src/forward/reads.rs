@@ -16,16 +16,16 @@ use node::site::exit::Content;
 use runtime::task;
 use storage::disk::Clock;
 
-use super::connection::Host;
-use super::limits::MIRROR_MORE_RECORDS_TIMEOUT;
-use super::runner::Runner;
-use super::sources::Source;
+use crate::base::limits::MIRROR_MORE_RECORDS_TIMEOUT;
+use crate::base::sources::Source;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 /// What is read, and what is built of it.
 const RESERVED_BYTES: u64 = (READ_BYTES_MAX + BATCH_BYTES_DEFAULT) as u64;
 
 impl Runner {
-    pub(super) fn read(self: &Rc<Self>, lane: LaneKey, offsets: Range<i64>, kind: ReadKind) {
+    pub(crate) fn read(self: &Rc<Self>, lane: LaneKey, offsets: Range<i64>, kind: ReadKind) {
         let runner = Rc::clone(self);
         let source = self.sources.active(lane.source);
         task::spawn(async move {
@@ -170,7 +170,7 @@ impl Runner {
 }
 
 /// The bytes of whole batches before compression, roughly.
-pub(super) fn estimated_record_bytes(pieces: &[Bytes]) -> usize {
+pub(crate) fn estimated_record_bytes(pieces: &[Bytes]) -> usize {
     let headers = batch_headers(pieces);
     headers.map(|header| header.estimated_record_bytes()).sum()
 }

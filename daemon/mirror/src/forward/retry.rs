@@ -18,13 +18,23 @@ use runtime::notify::Notify;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 
-use super::MirrorService;
-use super::connection::Host;
-use super::control::Retry;
-use super::limits::{MIRROR_LOADING_TIMEOUT, MIRROR_STATE_RETRY, MIRROR_WATCH_PAUSE};
-use super::runner::Runner;
-use super::sources::Source;
-use super::state::write_state;
+use crate::base::limits::{MIRROR_LOADING_TIMEOUT, MIRROR_STATE_RETRY, MIRROR_WATCH_PAUSE};
+use crate::base::sources::Source;
+use crate::base::state::write_state;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
+
+/// Sends dead letters again: those of one topic, or all.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Retry {
+    /// The name of the mirror.
+    pub mirror: String,
+    /// The source topic, or `None` for all.
+    pub topic: Option<String>,
+    /// Whether dead letters of compacted topics are sent too.
+    pub is_forced: bool,
+}
 
 /// A dead-letter topic, and how many of its records a request has added to the retry.
 pub type Queued = (String, i64);
@@ -39,7 +49,7 @@ pub struct Retried {
 }
 
 impl Retried {
-    pub(super) fn extend(&mut self, other: Self) {
+    pub(crate) fn extend(&mut self, other: Self) {
         self.queued.extend(other.queued);
         self.refused.extend(other.refused);
     }
@@ -47,17 +57,17 @@ impl Retried {
 
 /// What the operator has asked of one dead-letter topic.
 #[derive(Default)]
-pub(super) struct Retries {
+pub(crate) struct Retries {
     /// The offset below which it is sent again.
-    pub(super) end: Cell<Option<i64>>,
+    pub(crate) end: Cell<Option<i64>>,
     raised: Notify,
 }
 
-impl MirrorService {
+impl Forwarders {
     /// Sends the dead letters of a mirror on this shard again.
     ///
     /// Errors: why not, for the operator.
-    pub(super) async fn retry(&self, shard: &Rc<Shard>, retry: &Retry) -> Result<Retried, String> {
+    pub(crate) async fn retry(&self, shard: &Rc<Shard>, retry: &Retry) -> Result<Retried, String> {
         let runner = wait_for_loading(|| self.runner(&retry.mirror));
         let runner = runner.await.ok_or("the mirror has not started yet")?;
         let mut retried = Retried::default();
@@ -109,7 +119,7 @@ impl MirrorService {
     }
 
     /// The first dead letter of a partition that a mirror has yet to send again, and its priority.
-    pub(super) fn pending_retry(
+    pub(crate) fn pending_retry(
         &self,
         config: &MirrorConfig,
         partition: &Partition,
@@ -134,7 +144,7 @@ impl MirrorService {
 
 impl Runner {
     /// Sends what is asked of a partition of dead letters, while this shard leads it.
-    pub(super) fn serve_retries(self: &Rc<Self>, partition: &Rc<Partition>) {
+    pub(crate) fn serve_retries(self: &Rc<Self>, partition: &Rc<Partition>) {
         let key = SourceKey::retry_of(partition.topic_id());
         let source =
             source_of(self.config(), partition).and_then(|_| self.sources.reserve(key, partition));
@@ -186,7 +196,7 @@ impl Runner {
 }
 
 /// Waits for state that a shard loads in the background after a start or a new leadership.
-pub(super) async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Option<T> {
+pub(crate) async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Option<T> {
     let polling = async {
         loop {
             match loaded() {
@@ -199,7 +209,7 @@ pub(super) async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Optio
 }
 
 /// The forwarded topic whose dead letters a partition holds, and its priority.
-pub(super) fn source_of<'a>(
+pub(crate) fn source_of<'a>(
     config: &MirrorConfig,
     partition: &'a Partition,
 ) -> Option<(&'a str, u8)> {

@@ -10,13 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::mirror::MirrorConfig;
-use config::security::Security;
 use kafka_lite::primitive::Uuid;
-use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::handover::Handover;
 use mirror::{
-    Claimed, CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
-    StateResponse,
+    Claimed, CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, LinkOutput, Mirror, Now,
+    Output, SourceKey, StateResponse,
 };
 use node::dead_letter::append_to;
 use node::partition::Partition;
@@ -31,82 +29,83 @@ use storage::disk::Clock;
 use storage::notify::unless;
 use tracing::{debug, warn};
 
-use super::MirrorReport;
-use super::connection::{Host, Links};
-use super::held_back::HeldBack;
-use super::limits::MIRROR_STATE_RETRY;
-use super::lookup::Lookups;
-use super::retry::Retries;
-use super::sources::Sources;
-use super::state::{self, write_state_with};
-use super::token::Token;
-use super::transport::Transport;
+use crate::base::limits::MIRROR_STATE_RETRY;
+use crate::base::now;
+use crate::base::sources::Sources;
+use crate::base::state::{self, write_state_with};
+use crate::forward::Forwarders;
+use crate::forward::MirrorReport;
+use crate::forward::held_back::HeldBack;
+use crate::forward::retry::Retries;
+use crate::link::connection::{Host, Links};
+use crate::link::inbox::Inbox;
+use crate::link::lookup::Lookups;
+use crate::link::transport::Credentials;
 
 /// A mirror's part of the memory.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Memory {
-    pub(super) kept_bytes: usize,
+pub(crate) struct Memory {
+    pub(crate) kept_bytes: usize,
     /// Lanes of all mirrors together.
-    pub(super) shared_lanes: usize,
+    pub(crate) shared_lanes: usize,
     /// Lanes that it gets however many the others have.
-    pub(super) own_lanes: usize,
+    pub(crate) own_lanes: usize,
 }
 
 /// One mirror of this shard.
 pub(crate) struct Runner {
     shard: Rc<Shard>,
     config: MirrorConfig,
-    /// `None` until the files have been read.
-    transport: RefCell<Option<Transport>>,
+    credentials: Credentials,
     mirror: RefCell<Mirror>,
     links: Links,
-    lookups: Rc<Lookups>,
-    pub(super) sources: Rc<Sources>,
-    pub(super) stop: Rc<Step>,
+    pub(crate) sources: Rc<Sources>,
+    pub(crate) stop: Rc<Step>,
     /// A change of the settings has started it.
-    pub(super) is_reloaded: Cell<bool>,
-    pub(super) memory: Cell<Memory>,
+    pub(crate) is_reloaded: Cell<bool>,
+    pub(crate) memory: Cell<Memory>,
     /// Its part of the shard's count of lanes.
     counted_lanes: Cell<usize>,
     /// Writes of state that are under way.
     writes: Cell<usize>,
     /// The topics whose registration is stored, or being stored.
-    pub(super) registered: RefCell<BTreeSet<Uuid>>,
+    pub(crate) registered: RefCell<BTreeSet<Uuid>>,
     /// Notified when there may be new private topics.
-    pub(super) selection_changed: Notify,
+    pub(crate) selection_changed: Notify,
     /// By the id of each dead-letter topic that this shard leads and has claimed.
-    pub(super) retries: RefCell<BTreeMap<Uuid, Rc<Retries>>>,
-    pub(super) retried_letters: Cell<u64>,
-    pub(super) handover: RefCell<Handover>,
+    pub(crate) retries: RefCell<BTreeMap<Uuid, Rc<Retries>>>,
+    pub(crate) retried_letters: Cell<u64>,
+    pub(crate) handover: RefCell<Handover>,
     /// Leaderships that were handed to a node with an uplink.
-    pub(super) handovers: Cell<u64>,
-    pub(super) registry: super::schemas::Registry,
+    pub(crate) handovers: Cell<u64>,
+    pub(crate) registry: crate::forward::schemas::Registry,
     is_draining: Cell<bool>,
-    pub(super) clock: super::clock::ClockState,
+    pub(crate) clock: crate::forward::clock::ClockState,
     /// It was said that partitions keep an earlier setting.
     has_told_mappings: Cell<bool>,
     /// A task is moving losses of the centre to the loss list.
-    pub(super) is_listing_losses: Cell<bool>,
-    timer_changed: Notify,
+    pub(crate) is_listing_losses: Cell<bool>,
+    inbox: Rc<Inbox>,
     /// Other traffic on the link claims a share of the rate until this time.
     shared_until: Cell<Duration>,
 }
 
 impl Runner {
-    pub(super) fn new(
+    pub(crate) fn new(
         shard: &Rc<Shard>,
         config: MirrorConfig,
         mirror: Mirror,
         lookups: &Rc<Lookups>,
     ) -> Rc<Self> {
+        let credentials = Credentials::new(&config.name, lookups);
         Rc::new(Self {
             shard: Rc::clone(shard),
-            registry: super::schemas::Registry::new(&config),
+            registry: crate::forward::schemas::Registry::new(&config),
             config,
-            transport: RefCell::default(),
+            inbox: credentials.subscribe(),
+            credentials,
             mirror: RefCell::new(mirror),
             links: Links::default(),
-            lookups: Rc::clone(lookups),
             sources: Rc::default(),
             stop: Rc::default(),
             is_reloaded: Cell::new(false),
@@ -120,39 +119,19 @@ impl Runner {
             handover: RefCell::default(),
             handovers: Cell::new(0),
             is_draining: Cell::new(false),
-            clock: super::clock::ClockState::default(),
+            clock: crate::forward::clock::ClockState::default(),
             has_told_mappings: Cell::new(false),
             is_listing_losses: Cell::new(false),
-            timer_changed: Notify::default(),
             shared_until: Cell::default(),
         })
     }
 
-    pub(super) fn config(&self) -> &MirrorConfig {
+    pub(crate) fn config(&self) -> &MirrorConfig {
         &self.config
     }
 
-    /// Sets the certificates, the proxy and the source of tokens of later connections.
-    pub(super) fn replace_security(&self, security: &Security) {
-        let mut transport = self.transport.borrow_mut();
-        let previous = transport.take().and_then(|transport| transport.token);
-        let token = security.tokens.clone().map(|source| match previous {
-            Some(token) => {
-                token.replace_source(source);
-                token
-            }
-            None => Token::new(&self.config.name, source, self.lookups.helper().clone()),
-        });
-        let route = security.route.clone();
-        *transport = Some(Transport { route, token });
-    }
-
-    pub(super) fn replace_credentials(&self, login: &mirror::Login) {
-        self.mirror.borrow_mut().replace_credentials(login);
-    }
-
     /// Loads the count of the missing records of deleted topics, before it can grow.
-    pub(super) async fn load_deleted(&self) {
+    pub(crate) async fn load_deleted(&self) {
         let request = self.mirror.borrow().deleted_request();
         loop {
             let response = state::request(&self.shard, request.clone()).await;
@@ -164,7 +143,7 @@ impl Runner {
         }
     }
 
-    pub(super) fn report(&self, readers: &Report) -> MirrorReport {
+    pub(crate) fn report(&self, readers: &Report) -> MirrorReport {
         let mirror = self.mirror.borrow();
         let status = self.with_losses(mirror.status());
         MirrorReport {
@@ -188,16 +167,16 @@ impl Runner {
         lag
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.stop.is_taken()
     }
 
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.writes.get() == 0 && self.mirror.borrow().is_settled()
     }
 
     /// Runs a task that is dropped when the mirror stops.
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         let (stop, task) = (Rc::clone(&self.stop), Box::pin(task));
         task::spawn(async move {
             unless(stop.taken(), task).await;
@@ -206,7 +185,7 @@ impl Runner {
 
     /// Counts its lanes, and limits them to what the other mirrors leave.
     fn update_limits(&self) {
-        let all = &self.shard.service::<super::MirrorService>().lifecycle.lanes;
+        let all = &Forwarders::of(&self.shard).lanes;
         let (mut mirror, memory) = (self.mirror.borrow_mut(), self.memory.get());
         let others = all.get() - self.counted_lanes.replace(mirror.lane_count());
         all.set(others + mirror.lane_count());
@@ -214,22 +193,22 @@ impl Runner {
         mirror.set_limits(memory.kept_bytes, lanes.max(memory.own_lanes));
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.mirror.borrow().is_paused()
     }
 
     /// Whether it has something to send.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         self.mirror.borrow().is_wanted() || self.shard.clock().now() < self.shared_until.get()
     }
 
-    pub(super) fn hold_from(&self, key: SourceKey) -> Option<i64> {
+    pub(crate) fn hold_from(&self, key: SourceKey) -> Option<i64> {
         self.mirror.borrow().hold_from(key)
     }
 
     /// Whether this mirror sends a local topic to `target`; for a deleted topic, whose name is
     /// unknown, whether it would send any there.
-    pub(super) fn sends_to(&self, topic: Option<&str>, target: &str) -> bool {
+    pub(crate) fn sends_to(&self, topic: Option<&str>, target: &str) -> bool {
         let mirror = self.mirror.borrow();
         let is_forwarded = |source| self.select(source).priority().is_some();
         match topic {
@@ -240,19 +219,25 @@ impl Runner {
     }
 
     /// Until when the link may not be used, if it may not.
-    pub(super) fn gate(&self, now: &Now) -> Option<Duration> {
+    pub(crate) fn gate(&self, now: &Now) -> Option<Duration> {
         self.mirror.borrow().closed_until(now)
     }
 
     /// Reads something of the mirror.
-    pub(super) fn inspect<T>(&self, read: impl FnOnce(&Mirror, &Now) -> T) -> T {
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Mirror, &Now) -> T) -> T {
         read(&self.mirror.borrow(), &now(&self.shard))
     }
 
     /// Gives the mirror an input and does what follows.
-    pub(super) fn input(self: &Rc<Self>, input: impl FnOnce(&mut Mirror, &Now)) {
+    pub(crate) fn input(self: &Rc<Self>, input: impl FnOnce(&mut Mirror, &Now)) {
         let now = now(&self.shard);
         self.follow_clock(&mut self.mirror.borrow_mut());
+        if let Some(login) = self.inbox.login.take() {
+            self.mirror.borrow_mut().replace_credentials(&login);
+        }
+        if self.inbox.must_retry.take() {
+            self.mirror.borrow_mut().retry_now(&now);
+        }
         input(&mut self.mirror.borrow_mut(), &now);
         self.update_limits();
         let outcomes = self.mirror.borrow_mut().poll_outcomes();
@@ -273,27 +258,29 @@ impl Runner {
             warn!(mirror = %self.config.name, "{warning}");
         }
         while let Some(topic) = self.mirror.borrow_mut().poll_wide_topic() {
-            task::spawn(crate::key_mapping::note_wide_topic(
+            task::spawn(crate::forward::key_mapping::note_wide_topic(
                 Rc::clone(&self.shard),
                 topic,
             ));
         }
         self.list_unrecoverable();
         self.is_draining.set(false);
-        self.timer_changed.notify();
+        self.inbox.timer_changed.notify();
     }
 
     fn carry_out(self: &Rc<Self>, output: Output) {
         match output {
-            Output::Connect {
+            Output::Link(LinkOutput::Connect {
                 connection,
                 address,
-            } => {
+            }) => {
                 self.registry.mappings.count_link_event();
                 Links::connect(self, connection, address);
             }
-            Output::Send { connection, frame } => self.links.send(connection, frame),
-            Output::Close { connection, reason } => {
+            Output::Link(LinkOutput::Send { connection, frame }) => {
+                self.links.send(connection, frame)
+            }
+            Output::Link(LinkOutput::Close { connection, reason }) => {
                 debug!(mirror = %self.config.name, reason, "closing a connection to the centre");
                 self.links.close(connection);
             }
@@ -329,11 +316,11 @@ impl Runner {
     }
 
     /// Gives a suspended read its slot again. False if the read is cancelled.
-    pub(super) fn resume_read(&self, lane: LaneKey) -> bool {
+    pub(crate) fn resume_read(&self, lane: LaneKey) -> bool {
         self.mirror.borrow_mut().resume_read(lane)
     }
 
-    pub(super) fn set_transformed(&self, lane: LaneKey, is_transformed: bool) {
+    pub(crate) fn set_transformed(&self, lane: LaneKey, is_transformed: bool) {
         (self.mirror.borrow_mut()).set_transformed(lane, is_transformed);
     }
 
@@ -374,19 +361,22 @@ impl Runner {
     }
 
     /// Runs the timers for ever; sleeps while there are none.
-    pub(super) async fn run_timers(self: Rc<Self>) {
+    pub(crate) async fn run_timers(self: Rc<Self>) {
         loop {
+            if self.inbox.must_retry.take() {
+                self.input(Mirror::retry_now);
+            }
             let due = self.mirror.borrow().poll_timeout();
             let left = due.map(|due| due.saturating_sub(self.shard.clock().now()));
             match left {
                 Some(Duration::ZERO) => self.input(Mirror::handle_timeout),
-                left => self.timer_changed.wait_at_most(left).await,
+                left => self.inbox.timer_changed.wait_at_most(left).await,
             }
         }
     }
 
     /// Whether another partition can be forwarded; counts and warns when not.
-    pub(super) fn has_room(self: &Rc<Self>) -> bool {
+    pub(crate) fn has_room(self: &Rc<Self>) -> bool {
         self.update_limits();
         let has_room = self.mirror.borrow().has_room();
         if !has_room {
@@ -396,18 +386,18 @@ impl Runner {
     }
 
     /// Passes on the settings that the target of a partition's topic is created with.
-    pub(super) fn follow_settings(&self, partition: &Partition) {
+    pub(crate) fn follow_settings(&self, partition: &Partition) {
         let settings = (&*partition.config()).into();
         let mut mirror = self.mirror.borrow_mut();
         mirror.set_topic_settings(partition.topic(), settings);
         if let Some(topic) = self.shard.catalog().topic(partition.topic()) {
             let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-            mirror.set_partition_count(super::source_key(partition), count);
+            mirror.set_partition_count(crate::base::source_key(partition), count);
         }
     }
 
     /// Says once that the setting does not hold for all partitions.
-    pub(super) fn tell_kept_mappings(&self) {
+    pub(crate) fn tell_kept_mappings(&self) {
         let keeps = self.mirror.borrow().keeps_mappings();
         if keeps && !self.has_told_mappings.replace(true) {
             warn!(
@@ -431,7 +421,7 @@ impl SharedLink for Runner {
         self.input(|mirror, now| mirror.handle_downlink(now, sent, received));
         let until = self.closed_until().unwrap_or_default();
         self.shared_until
-            .set(until + super::limits::MIRROR_POLL_INTERVAL);
+            .set(until + crate::base::limits::MIRROR_POLL_INTERVAL);
     }
 }
 
@@ -444,8 +434,8 @@ impl Host for Runner {
         &self.config
     }
 
-    fn transport(&self) -> Option<Transport> {
-        self.transport.borrow().clone()
+    fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     async fn prepare(self: &Rc<Self>) {
@@ -484,22 +474,7 @@ impl Host for Runner {
         &self.links
     }
 
-    fn lookups(&self) -> &Rc<Lookups> {
-        &self.lookups
-    }
-
     fn answer_wait(&self) -> Duration {
         Duration::ZERO
-    }
-}
-
-/// The clocks of a shard.
-pub(super) fn now(shard: &Shard) -> Now {
-    let wall_ms = shard.wall_clock_ms();
-    Now {
-        monotonic: shard.clock().now(),
-        wall_ms,
-        is_synchronised: wall_ms >= WALL_CLOCK_PLAUSIBLE_MS,
-        is_disputed: shard.is_time_disputed(),
     }
 }

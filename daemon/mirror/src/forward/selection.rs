@@ -17,11 +17,12 @@ use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 use runtime::task;
 
-use super::MirrorService;
-use super::connection::Host;
-use super::limits::MIRROR_STATE_RETRY;
-use super::runner::Runner;
-use super::schemas::stored;
+use crate::base::BaseState;
+use crate::base::limits::MIRROR_STATE_RETRY;
+use crate::base::state::stored;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 /// What a mirror does with a topic. A priority is the place of the first matching pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +82,7 @@ fn was_selected(shard: &Shard, config: &MirrorConfig, name: &str) -> bool {
         return false;
     };
     let topic_id = Uuid(topic.topic_id);
-    if let Some(runner) = shard.service::<MirrorService>().runner(&config.name) {
+    if let Some(runner) = Forwarders::of(shard).runner(&config.name) {
         return runner.registered.borrow().contains(&topic_id);
     }
     // Until the mirror has started, a stored position keeps its hold and is no orphan.
@@ -93,7 +94,7 @@ fn was_selected(shard: &Shard, config: &MirrorConfig, name: &str) -> bool {
 }
 
 /// The topics that a mirror leaves out, as `GET /mirrors` lists them.
-pub(super) fn left_out(shard: &Shard, mirror: &str) -> Vec<LeftOut> {
+pub(crate) fn left_out(shard: &Shard, mirror: &str) -> Vec<LeftOut> {
     let (settings, catalog) = (shard.settings(), shard.catalog());
     let mut rows = Vec::new();
     if let Some(config) = settings.mirrors.iter().find(|config| config.name == mirror) {
@@ -111,24 +112,24 @@ pub(super) fn left_out(shard: &Shard, mirror: &str) -> Vec<LeftOut> {
 
 impl Runner {
     /// Calls [`select`] for this mirror.
-    pub(super) fn select(&self, topic: &str) -> TopicSelection {
+    pub(crate) fn select(&self, topic: &str) -> TopicSelection {
         select(self.shard(), self.config(), topic)
     }
 
     /// Repeats [`Self::load_continued_topics`] after each change of the catalog or a leadership.
     /// During a rolling upgrade, a node of release 0.3.0 still selects new private topics.
-    pub(super) async fn follow_continued_topics(self: Rc<Self>) {
+    pub(crate) async fn follow_continued_topics(self: Rc<Self>) {
         loop {
             self.selection_changed.wait().await;
             if self.load_continued_topics().await {
-                self.shard().service::<MirrorService>().changed.notify();
+                BaseState::of(self.shard()).changed.notify();
             }
         }
     }
 
     /// Finds the private topics that a wildcard had selected according to the stored state. Returns
     /// whether there are new ones.
-    pub(super) async fn load_continued_topics(&self) -> bool {
+    pub(crate) async fn load_continued_topics(&self) -> bool {
         let is_candidate = |name: &str| {
             matches!(
                 self.select(name),

@@ -32,13 +32,11 @@ use runtime::sys::socket;
 use runtime::task;
 use storage::disk::Clock;
 
-use super::MirrorService;
-use super::lookup::Lookups;
-use super::transport::Transport;
-use crate::limits::{
+use crate::base::limits::{
     MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_HANDSHAKE_TIMEOUT, MIRROR_PROBE_PAUSES,
     MIRROR_SEGMENT_TIMEOUT, MIRROR_SMALL_RESPONSE_BYTES,
 };
+use crate::link::transport::{Credentials, Transport};
 
 /// How an alert of TLS begins: what a listener with TLS says to who speaks without.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
@@ -60,13 +58,13 @@ impl From<io::Error> for Closed {
 }
 
 /// Who has connections, and hears of them.
-pub(super) trait Host: 'static {
+pub(crate) trait Host: 'static {
     /// The shard that it runs on.
     fn shard(&self) -> &Rc<Shard>;
     /// What the operator wants.
     fn config(&self) -> &MirrorConfig;
-    /// How connections are opened; `None` until the files have been read.
-    fn transport(&self) -> Option<Transport>;
+    /// How connections are opened.
+    fn credentials(&self) -> &Credentials;
     /// Runs once a connection is open, before anything is sent on it.
     async fn prepare(self: &Rc<Self>) {}
     /// The connection is open.
@@ -86,33 +84,31 @@ pub(super) trait Host: 'static {
     fn handle_overhead(self: &Rc<Self>, sent: u64, received: u64);
     /// Its connections.
     fn links(&self) -> &Links;
-    /// Its threads for calls that block.
-    fn lookups(&self) -> &Rc<Lookups>;
     /// How long a broker may hold back an answer although nothing is wrong.
     fn answer_wait(&self) -> Duration;
 }
 
 /// The connections of a host.
 #[derive(Default)]
-pub(super) struct Links(RefCell<BTreeMap<ConnectionId, Rc<Link>>>);
+pub(crate) struct Links(RefCell<BTreeMap<ConnectionId, Rc<Link>>>);
 
 impl Links {
     /// Opens a connection; the host hears of it.
-    pub(super) fn connect<H: Host>(host: &Rc<H>, id: ConnectionId, address: Address) {
+    pub(crate) fn connect<H: Host>(host: &Rc<H>, id: ConnectionId, address: Address) {
         let link = Rc::new(Link::default());
         host.links().0.borrow_mut().insert(id, Rc::clone(&link));
         task::spawn(run(Rc::clone(host), link, id, address));
     }
 
     /// Sends a frame on a connection, if it is still there.
-    pub(super) fn send(&self, id: ConnectionId, frame: EncodedFrame) {
+    pub(crate) fn send(&self, id: ConnectionId, frame: EncodedFrame) {
         if let Some(link) = self.0.borrow().get(&id) {
             link.send(frame);
         }
     }
 
     /// Ends the open connections as their brokers might, so that the host connects again.
-    pub(super) fn interrupt(&self) {
+    pub(crate) fn interrupt(&self) {
         for descriptor in self
             .0
             .borrow()
@@ -124,7 +120,7 @@ impl Links {
     }
 
     /// The earliest among the certificates of the open connections; `None` without TLS.
-    pub(super) fn expiry(&self) -> Option<Expiry> {
+    pub(crate) fn expiry(&self) -> Option<Expiry> {
         self.0
             .borrow()
             .values()
@@ -133,14 +129,14 @@ impl Links {
     }
 
     /// Ends all connections.
-    pub(super) fn close_all(&self) {
+    pub(crate) fn close_all(&self) {
         for link in self.0.take().into_values() {
             link.close();
         }
     }
 
     /// Ends a connection; the host hears nothing more of it.
-    pub(super) fn close(&self, id: ConnectionId) {
+    pub(crate) fn close(&self, id: ConnectionId) {
         let link = self.0.borrow_mut().remove(&id);
         if let Some(link) = link {
             link.is_abandoned.set(link.owed.get() > 0);
@@ -247,7 +243,11 @@ async fn run<H: Host>(host: Rc<H>, link: Rc<Link>, id: ConnectionId, address: Ad
             }
         }
     };
-    let route = host.transport().map(|one| one.route).unwrap_or_default();
+    let route = host
+        .credentials()
+        .transport()
+        .map(|one| one.route)
+        .unwrap_or_default();
     let reason = outbound::explain(error, &target, &route).to_string();
     if !link.is_closed.replace(true) {
         host.handle_closed(id, cause, &reason);
@@ -272,19 +272,23 @@ async fn refuse_certificate<H: Host>(host: &H) -> Closed {
 
 async fn load_security<H: Host>(host: &H) -> io::Result<()> {
     let config = Box::new(host.config().clone());
-    let loading = host.lookups().helper().run(move || Security::load(&config));
+    let loading = host
+        .credentials()
+        .lookups
+        .helper()
+        .run(move || Security::load(&config));
     let security = loading.await.map_err(io::Error::other)?;
-    let service = host.shard().service::<MirrorService>();
-    service.replace_security(&host.config().name, &security);
+    host.credentials().replace(&security);
     Ok(())
 }
 
 /// Reads the files of a mirror that has started without them. Nothing is sent before that.
 async fn load_transport<H: Host>(host: &H) -> io::Result<Transport> {
-    if host.transport().is_none() {
+    if host.credentials().transport().is_none() {
         load_security(host).await?;
     }
-    host.transport()
+    host.credentials()
+        .transport()
         .ok_or_else(|| io::Error::other("the mirror is starting"))
 }
 
@@ -348,7 +352,10 @@ async fn serve<H: Host>(
     link.expiry
         .set(Expiry::of_chain(&stream.peer_certificates()));
     let (mut reader, writer) = stream.split();
-    let token = host.transport().and_then(|transport| transport.token);
+    let token = host
+        .credentials()
+        .transport()
+        .and_then(|transport| transport.token);
     let writing = task::spawn_joinable(write(Rc::clone(link), writer));
     host.handle_connected(id);
     let splitter = FrameSplitter::for_responses(mirror::limits::RESPONSE_BYTES_MAX);

@@ -6,22 +6,22 @@ use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
 use runtime::mail::TooManySenders;
 
-use crate::limits::MIRROR_LOOKUP_THREADS;
+use crate::base::limits::MIRROR_LOOKUP_THREADS;
 
 /// Those of one shard.
-pub(super) struct Lookups {
+pub(crate) struct Lookups {
     helper: Helper,
 }
 
 impl Lookups {
-    pub(super) fn new(shard: &Shard) -> Result<Rc<Self>, TooManySenders> {
+    pub(crate) fn new(shard: &Shard) -> Result<Rc<Self>, TooManySenders> {
         Ok(Rc::new(Self {
             helper: shard.new_helper("lookup", MIRROR_LOOKUP_THREADS)?,
         }))
     }
 
     /// The threads for calls to other machines that block.
-    pub(super) fn helper(&self) -> &Helper {
+    pub(crate) fn helper(&self) -> &Helper {
         &self.helper
     }
 }

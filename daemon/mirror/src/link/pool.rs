@@ -10,15 +10,15 @@ use node::shard::Shard;
 use runtime::lock::lock;
 use runtime::task;
 
-use crate::limits::MIRROR_STATE_RETRY;
-use crate::state;
+use crate::base::limits::MIRROR_STATE_RETRY;
+use crate::base::state;
 
 /// By the name of the mirror. Locked only while mirrors start and stop.
 static POOLS: Mutex<BTreeMap<String, Arc<LinkPool>>> = Mutex::new(BTreeMap::new());
 
 /// The pool of a mirror, if it needs one. `own` is this shard's stored count. The first shard to
 /// get here creates the pool, from counts that it has read before any shard could send.
-pub(super) async fn open(
+pub(crate) async fn open(
     shard: &Rc<Shard>,
     config: &MirrorConfig,
     own: Usage,
@@ -45,6 +45,6 @@ pub(super) async fn open(
 }
 
 /// Forgets the pool of a stopped mirror. All shards do so before any starts its successor.
-pub(super) fn close(mirror: &str) {
+pub(crate) fn close(mirror: &str) {
     lock(&POOLS).remove(mirror);
 }

@@ -19,31 +19,38 @@ use runtime::task;
 use storage::disk::Clock;
 use tracing::warn;
 
-use super::MirrorService;
-use super::limits::MIRROR_TOKEN_RETRY;
+use super::inbox::Inboxes;
+use crate::base::limits::MIRROR_TOKEN_RETRY;
 
 /// The token of one mirror on one shard.
-pub(super) struct Token {
+pub(crate) struct Token {
     mirror: String,
     source: RefCell<Arc<TokenSource>>,
     helper: Helper,
+    inboxes: Rc<Inboxes>,
     /// Counts fetches, not bytes: one at a time.
     turn: Rc<MemoryBudget>,
     due: Cell<Duration>,
     refusals: Cell<Streak>,
     /// Bytes that the mirror has not counted yet.
-    pub(super) meter: Meter,
+    pub(crate) meter: Meter,
     /// Why the last fetch failed, if it did.
     failure: RefCell<Option<String>>,
     has_token: Cell<bool>,
 }
 
 impl Token {
-    pub(super) fn new(mirror: &str, source: Arc<TokenSource>, helper: Helper) -> Rc<Self> {
+    pub(super) fn new(
+        mirror: &str,
+        source: Arc<TokenSource>,
+        helper: Helper,
+        inboxes: &Rc<Inboxes>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             mirror: mirror.to_owned(),
             source: RefCell::new(source),
             helper,
+            inboxes: Rc::clone(inboxes),
             turn: MemoryBudget::new("token", 1),
             due: Cell::default(),
             refusals: Cell::default(),
@@ -54,7 +61,7 @@ impl Token {
     }
 
     /// The next connection gets a new token from here.
-    pub(super) fn replace_source(&self, source: Arc<TokenSource>) {
+    pub(crate) fn replace_source(&self, source: Arc<TokenSource>) {
         self.source.replace(source);
         self.due.take();
         self.refusals.take();
@@ -63,7 +70,7 @@ impl Token {
     /// Fetches a token if one is due. While that fails, an earlier token is still tried.
     ///
     /// Errors: why there has never been one.
-    pub(super) async fn refresh(&self, shard: &Shard) -> Result<(), String> {
+    pub(crate) async fn refresh(&self, shard: &Shard) -> Result<(), String> {
         let _turn = self.turn.reserve(1).await;
         if shard.clock().now() >= self.due.get() {
             self.fetch(shard).await;
@@ -75,7 +82,7 @@ impl Token {
     }
 
     /// As [`Token::refresh`] without waiting: the next renewal of a session uses the new token.
-    pub(super) fn refresh_soon(self: &Rc<Self>, shard: &Rc<Shard>) {
+    pub(crate) fn refresh_soon(self: &Rc<Self>, shard: &Rc<Shard>) {
         if shard.clock().now() < self.due.get() {
             return;
         }
@@ -121,9 +128,7 @@ impl Token {
                     credentials,
                     nonce_key: [0; 32],
                 };
-                shard
-                    .service::<MirrorService>()
-                    .replace_login(&self.mirror, &login);
+                self.inboxes.send_login(&login);
             }
             Err(reason) if before.as_ref() == Some(&reason) => {}
             Err(reason) => warn!(mirror = self.mirror, reason, "failed to get a bearer token"),

@@ -11,9 +11,13 @@ use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::limits::MIRROR_CONTROL_TIMEOUT;
-use super::retry::Retried;
-use super::{MirrorService, report, state};
+use crate::base::limits::MIRROR_CONTROL_TIMEOUT;
+use crate::base::state;
+use crate::downlink::Downlinks;
+use crate::forward::Forwarders;
+use crate::forward::retry::{Retried, Retry};
+use crate::link::connection::Host;
+use crate::operator::report;
 
 /// Asks for the reports of a node; they are the payload of the response.
 #[derive(Clone, Serialize, Deserialize)]
@@ -34,17 +38,6 @@ struct Pause {
 impl Call for Pause {
     const ID: u16 = 62;
     type Response = ();
-}
-
-/// Sends dead letters again: those of one topic, or all.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Retry {
-    /// The name of the mirror.
-    pub mirror: String,
-    /// The source topic, or `None` for all.
-    pub topic: Option<String>,
-    /// Whether dead letters of compacted topics are sent too.
-    pub is_forced: bool,
 }
 
 impl Call for Retry {
@@ -134,8 +127,7 @@ async fn pause_node(shard: &Rc<Shard>, pause: Pause) {
     for target in 0..shard.shard_count() {
         let Pause { mirror, is_paused } = pause.clone();
         let applied = shard.call(target, move |there| {
-            let mirrors = there.service::<MirrorService>();
-            mirrors.set_paused(&mirror, is_paused);
+            pause_shard(there, &mirror, is_paused);
         });
         applied.await;
     }
@@ -146,10 +138,22 @@ async fn retry_node(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, String> 
     for target in 0..shard.shard_count() {
         let retry = retry.clone();
         let part = shard.call_async(target, |there| async move {
-            let mirrors = there.service::<MirrorService>();
-            mirrors.retry(&there, &retry).await
+            Forwarders::of(&there).retry(&there, &retry).await
         });
         retried.extend(part.await?);
     }
     Ok(retried)
+}
+
+/// Stops a mirror on this shard or lets it go on.
+pub(crate) fn pause_shard(shard: &Shard, name: &str, is_paused: bool) {
+    let runners = Forwarders::of(shard).runners.borrow().clone();
+    let runner = runners.iter().find(|runner| runner.config().name == name);
+    if let Some(runner) = runner {
+        runner.input(|mirror, now| mirror.handle_paused(now, is_paused));
+    }
+    let downlinks = Downlinks::of(shard).runners.borrow().clone();
+    for downlink in downlinks.iter().filter(|one| one.config().name == name) {
+        downlink.input(|downlink, now| downlink.handle_paused(now, is_paused));
+    }
 }

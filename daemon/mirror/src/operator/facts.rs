@@ -7,23 +7,24 @@ use health::forwarding::{
 };
 use health::keys::MisplacedKeys;
 use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
-use mirror::downlink::matches;
+use mirror::topic_names::matches;
 use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
 use node::partition::Partition;
 use node::shard::Shard;
 
-use super::MirrorService;
-use super::fleet::closed_seconds;
-use super::retry::source_of;
-use super::selection::{TopicSelection, select};
+use crate::forward::Forwarders;
+use crate::forward::retry::source_of;
+use crate::forward::selection::{TopicSelection, select};
+use crate::operator::fleet::closed_seconds;
 
-pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forwarding) {
+pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
+    let forwarders = Forwarders::of(shard);
     for config in &shard.settings().mirrors {
         (facts.closed_seconds).insert(config.name.clone(), closed_seconds(config));
-        if service.runner(&config.name).is_none() {
+        if forwarders.runner(&config.name).is_none() {
             facts.not_started.push(config.name.clone());
         }
-        let runner = service.runner(&config.name);
+        let runner = forwarders.runner(&config.name);
         let misplaced = runner
             .as_ref()
             .map(|runner| runner.inspect(|mirror, _| mirror.misplaced_keys()));
@@ -49,23 +50,18 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
             facts.selections.push(selection(shard, config));
             add_harmful_topics(shard, config, facts);
         }
-        add_downlink(service, shard, config, facts);
+        add_downlink(shard, config, facts);
     }
     for partition in shard.state().partitions().all() {
         // The dead letters of transforms are not named after a topic.
         let source = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX);
         if partition.is_ready() && source.is_some_and(|one| shard.catalog().topic(one).is_some()) {
-            add_dead_letters(service, &partition, facts);
+            add_dead_letters(forwarders, &partition, facts);
         }
     }
 }
 
-fn add_downlink(
-    service: &MirrorService,
-    shard: &Shard,
-    config: &MirrorConfig,
-    facts: &mut Forwarding,
-) {
+fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
     let Some(topics) = topics_of(config) else {
         return;
     };
@@ -86,7 +82,7 @@ fn add_downlink(
             |name: &str| topics.centre_of(name).is_some() && catalog.topic(name).is_some();
         if partition.is_ready() && source.is_some_and(is_copied) {
             let (count, end) = (
-                service
+                Forwarders::of(shard)
                     .letter_writers
                     .count(&partition, 0, |writer| *writer == LetterWriter::Downlink),
                 partition.high_watermark(),
@@ -140,9 +136,9 @@ fn selection(shard: &Shard, config: &MirrorConfig) -> Selection {
     }
 }
 
-fn add_dead_letters(service: &MirrorService, partition: &Partition, facts: &mut Forwarding) {
+fn add_dead_letters(forwarders: &Forwarders, partition: &Partition, facts: &mut Forwarding) {
     let (mut mirrors, mut records) = (Vec::new(), 0);
-    let runners = service.runners.borrow();
+    let runners = forwarders.runners.borrow();
     for runner in runners
         .iter()
         .filter(|one| source_of(one.config(), partition).is_some())
@@ -152,7 +148,7 @@ fn add_dead_letters(service: &MirrorService, partition: &Partition, facts: &mut 
             return facts.not_started.push(name);
         };
         let first = retries.end.get().unwrap_or(0);
-        let count = service
+        let count = forwarders
             .letter_writers
             .count(partition, first, |writer| writer.is_retried_by(&name));
         mirrors.extend((count > 0).then_some(name));

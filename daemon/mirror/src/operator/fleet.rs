@@ -24,8 +24,11 @@ use runtime::task;
 use serde_json::{Value, json};
 use storage::disk::Clock;
 
-use super::report;
-use super::runner::Runner;
+use super::OperatorState;
+use crate::base::BaseState;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::operator::report;
 
 /// Longest time until a new health or order is noticed and sent, whatever the interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -61,20 +64,20 @@ const BRIDGE_DELAY_SECONDS: u64 = 90;
 static RUN: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8) >> 40);
 
 /// Sends the records of one mirror, for ever; only on shard 0.
-pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration) {
-    let lifecycle = &shard.service::<super::MirrorService>().lifecycle;
+pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration) {
+    let startup_bytes = &OperatorState::of(&shard).startup_bytes;
     let (config, started_at) = (
         runner.config(),
-        lifecycle.started_at.get().unwrap_or_default(),
+        BaseState::of(&shard).started_at.get().unwrap_or_default(),
     );
     let (mut due_at, mut sent_state) = (started_at, None);
     task::sleep(START_DELAY).await;
     loop {
         let (mut facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
         if now <= started_at + STARTUP_TIME {
-            lifecycle.startup_bytes.set(facts.total(WRITTEN_METRIC));
+            startup_bytes.set(facts.total(WRITTEN_METRIC));
         }
-        facts.startup_bytes = lifecycle.startup_bytes.get();
+        facts.startup_bytes = startup_bytes.get();
         let state = Some((
             facts.health,
             facts.lacks_settings,
@@ -226,8 +229,7 @@ async fn overdue(shard: &Rc<Shard>) -> Option<Lag> {
     for summary in readers::of_node(shard).await.readers {
         let allowed_seconds = match summary.reader.kind {
             ReaderKind::Mirror => {
-                let service = shard.service::<super::MirrorService>();
-                let runner = service.runner(&summary.reader.name);
+                let runner = Forwarders::of(shard).runner(&summary.reader.name);
                 let sending = runner.filter(|runner| runner.inspect(mirror::Mirror::may_connect));
                 sending.map(|runner| runner.config().linger.as_secs() + MIRROR_DELAY_SECONDS)
             }
@@ -263,7 +265,7 @@ fn health(report: Option<Report>) -> (&'static str, Option<String>) {
 }
 
 /// How long the windows may keep a healthy mirror from sending.
-pub(super) fn closed_seconds(config: &MirrorConfig) -> u64 {
+pub(crate) fn closed_seconds(config: &MirrorConfig) -> u64 {
     match config.windows.is_empty() {
         true => 0,
         false => DAY_SECONDS,

@@ -5,14 +5,21 @@ use mirror::{LaneStatus, Limit, MirrorStatus};
 use node::readers::Report;
 use runtime::metrics::{Collector, Family, Kind};
 
-use super::{MirrorReport, MirrorService};
+use crate::downlink::Downlinks;
+use crate::forward::Forwarders;
+use crate::forward::MirrorReport;
 
 /// Shows the mirrors of a shard.
-pub(super) fn collect_all(service: &MirrorService, lags: &Report, collector: &mut Collector) {
-    for report in service.reports(lags) {
+pub(crate) fn collect_all(
+    forwarders: &Forwarders,
+    downlinks: &Downlinks,
+    lags: &Report,
+    collector: &mut Collector,
+) {
+    for report in forwarders.reports(lags) {
         collect(collector, &report);
     }
-    for status in service.downlink_status() {
+    for status in downlinks.status() {
         collect_downlink(collector, &status);
     }
 }

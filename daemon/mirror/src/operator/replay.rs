@@ -17,9 +17,10 @@ use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use tracing::info;
 
-use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT};
-use super::retry::wait_for_loading;
-use super::{MirrorService, source_key};
+use crate::base::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT};
+use crate::base::source_key;
+use crate::forward::Forwarders;
+use crate::forward::retry::wait_for_loading;
 
 /// The first protocol version whose nodes all know a stored replay.
 pub const PROTOCOL_VERSION: u16 = 3;
@@ -89,9 +90,9 @@ impl LeaderCall for Replay {
 impl Replay {
     async fn queue(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Result<Queued, String> {
         let first_offset = self.from.find(partition).await?;
-        let (service, key) = (shard.service::<MirrorService>(), source_key(partition));
+        let (forwarders, key) = (Forwarders::of(shard), source_key(partition));
         let forwarding = wait_for_loading(|| {
-            let runner = service.runner(&self.mirror)?;
+            let runner = forwarders.runner(&self.mirror)?;
             let source = runner.sources.active(key)?;
             let range = runner.inspect(|mirror, _| {
                 let lost = mirror
@@ -130,7 +131,7 @@ impl ReplayStart {
     /// Each lane starts at the first record that the centre has lost. Older nodes replay nothing.
     pub const LOST: Self = Self::Offset(i64::MAX);
 
-    pub(super) async fn find(self, partition: &Rc<Partition>) -> Result<i64, String> {
+    pub(crate) async fn find(self, partition: &Rc<Partition>) -> Result<i64, String> {
         let end = partition.high_watermark();
         match self {
             Self::Offset(offset) => Ok(offset.min(end)),
@@ -143,7 +144,7 @@ impl ReplayStart {
 }
 
 /// Serves the requests of other nodes.
-pub(super) fn serve(shard: &Shard) {
+pub(crate) fn serve(shard: &Shard) {
     serve_leader::<Replay>(shard);
 }
 

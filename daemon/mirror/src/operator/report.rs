@@ -12,20 +12,23 @@ use mirror::{FailedStep, LaneStatus, LinkState, MirrorStatus, Right};
 use node::shard::Shard;
 use serde_json::{Value, json};
 
-use super::held_back::HeldBack;
-use super::metrics::last_success_seconds;
-use super::selection::left_out;
-use super::{MirrorReport, MirrorService};
+use super::OperatorState;
+use crate::downlink::Downlinks;
+use crate::forward::Forwarders;
+use crate::forward::MirrorReport;
+use crate::forward::held_back::HeldBack;
+use crate::forward::selection::left_out;
+use crate::operator::metrics::last_success_seconds;
 
 const DAY_MS: i64 = 86_400_000;
 
 /// The month's bytes that each node last reported for each mirror, and the day of that report.
 /// The stored count of a node that stops lacks up to its last minute.
 #[derive(Default)]
-pub(super) struct Months(RefCell<BTreeMap<(i32, String), (i64, u64)>>);
+pub(crate) struct Months(RefCell<BTreeMap<(i32, String), (i64, u64)>>);
 
 /// One object for each mirror of this node.
-pub(super) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
+pub(crate) async fn of_node(shard: &Rc<Shard>) -> Vec<Value> {
     of_node_within(shard, usize::MAX).await
 }
 
@@ -36,8 +39,8 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
     for target in 0..shard.shard_count() {
         let parts = shard.call_async(target, |there| async move {
             let lags = node::readers::of_shard(&there).await;
-            let mirrors = there.service::<MirrorService>();
-            (mirrors.reports(&lags), mirrors.downlink_status())
+            let reports = Forwarders::of(&there).reports(&lags);
+            (reports, Downlinks::of(&there).status())
         });
         let (reports, of_downlinks) = parts.await;
         for status in of_downlinks {
@@ -80,10 +83,7 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
 /// One object for each mirror, from those of the nodes. Each lane names its node.
 pub fn of_cluster(shard: &Shard, mut nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
     let day = shard.wall_clock_ms().div_euclid(DAY_MS);
-    shard
-        .service::<MirrorService>()
-        .months
-        .complete(day, &mut nodes);
+    OperatorState::of(shard).months.complete(day, &mut nodes);
     merge_nodes(nodes)
 }
 
@@ -182,7 +182,7 @@ fn describe_mirror(
 }
 
 /// Adds a list to an object. `json!` would copy it, and thousands of lanes take megabytes.
-pub(super) fn with_list(mut object: Value, field: &str, list: Vec<Value>) -> Value {
+pub(crate) fn with_list(mut object: Value, field: &str, list: Vec<Value>) -> Value {
     if let Some(fields) = object.as_object_mut() {
         fields.insert(field.to_owned(), Value::Array(list));
     }

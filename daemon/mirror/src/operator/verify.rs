@@ -19,14 +19,15 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
-use super::connection::Host;
-use super::limits::{
+use crate::base::limits::{
     MIRROR_CALL_TIMEOUT, MIRROR_CONTROL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT,
     MIRROR_STATE_READ_BYTES, MIRROR_WATCH_PAUSE,
 };
-use super::replay::ReplayStart;
-use super::runner::Runner;
-use super::{MirrorService, source_key};
+use crate::base::source_key;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
+use crate::operator::replay::ReplayStart;
 
 /// Addresses a step. The payloads are a [`Request`] and a [`Response`] as JSON.
 #[derive(Clone, Serialize, Deserialize)]
@@ -62,7 +63,7 @@ impl LeaderCall for Verify {
         led: &Rc<Partition>,
         payload: Bytes,
     ) -> Answered<Self> {
-        let runner = shard.service::<MirrorService>().runner(&self.mirror);
+        let runner = Forwarders::of(shard).runner(&self.mirror);
         let response = match (runner, serde_json::from_slice(&payload)) {
             (Some(runner), Ok(request)) => {
                 let step = Box::pin(runner.verify(led, request));
@@ -207,7 +208,7 @@ fn encode(response: &Response) -> Vec<u8> {
 }
 
 /// Serves the steps that other nodes forward.
-pub(super) fn serve(shard: &Shard) {
+pub(crate) fn serve(shard: &Shard) {
     serve_leader::<Verify>(shard);
 }
 

@@ -16,11 +16,14 @@ use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use tracing::warn;
 
-use super::connection::Host;
-use super::downlink::DownlinkRunner;
-use super::limits::{MIRROR_CONTROL_TIMEOUT, MIRROR_LINK_CHECK_PAUSE, MIRROR_POLL_INTERVAL};
-use super::runner::{Runner, now};
-use super::{MirrorService, source_key};
+use super::MirrorService;
+use crate::base::limits::{MIRROR_CONTROL_TIMEOUT, MIRROR_LINK_CHECK_PAUSE, MIRROR_POLL_INTERVAL};
+use crate::base::{now, source_key};
+use crate::downlink::Downlinks;
+use crate::downlink::runner::DownlinkRunner;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 /// Asks a node whether it reaches the centre of a mirror. The response is `None` without one.
 #[derive(Clone, Serialize, Deserialize)]
@@ -34,10 +37,10 @@ impl Call for CheckUplink {
 }
 
 /// Registers the handler of that call on this shard.
-pub(super) fn serve(shard: &Shard) {
+pub(crate) fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, call: CheckUplink, _| async move {
         let is_configured = (shard.settings().mirrors.iter()).any(|one| one.name == call.mirror);
-        let has_uplink = match shard.service::<MirrorService>().runner(&call.mirror) {
+        let has_uplink = match Forwarders::of(&shard).runner(&call.mirror) {
             Some(runner) => check_uplink(&runner).await,
             None => false,
         };
@@ -58,9 +61,9 @@ async fn check_uplink(runner: &Rc<Runner>) -> bool {
 }
 
 /// Watches the uplink of a mirror on a member of a cluster, for ever.
-pub(super) async fn run(runner: Rc<Runner>) {
+pub(crate) async fn run(runner: Rc<Runner>) {
     let shard = Rc::clone(runner.shard());
-    let downlink = shard.service::<MirrorService>().downlink(&runner);
+    let downlink = Downlinks::of(&shard).of_mirror(&runner);
     loop {
         task::sleep(MIRROR_POLL_INTERVAL).await;
         let is_cut_off = is_cut_off(&runner, downlink.as_deref());
@@ -132,10 +135,10 @@ fn hand_over(runner: &Runner, partitions: &[Rc<Partition>], heirs: &[i32]) {
 
 impl MirrorService {
     /// Whether `node` reaches the centres of all mirrors that forward or fill a partition.
-    pub(super) fn may_return(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
-        let (runners, key) = (self.runners.borrow(), source_key(partition));
+    pub(crate) fn may_return(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
+        let (runners, key) = (self.forwarders.runners.borrow(), source_key(partition));
         let is_filled = |runner| {
-            let downlink = self.downlink(runner);
+            let downlink = self.downlinks.of_mirror(runner);
             downlink.is_some_and(|one| one.sources.active(key).is_some())
         };
         let concerned = runners
@@ -145,11 +148,5 @@ impl MirrorService {
         // Each one has to note the node, so none is skipped.
         let refusals = concerned.filter(|one| !one.handover.borrow_mut().may_return(now, node));
         refusals.count() == 0
-    }
-
-    pub(super) fn downlink(&self, runner: &Runner) -> Option<Rc<DownlinkRunner>> {
-        let (downlinks, name) = (self.downlinks.borrow(), &runner.config().name);
-        let found = downlinks.iter().find(|one| one.config().name == *name);
-        found.cloned()
     }
 }

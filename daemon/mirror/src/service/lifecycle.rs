@@ -5,10 +5,9 @@
 //! Invariants        1. every task of a mirror ends after its stop. 2. no mirror takes a partition
 //!                      while a write or an append of a stopped one is under way.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::Duration;
 
 use config::Config;
 use config::downlink::topics_of;
@@ -31,25 +30,26 @@ use storage::disk::Clock;
 use storage::notify::unless;
 use tracing::{error, warn};
 
-use super::connection::Host;
-use super::downlink::DownlinkRunner;
-use super::limits::{
+use super::MirrorService;
+use crate::base::limits::{
     MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY, MIRROR_STOP_PAUSE, MIRROR_STOP_TIMEOUT,
 };
-use super::lookup::Lookups;
-use super::runner::{self, Runner};
-use super::sources::Sources;
-use super::{MirrorService, fleet, handover, naming, pool, source_key, state};
+use crate::base::now;
+use crate::base::sources::Sources;
+use crate::base::{source_key, state};
+use crate::downlink::runner::DownlinkRunner;
+use crate::forward::naming;
+use crate::forward::runner::{self, Runner};
+use crate::link::connection::Host;
+use crate::link::lookup::Lookups;
+use crate::link::pool;
+use crate::operator::control::pause_shard;
+use crate::operator::fleet;
+use crate::service::handover;
 
 /// What outlasts the mirrors of a shard.
 #[derive(Default)]
-pub(super) struct Lifecycle {
-    /// When the service started.
-    pub(super) started_at: Cell<Option<Duration>>,
-    /// What the node wrote to its disk while it started.
-    pub(super) startup_bytes: Cell<u64>,
-    /// Lanes of all mirrors.
-    pub(super) lanes: Cell<usize>,
+pub(crate) struct Lifecycle {
     /// The mirrors that run or are starting, each with its stop.
     mirrors: RefCell<Vec<(MirrorConfig, Rc<Step>)>>,
     /// Of stopped mirrors and downlinks.
@@ -59,7 +59,7 @@ pub(super) struct Lifecycle {
 
 impl Lifecycle {
     /// Whether a stopped mirror has work under way on a partition.
-    pub(super) fn is_still_used(&self, partition: &Partition) -> bool {
+    pub(crate) fn is_still_used(&self, partition: &Partition) -> bool {
         let keys = [
             source_key(partition),
             SourceKey::retry_of(partition.topic_id()),
@@ -86,34 +86,37 @@ pub async fn store_progress(shard: Rc<Shard>) {
 pub async fn reconnect_to_centre(shard: Rc<Shard>) {
     let service = shard.service::<MirrorService>();
     let name = shard.config().fleet.mirror.as_deref();
-    if let Some(runner) = name.and_then(|name| service.runner(name)) {
+    if let Some(runner) = name.and_then(|name| service.forwarders.runner(name)) {
         runner.links().interrupt();
-        if let Some(downlink) = service.downlink(&runner) {
+        if let Some(downlink) = service.downlinks.of_mirror(&runner) {
             downlink.links().interrupt();
         }
     }
 }
 
 /// Stops the mirrors that `next` changes or removes.
-pub(super) async fn stop_changed(shard: Rc<Shard>, next: Arc<Config>) {
+pub(crate) async fn stop_changed(shard: Rc<Shard>, next: Arc<Config>) {
     let service = shard.service::<MirrorService>();
     service.settle(&shard, &next.mirrors).await;
     service.stop(&next.mirrors);
 }
 
 impl MirrorService {
-    pub(super) fn start_mirrors(&self, shard: &Rc<Shard>) {
-        self.lifecycle.started_at.set(Some(shard.clock().now()));
+    pub(crate) fn start_mirrors(&self, shard: &Rc<Shard>) {
+        self.base.started_at.set(Some(shard.clock().now()));
         self.start_missing(shard, false);
     }
 
-    pub(super) fn follow_settings(&self, shard: &Rc<Shard>, previous: &Config) {
+    pub(crate) fn follow_settings(&self, shard: &Rc<Shard>, previous: &Config) {
         let settings = shard.settings();
-        if self.lifecycle.started_at.get().is_none() {
+        if self.base.started_at.get().is_none() {
             return;
         }
         self.stop(&settings.mirrors);
-        self.runners.borrow_mut().retain(|one| !one.is_stopped());
+        self.forwarders
+            .runners
+            .borrow_mut()
+            .retain(|one| !one.is_stopped());
         self.share_memory(shard);
         self.start_missing(shard, true);
         if settings.mirrors != previous.mirrors {
@@ -121,11 +124,11 @@ impl MirrorService {
         }
     }
 
-    pub(super) fn store_cursors(&self) {
-        let runners = self.runners.borrow().clone();
+    pub(crate) fn store_cursors(&self) {
+        let runners = self.forwarders.runners.borrow().clone();
         for runner in &runners {
             runner.input(Mirror::store_cursors);
-            if let Some(downlink) = self.downlink(runner) {
+            if let Some(downlink) = self.downlinks.of_mirror(runner) {
                 downlink.input(Downlink::store_cursors);
             }
         }
@@ -133,9 +136,13 @@ impl MirrorService {
 
     /// Gives all but the `kept` mirrors a short time for outstanding responses and writes.
     async fn settle(&self, shard: &Shard, kept: &[MirrorConfig]) {
-        let mut runners = self.runners.borrow().clone();
+        let mut runners = self.forwarders.runners.borrow().clone();
         runners.retain(|one| !kept.contains(one.config()));
-        let downlinks = Vec::from_iter(runners.iter().filter_map(|one| self.downlink(one)));
+        let downlinks = Vec::from_iter(
+            runners
+                .iter()
+                .filter_map(|one| self.downlinks.of_mirror(one)),
+        );
         for downlink in &downlinks {
             downlink.input(Downlink::begin_stop);
         }
@@ -158,16 +165,17 @@ impl MirrorService {
         for (config, stop) in mirrors.extract_if(.., |(config, _)| !kept.contains(config)) {
             stop.take();
             pool::close(&config.name);
-            let Some(runner) = self.runner(&config.name) else {
+            let Some(runner) = self.forwarders.runner(&config.name) else {
                 continue;
             };
             runner.stop.take();
             runner.links().close_all();
             self.lifecycle.stop_sources(&runner.sources);
-            if let Some(downlink) = self.downlink(&runner) {
+            if let Some(downlink) = self.downlinks.of_mirror(&runner) {
                 downlink.links().close_all();
                 self.lifecycle.stop_sources(&downlink.sources);
                 self.downlinks
+                    .runners
                     .borrow_mut()
                     .retain(|one| !Rc::ptr_eq(one, &downlink));
             }
@@ -233,19 +241,19 @@ impl MirrorService {
             runner.spawn(poll(Rc::clone(shard), Rc::clone(&runner)));
             runner.spawn(handover::run(Rc::clone(&runner)));
         }
-        self.runners.borrow_mut().push(runner);
+        self.forwarders.runners.borrow_mut().push(runner);
         self.share_memory(shard);
         // After an error, each attempt to connect reads the files and reports it.
         if let Ok(security) = Security::load(config) {
             self.replace_security(&config.name, &security);
         }
-        self.changed.notify();
+        self.base.changed.notify();
         Ok(())
     }
 
     /// Puts the mirrors in the order of the settings, and divides the memory among them.
     fn share_memory(&self, shard: &Shard) {
-        let (settings, mut runners) = (shard.settings(), self.runners.borrow_mut());
+        let (settings, mut runners) = (shard.settings(), self.forwarders.runners.borrow_mut());
         runners.stable_sort_by_key(|one| {
             settings
                 .mirrors
@@ -256,7 +264,7 @@ impl MirrorService {
         let lanes = saturated(plan.mirror_lanes_max());
         for runner in runners.iter() {
             let mut kept_bytes = saturated(plan.mirror_kept_bytes()).div_euclid(count);
-            if let Some(downlink) = self.downlink(runner) {
+            if let Some(downlink) = self.downlinks.of_mirror(runner) {
                 let bytes = kept_bytes
                     .div_euclid(3)
                     .min(BATCH_BYTES_DEFAULT * DOWNLINK_APPENDS_MAX);
@@ -310,7 +318,7 @@ impl MirrorService {
             )
         };
         let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
-        let mut mirror = Mirror::new(&runner::now(shard), options, usage, seed);
+        let mut mirror = Mirror::new(&now(shard), options, usage, seed);
         if let Some(pool) = pool {
             mirror.join_pool(pool);
         }
@@ -355,7 +363,7 @@ impl MirrorService {
             downlink.handle_timeout(now);
         });
         uplink.spawn(Rc::clone(&runner).run_timers());
-        self.downlinks.borrow_mut().push(runner);
+        self.downlinks.runners.borrow_mut().push(runner);
     }
 }
 
@@ -407,8 +415,7 @@ async fn poll(shard: Rc<Shard>, runner: Rc<Runner>) {
         if let Some(StateResponse::Polled { is_paused, share }) = response {
             // A change that the operator made meanwhile may be newer than the response.
             if runner.is_paused() == was_paused {
-                let service = shard.service::<MirrorService>();
-                service.set_paused(&config.name, is_paused);
+                pause_shard(&shard, &config.name, is_paused);
             }
             runner.input(|mirror, now| mirror.handle_share(now, limits, share));
         }

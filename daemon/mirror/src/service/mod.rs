@@ -1,54 +1,9 @@
-//! The mirrors of one shard: from the configuration to running state machines.
-//!
-//! What it is        which partitions are forwarded, the sockets, the timers, the state topic, and
-//!                   what others ask: status, pause, what retention must keep.
-//! What it is not    a rule of the mirror: those are in the crate `mirror`.
-//! Invariants        1. a partition is forwarded only by its leader, after it has claimed it.
-//!                   2. without `[[mirror]]` nothing is created and nothing runs.
-//! Reading order     [`MirrorService::run`], [`lifecycle`], [`forward`], [`runner`], [`state`].
+//! The mirrors as a service of the node: its hooks, and which partitions each mirror gets.
 
-mod centre_loss;
-mod clock;
-pub mod commands;
-mod connection;
-pub mod control;
-mod downlink;
-mod downlink_target;
-mod facts;
-mod fleet;
-mod forward;
 mod handover;
-mod held_back;
-pub mod key_mapping;
-mod letter_writers;
 mod lifecycle;
-pub(crate) mod limits;
-mod lookup;
-mod losses;
-pub(crate) mod metrics;
-mod naming;
-mod orders;
-mod pool;
 mod positions;
-mod reads;
-pub mod replay;
-mod replies;
-pub mod report;
-pub mod retry;
-mod runner;
-mod schema_aliases;
-mod schema_fetches;
-mod schema_mappings;
-mod schemas;
-pub mod selection;
-mod sources;
-mod state;
-mod tables;
-mod token;
-mod transport;
-pub mod verify;
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -56,56 +11,29 @@ use config::Config;
 use config::security::Security;
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use kafka_lite::primitive::Uuid;
-use mirror::downlink::DownlinkStatus;
-use mirror::{Downlink, Login, Mirror, MirrorStatus, SourceKey};
 use node::limits::PARTITIONS_PER_STEP;
 use node::partition::{Leadership, Partition};
-use node::readers::{self, Lag, PositionStore};
+use node::readers::{self, PositionStore};
 use node::shard::Shard;
-use node::shard::service::{Loading, Service, SharedLink};
+use node::shard::service::{Loading, Service, Services, SharedLink};
 use runtime::metrics::Collector;
-use runtime::notify::Notify;
 use runtime::task;
 
-use self::connection::Host;
-use self::downlink::DownlinkRunner;
 pub use self::lifecycle::{reconnect_to_centre, store_progress};
-use self::runner::Runner;
-use self::state::MirrorState;
-
-/// What there is to say of a mirror on one shard.
-pub(crate) struct MirrorReport {
-    /// What it says of itself.
-    pub(crate) status: MirrorStatus,
-    /// Bytes of batches that are kept until the centre acknowledges them.
-    pub(crate) kept_bytes: u64,
-    /// What the centre does not have.
-    pub(crate) lag: Lag,
-    /// Dead letters that were queued to be sent again since the start.
-    pub(crate) retried_letters: u64,
-    /// Leaderships that were handed to a node with an uplink since the start.
-    pub(crate) handovers: u64,
-    /// What waits for open transactions.
-    pub(crate) held_back: held_back::HeldBack,
-}
+use crate::base::{BaseState, state};
+use crate::downlink::{Downlinks, commands, replies, tables};
+use crate::forward::runner::Runner;
+use crate::forward::{Forwarders, naming, selection};
+use crate::link::connection::Host;
+use crate::operator::{OperatorState, control, facts, metrics, replay, verify};
 
 /// The mirrors of a shard.
 #[derive(Default)]
 pub struct MirrorService {
-    /// Threads of their own, because a slow schema registry must not hold up the lookup of names.
-    registry_helper: RefCell<Option<runtime::io::helper_thread::Helper>>,
-    runners: RefCell<Vec<Rc<Runner>>>,
-    downlinks: RefCell<Vec<Rc<DownlinkRunner>>>,
-    /// The catalog or the leaderships of this shard have changed.
-    changed: Notify,
-    state: MirrorState,
-    /// This process has started on a copy of a single node's data directory.
-    is_restored: std::cell::Cell<bool>,
-    deciding: commands::held::Deciding,
+    base: Rc<BaseState>,
+    forwarders: Rc<Forwarders>,
+    downlinks: Rc<Downlinks>,
     lifecycle: lifecycle::Lifecycle,
-    letter_writers: letter_writers::LetterWriters,
-    /// What the nodes last reported of their months.
-    months: report::Months,
 }
 
 impl Service for MirrorService {
@@ -152,26 +80,26 @@ impl Service for MirrorService {
         leadership: Leadership,
     ) -> Option<Loading> {
         if &**partition.topic() == MIRROR_TOPIC {
-            self.state.lead(shard, partition, leadership);
+            self.base.state.lead(shard, partition, leadership);
         }
-        self.changed.notify();
+        self.base.changed.notify();
         None
     }
 
     fn handle_leadership_lost(&self, _shard: &Rc<Shard>, partition: &Partition) {
         if &**partition.topic() == MIRROR_TOPIC {
-            self.state.resign();
+            self.base.state.resign();
         }
     }
 
     fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
-        facts::report(self, shard, &mut facts.forwarding);
-        tables::report(self, shard, &mut facts.tables);
-        commands::report(self, shard, &mut facts.forwarding.commands);
+        facts::report(shard, &mut facts.forwarding);
+        tables::report(shard, &mut facts.tables);
+        commands::report(shard, &mut facts.forwarding.commands);
     }
 
     fn report_metrics(&self, lags: &readers::Report, collector: &mut Collector) {
-        metrics::collect_all(self, lags, collector);
+        metrics::collect_all(&self.forwarders, &self.downlinks, lags, collector);
     }
 
     fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
@@ -183,14 +111,14 @@ impl Service for MirrorService {
         if shard.id() == 0 {
             task::spawn(commands::remove_stale_entries(Rc::clone(shard)));
         }
-        for runner in self.runners.borrow().iter() {
+        for runner in self.forwarders.runners.borrow().iter() {
             runner.registered.borrow_mut().remove(&Uuid(topic.topic_id));
         }
-        self.changed.notify();
+        self.base.changed.notify();
     }
 
     fn handle_catalog_changed(&self) {
-        self.changed.notify();
+        self.base.changed.notify();
     }
 
     fn store_positions(&self) {
@@ -198,7 +126,7 @@ impl Service for MirrorService {
     }
 
     fn retried_end(&self, partition: &Partition) -> Option<i64> {
-        let (runners, topic_id) = (self.runners.borrow(), partition.topic_id());
+        let (runners, topic_id) = (self.forwarders.runners.borrow(), partition.topic_id());
         let ends = runners
             .iter()
             .map(|one| one.retries.borrow().get(&topic_id)?.end.get());
@@ -206,7 +134,7 @@ impl Service for MirrorService {
     }
 
     fn shared_link(&self, mirror: &str) -> Option<Rc<dyn SharedLink>> {
-        let runners = self.runners.borrow();
+        let runners = self.forwarders.runners.borrow();
         let runner = runners.iter().find(|one| one.config().name == mirror)?;
         Some(Rc::<Runner>::clone(runner))
     }
@@ -217,18 +145,37 @@ impl Service for MirrorService {
 }
 
 impl MirrorService {
+    /// Adds the service and the state of each of its folders.
+    #[must_use]
+    pub fn add_to(services: Services) -> Services {
+        let service = Rc::new(Self::default());
+        services
+            .with_state(Rc::clone(&service.base))
+            .with_state(Rc::clone(&service.forwarders))
+            .with_state(Rc::clone(&service.downlinks))
+            .with_state(Rc::new(OperatorState::default()))
+            .with(service)
+    }
+
+    /// Sets the certificates and the password of a mirror's later connections.
+    pub fn replace_security(&self, name: &str, security: &Security) {
+        if let Some(runner) = self.forwarders.runner(name) {
+            runner.credentials().replace(security);
+        }
+    }
+
     /// Follows the catalog and the leaderships, for ever.
     async fn run(shard: Rc<Shard>) {
         let service = shard.service::<Self>();
         loop {
             service.add_sources(&shard).await;
-            service.changed.wait().await;
+            service.base.changed.wait().await;
         }
     }
 
     /// Gives every mirror and downlink the partitions that this shard leads and that it wants.
     async fn add_sources(&self, shard: &Rc<Shard>) {
-        let runners = self.running();
+        let runners = self.forwarders.running();
         if runners.is_empty() {
             return;
         }
@@ -246,20 +193,17 @@ impl MirrorService {
         }
     }
 
-    fn running(&self) -> Vec<Rc<Runner>> {
-        let mut runners = self.runners.borrow().clone();
-        runners.retain(|one| !one.is_stopped());
-        runners
-    }
-
     fn add_partitions(&self, shard: &Rc<Shard>, partitions: &[Rc<Partition>]) {
-        let (runners, downlinks) = (self.running(), self.downlinks.borrow().clone());
+        let (runners, downlinks) = (
+            self.forwarders.running(),
+            self.downlinks.runners.borrow().clone(),
+        );
         for partition in partitions {
             let is_led = partition.is_ready() && !partition.is_deleted();
             if !is_led || self.lifecycle.is_still_used(partition) {
                 continue;
             }
-            self.letter_writers.follow(shard, partition);
+            self.forwarders.letter_writers.follow(shard, partition);
             for runner in &runners {
                 let selection = runner.select(partition.topic());
                 if let Some(priority) = selection.priority() {
@@ -277,78 +221,5 @@ impl MirrorService {
                 downlink.fill(partition);
             }
         }
-    }
-
-    /// The mirror of this name, once it has started.
-    fn runner(&self, name: &str) -> Option<Rc<Runner>> {
-        let runners = self.runners.borrow();
-        let found = runners.iter().find(|one| one.config().name == name);
-        found.cloned()
-    }
-
-    /// What there is to say of every mirror of this shard.
-    pub(crate) fn reports(&self, lags: &readers::Report) -> Vec<MirrorReport> {
-        let runners = self.runners.borrow();
-        runners.iter().map(|runner| runner.report(lags)).collect()
-    }
-
-    /// What every downlink of this shard says of itself.
-    pub(crate) fn downlink_status(&self) -> Vec<DownlinkStatus> {
-        let downlinks = self.downlinks.borrow();
-        downlinks.iter().map(|one| one.status()).collect()
-    }
-
-    /// Sets the certificates and the password of a mirror's later connections.
-    pub fn replace_security(&self, name: &str, security: &Security) {
-        let runners = self.runners.borrow();
-        for runner in runners.iter().filter(|one| one.config().name == name) {
-            runner.replace_security(security);
-        }
-        // A bearer token is fetched from the new source when it is needed.
-        if let Some(login) = security
-            .login
-            .as_ref()
-            .filter(|_| security.tokens.is_none())
-        {
-            self.replace_login(name, login);
-        }
-        for runner in runners.iter().filter(|one| one.config().name == name) {
-            runner.input(Mirror::retry_now);
-            if let Some(downlink) = self.downlink(runner) {
-                downlink.input(Downlink::retry_now);
-            }
-        }
-    }
-
-    /// Sets the credentials of a mirror's later logins.
-    fn replace_login(&self, name: &str, login: &Login) {
-        let runners = self.runners.borrow();
-        for runner in runners.iter().filter(|one| one.config().name == name) {
-            runner.replace_credentials(login);
-        }
-        let downlinks = self.downlinks.borrow();
-        for downlink in downlinks.iter().filter(|one| one.config().name == name) {
-            downlink.replace_credentials(login);
-        }
-    }
-
-    /// Stops a mirror on this shard or lets it go on.
-    fn set_paused(&self, name: &str, is_paused: bool) {
-        let runners = self.runners.borrow().clone();
-        let runner = runners.iter().find(|runner| runner.config().name == name);
-        if let Some(runner) = runner {
-            runner.input(|mirror, now| mirror.handle_paused(now, is_paused));
-        }
-        let downlinks = self.downlinks.borrow().clone();
-        for downlink in downlinks.iter().filter(|one| one.config().name == name) {
-            downlink.input(|downlink, now| downlink.handle_paused(now, is_paused));
-        }
-    }
-}
-
-fn source_key(partition: &Partition) -> SourceKey {
-    SourceKey {
-        topic_id: partition.topic_id(),
-        partition: partition.index(),
     }
 }

@@ -11,15 +11,12 @@ use node::readers::{
     LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
-use runtime::task;
 use storage::LogKey;
 use storage::room::Unmirrored;
 
-use super::connection::Host;
-use super::limits::MIRROR_STATE_RETRY;
-use super::runner::Runner;
-use super::selection::{self, TopicSelection};
-use super::{MirrorService, source_key, state};
+use super::MirrorService;
+use crate::base::{source_key, state};
+use crate::forward::selection;
 
 fn when_full(config: &MirrorConfig, priority: u8) -> Unmirrored {
     match config.drops_oldest {
@@ -65,7 +62,7 @@ impl PositionStore for MirrorService {
 
     fn forget(&self, shard: Rc<Shard>, name: String, topic_id: [u8; 16]) -> StoreTask<()> {
         Box::pin(async move {
-            crate::centre_loss::list_forgotten(&shard, &name, topic_id).await?;
+            crate::forward::centre_loss::list_forgotten(&shard, &name, topic_id).await?;
             let record = StateKeeper::registration(&name, Uuid(topic_id), Registration::Forgotten);
             let is_stored = state::write_registration(&shard, record).await;
             is_stored
@@ -75,14 +72,16 @@ impl PositionStore for MirrorService {
     }
 
     fn running(&self, name: &str, partition: &Partition) -> Option<Position> {
-        self.runner(name)?.position(source_key(partition))
+        self.forwarders
+            .runner(name)?
+            .position(source_key(partition))
     }
 
     /// The dead letters that are being retried, and the records that are a downlink's cursor.
     fn local_holds(&self, shard: &Shard, partition: &Partition) -> Vec<LocalHold> {
         let settings = shard.settings();
         let retried = settings.mirrors.iter().filter_map(|config| {
-            let (offset, priority) = self.pending_retry(config, partition)?;
+            let (offset, priority) = self.forwarders.pending_retry(config, partition)?;
             Some((offset, when_full(config, priority)))
         });
         let cursor = self.downlink_cursor(shard, partition);
@@ -102,57 +101,10 @@ impl MirrorService {
         let settings = shard.settings();
         let mut brought = settings.mirrors.iter().flat_map(|one| &one.brought);
         brought.find(|topics| topics.centre_of(topic).is_some())?;
-        let (key, downlinks) = (source_key(partition), self.downlinks.borrow());
+        let (key, downlinks) = (source_key(partition), self.downlinks.runners.borrow());
         let held = downlinks.iter().filter_map(|one| one.hold_from(key)).min();
         let is_follower = partition.has_peers() && !partition.is_ready();
         let floor = is_follower.then(|| partition.floor_offset());
         Some(held.or(floor).unwrap_or(0).max(partition.first_offset()))
-    }
-}
-
-impl Runner {
-    pub(super) fn position(&self, key: SourceKey) -> Option<Position> {
-        self.inspect(|mirror, now| {
-            Some(Position {
-                next_offset: mirror.next_offset(key)?,
-                hold_from: mirror.hold_from(key)?,
-                keep_from: mirror.keep_from(now, key)?,
-            })
-        })
-    }
-
-    /// Covers the topics that other nodes lead, since their settings may lack this mirror.
-    pub(super) fn register_topics(&self) {
-        let (shard, catalog) = (self.shard(), self.shard().catalog());
-        if shard.is_clustered() && shard.id() == 0 && !shard.config().is_witness {
-            for topic in catalog.topics() {
-                self.register_topic(Uuid(topic.topic_id), self.select(&topic.name));
-            }
-        }
-    }
-
-    /// Stores that this mirror reads a topic, for the partitions that have no cursor yet.
-    pub(super) fn register_topic(&self, topic_id: Uuid, selection: TopicSelection) {
-        let registration = match selection {
-            TopicSelection::Matched(_) | TopicSelection::Continued(..) => Registration::Matched,
-            TopicSelection::Named(_) => Registration::Named,
-            TopicSelection::Unmatched | TopicSelection::LeftOut(_) => return,
-        };
-        if !self.registered.borrow_mut().insert(topic_id) {
-            return;
-        }
-        let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
-        let record = StateKeeper::registration(&self.config().name, topic_id, registration);
-        let shard = Rc::clone(self.shard());
-        self.spawn(async move {
-            while shard.catalog().topic_by_id(&topic_id.0).is_some()
-                && !state::write_registration(&shard, record.clone()).await
-            {
-                task::sleep(MIRROR_STATE_RETRY).await;
-            }
-            if shard.id() == 0 {
-                node::readers::announce(&shard, reader, topic_id.0).await;
-            }
-        });
     }
 }

@@ -8,7 +8,7 @@ use mqtt::commands::restore::{Entry, SPACE, awaited_key, awaited_topic, partitio
 use node::shard::Shard;
 
 use super::{Commands, is_published, start_at};
-use crate::MirrorService;
+use crate::downlink::Downlinks;
 
 /// To be called before the downlink starts. A topic that it no longer fills does not count, because
 /// a changed target gets the old commands again.
@@ -18,7 +18,7 @@ use crate::MirrorService;
 pub(super) fn is_established(shard: &Shard, mirror: &str, downlink: &Downlink) -> bool {
     let catalog = shard.catalog();
     let directory = shard.process().directory_id;
-    let is_restored = &shard.service::<MirrorService>().is_restored;
+    let is_restored = &Downlinks::of(shard).is_restored;
     let mut has_caught_up = false;
     for (key, value) in catalog.entries(SPACE) {
         let stored = partition_of(key).and_then(|name| catalog.topic_by_id(&name.topic_id));

@@ -13,8 +13,8 @@ use admin_api::mirrors::{Decision, HeldPartition};
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record};
-use mirror::downlink::repeats::{REPEAT_HEADER, Repeat};
-use mirror::origin::GAP_HEADER;
+use mirror::downlink::repeats::Repeat;
+use mirror::origin::{GAP_HEADER, REPEAT_HEADER};
 use mqtt::commands::restore::{Entry, SPACE, entry_key, partition_of};
 use node::append::{Location, append_request, own_request};
 use node::leader_call::{Answered, LeaderCall, serve_leader};
@@ -28,8 +28,9 @@ use storage::LogKey;
 
 use super::batch::{text, visit};
 use super::{name_of, start_at, update_entry};
-use crate::limits::MIRROR_LEADER_TIMEOUT;
-use crate::{MirrorService, source_key};
+use crate::base::limits::MIRROR_LEADER_TIMEOUT;
+use crate::base::source_key;
+use crate::downlink::Downlinks;
 
 /// The records of one read become one batch, which the topic must accept.
 const READ_BYTES: usize = 16 << 10;
@@ -60,7 +61,7 @@ impl LeaderCall for Decide {
     }
 
     async fn handle(self, shard: &Rc<Shard>, led: &Rc<Partition>, _: Bytes) -> Answered<Self> {
-        if shard.service::<MirrorService>().deciding.0.replace(true) {
+        if Downlinks::of(shard).deciding.0.replace(true) {
             return (
                 Err("another decision is in progress".to_owned()),
                 Vec::new(),
@@ -72,7 +73,7 @@ impl LeaderCall for Decide {
         // A task, so that it finishes even if the caller leaves.
         task::spawn(async move {
             let count = carry_out(&shard, &partition, self.decision).await;
-            shard.service::<MirrorService>().deciding.0.set(false);
+            Downlinks::of(&shard).deciding.0.set(false);
             fulfil.fulfil(count);
         });
         (result.await, Vec::new())

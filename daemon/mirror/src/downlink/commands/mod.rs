@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mirror::downlink::Downlink;
-use mirror::downlink::repeats::{Position, REPEAT_HEADER, Repeat, Repeats};
+use mirror::downlink::repeats::{Position, Repeat, Repeats};
 use mirror::mirror::ReadId;
+use mirror::origin::REPEAT_HEADER;
 use mirror::{Mirror, SourceKey};
 use mqtt::commands::restore::{Entry, Lineage, SPACE, Start, entry_key, partition_of};
 use mqtt::mapping::OutgoingRule;
@@ -30,11 +31,13 @@ use storage::disk::Clock;
 use tracing::warn;
 
 use self::batch::Command;
-use crate::MirrorService;
-use crate::connection::Host;
-use crate::limits::MIRROR_STATE_RETRY;
-use crate::runner::Runner;
-use crate::sources::Source;
+use crate::base::BaseState;
+use crate::base::limits::MIRROR_STATE_RETRY;
+use crate::base::sources::Source;
+use crate::downlink::Downlinks;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 /// How long fetched commands wait for the position at the centre, before they do without it.
 const POSITION_WAIT: Duration = Duration::from_secs(30);
@@ -57,7 +60,7 @@ struct Guard {
 }
 
 /// The partitions of one downlink on one shard.
-pub(super) struct Commands {
+pub(crate) struct Commands {
     uplink: Rc<Runner>,
     guards: RefCell<BTreeMap<SourceKey, Rc<Guard>>>,
     /// See [`established`].
@@ -72,17 +75,13 @@ pub(super) struct Commands {
 }
 
 /// Serves the calls of other nodes.
-pub(super) fn serve(shard: &Shard) {
+pub(crate) fn serve(shard: &Shard) {
     held::serve(shard);
     readings::serve(shard);
 }
 
-pub(super) fn report(
-    service: &MirrorService,
-    shard: &Shard,
-    facts: &mut health::commands::Commands,
-) {
-    for downlink in service.downlinks.borrow().iter() {
+pub(crate) fn report(shard: &Shard, facts: &mut health::commands::Commands) {
+    for downlink in Downlinks::of(shard).runners.borrow().iter() {
         downlink.commands.report(facts);
     }
     if shard.id() == 0 {
@@ -140,7 +139,7 @@ async fn update_entry(
 }
 
 /// Removes the entries of deleted topics.
-pub(super) async fn remove_stale_entries(shard: Rc<Shard>) {
+pub(crate) async fn remove_stale_entries(shard: Rc<Shard>) {
     let catalog = shard.catalog();
     for (key, _) in catalog.entries(SPACE) {
         if partition_of(key).is_some_and(|name| catalog.topic_by_id(&name.topic_id).is_none()) {
@@ -152,7 +151,7 @@ pub(super) async fn remove_stale_entries(shard: Rc<Shard>) {
 }
 
 impl Commands {
-    pub(super) fn new(uplink: &Rc<Runner>, downlink: &Downlink) -> Self {
+    pub(crate) fn new(uplink: &Rc<Runner>, downlink: &Downlink) -> Self {
         Self {
             uplink: Rc::clone(uplink),
             guards: RefCell::default(),
@@ -173,12 +172,12 @@ impl Commands {
     }
 
     /// To be called before [`Commands::start`] for a partition that is copied once more.
-    pub(super) fn expect_repeats(&self, key: SourceKey) {
+    pub(crate) fn expect_repeats(&self, key: SourceKey) {
         self.copied_again.borrow_mut().insert(key);
     }
 
     /// Guards a partition from now on, if subscribers read its topic. `topic` is the centre's.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &self,
         source: &Source,
         topic: &str,
@@ -227,7 +226,7 @@ impl Commands {
     }
 
     /// Repeats [`Commands::start`] until it succeeds; false if the leadership ends first.
-    pub(super) async fn start_with_retries(
+    pub(crate) async fn start_with_retries(
         &self,
         source: &Source,
         topic: &str,
@@ -244,7 +243,7 @@ impl Commands {
         true
     }
 
-    pub(super) fn stop(&self, key: SourceKey) {
+    pub(crate) fn stop(&self, key: SourceKey) {
         self.copied_again.borrow_mut().remove(&key);
         let removed = self.guards.borrow_mut().remove(&key);
         if let Some(guard) = removed {
@@ -254,7 +253,7 @@ impl Commands {
     }
 
     /// Commits the positions that have changed.
-    pub(super) fn follow(&self, position_of: impl Fn(SourceKey) -> Option<Position>) {
+    pub(crate) fn follow(&self, position_of: impl Fn(SourceKey) -> Option<Position>) {
         for (&key, guard) in self.guards.borrow().iter() {
             let Some(position) = position_of(key) else {
                 continue;
@@ -273,7 +272,7 @@ impl Commands {
     }
 
     /// The batch as it is to be appended at `position`, or why it has to wait.
-    pub(super) async fn mark(
+    pub(crate) async fn mark(
         &self,
         source: &Source,
         position: Option<Position>,
@@ -292,7 +291,8 @@ impl Commands {
         let rule = settings.mqtt_publish_rules.rule(local);
         let has_rule = routes::current(self.shard()).is_published(local);
         let helper = self.shard().helper();
-        let work_bytes = crate::reads::estimated_record_bytes(std::slice::from_ref(&batch));
+        let work_bytes =
+            crate::forward::reads::estimated_record_bytes(std::slice::from_ref(&batch));
         let input = batch.clone();
         let parse = move || batch::commands(&input, has_rule);
         let mut commands = helper.compute(work_bytes, parse).await?;
@@ -502,7 +502,7 @@ impl Commands {
         let shard = self.shard();
         let confirmed_ms = shard.expiry_clock().confirmed_now_ms();
         let now_ms = confirmed_ms.unwrap_or_else(|| shard.wall_clock_ms());
-        let started_at = shard.service::<MirrorService>().lifecycle.started_at.get();
+        let started_at = BaseState::of(shard).started_at.get();
         let uptime = shard
             .clock()
             .now()
@@ -530,7 +530,7 @@ impl Commands {
 
 /// The result of [`Mirror::search_for_copy`] on this shard, as far as it comes within `wait`.
 async fn search_shard(shard: Rc<Shard>, mirror: String, wait: Duration) -> Option<i64> {
-    let runner = shard.service::<MirrorService>().runner(&mirror)?;
+    let runner = Forwarders::of(&shard).runner(&mirror)?;
     runner.input(Mirror::search_for_copy);
     let deadline = shard.clock().now() + wait;
     let is_searching = || runner.inspect(|mirror, _| mirror.is_searching_for_copy());

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
 use super::batch::{Command, visit};
-use crate::connection::Host;
-use crate::limits::{MIRROR_CALL_TIMEOUT, MIRROR_STATE_READ_BYTES};
-use crate::runner::Runner;
+use crate::base::limits::{MIRROR_CALL_TIMEOUT, MIRROR_STATE_READ_BYTES};
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
 /// Asks for the messages at these offsets. Those that are not on the leader's disk are left out.
 #[derive(Clone, Default, Serialize, Deserialize)]

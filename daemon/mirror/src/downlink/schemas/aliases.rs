@@ -10,9 +10,9 @@ use schema::{Bundle, Error};
 use serde_json::from_slice;
 use tracing::info;
 
-use super::connection::Host;
-use super::runner::Runner;
-use super::schemas::{Absence, is_content_id};
+use crate::downlink::runner::DownlinkRunner;
+use crate::forward::schemas::{Absence, is_content_id};
+use crate::link::connection::Host;
 
 /// The bundle and its id with the aliases of this number; `None` if an id can have none.
 fn aliased(id: i32, bundle: &Bundle, number: i32) -> Option<(i32, Bundle)> {
@@ -28,11 +28,11 @@ fn aliased(id: i32, bundle: &Bundle, number: i32) -> Option<(i32, Bundle)> {
     Some((local_id(id)?, bundle))
 }
 
-impl Runner {
+impl DownlinkRunner {
     /// Stores the centre's schema `id` for the readers of `subject`, and returns its id here: the
     /// same one, or else the first alias that names no other schema. The outer error says that the
     /// local registry is not available.
-    pub(super) async fn store_schema(
+    pub(crate) async fn store_schema(
         &self,
         subject: &str,
         id: i32,
@@ -70,9 +70,9 @@ impl Runner {
 
     /// Whether the centre has `id` in a subject for keys. If not, keys with the length of a number
     /// begin with it by chance.
-    pub(super) async fn is_key_schema(self: &Rc<Self>, id: i32) -> Result<bool, String> {
+    pub(crate) async fn is_key_schema(self: &Rc<Self>, id: i32) -> Result<bool, String> {
         let path = format!("/schemas/ids/{id}/subjects");
-        let (status, body, _) = self.ask_registry("GET", path, String::new()).await?;
+        let (status, body, _) = self.uplink.ask_registry("GET", path, String::new()).await?;
         if status == 429 || status >= 500 {
             return Err(format!("the centre's registry responds with HTTP {status}"));
         }
@@ -88,7 +88,7 @@ impl Runner {
 
     /// Writes the aliases into a batch. A key or value that its schema cannot decode is binary
     /// data, and stays as it is.
-    pub(super) async fn apply_aliases(
+    pub(crate) async fn apply_aliases(
         &self,
         batch: &Bytes,
         aliases: &Ids,

@@ -6,6 +6,8 @@
 //!                   never stored with an id that is known to name another schema here: it gets an
 //!                   alias, or it waits.
 
+mod aliases;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -25,20 +27,20 @@ use runtime::task;
 use storage::disk::Clock;
 use tracing::warn;
 
-use super::MirrorService;
-use super::connection::Host;
-use super::limits::{
+use crate::base::limits::{
     MIRROR_FETCHED_IDS_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_PAUSE, MIRROR_STATE_RETRY,
     MIRROR_UNKNOWN_IDS_MAX,
 };
-use super::runner::Runner;
-use super::schemas::{Absence, HELD, NOT_FETCHED, is_content_id, stored};
-use super::sources::Source;
-use super::state::write_state;
+use crate::base::sources::Source;
+use crate::base::state::{stored, write_state};
+use crate::downlink::runner::DownlinkRunner;
+use crate::forward::Forwarders;
+use crate::forward::schemas::{Absence, HELD, NOT_FETCHED, is_content_id};
+use crate::link::connection::Host;
 
 /// The state of one mirror on one shard.
 #[derive(Default)]
-pub(super) struct Fetches {
+pub(crate) struct Fetches {
     /// By subject and the centre's id: the id here, and until when that needs no request. An id
     /// that the centre could give to another schema has no entry, so each batch checks it.
     settled: RefCell<BTreeMap<(String, i32), (i32, Duration)>>,
@@ -52,7 +54,7 @@ fn subject(partition: &Partition, part: Part) -> String {
     format!("{}-{}", partition.topic(), part.name())
 }
 
-impl Runner {
+impl DownlinkRunner {
     /// `None` if the partition's records name no schemas.
     fn missing_key(&self, partition: &Partition) -> Option<Vec<u8>> {
         let options = self
@@ -64,11 +66,11 @@ impl Runner {
     }
 
     /// Continues to ask for the schemas that an earlier leader of the partition lacked.
-    pub(super) async fn resume_fetches(self: &Rc<Self>, source: &Source) {
+    pub(crate) async fn resume_fetches(self: &Rc<Self>, source: &Source) {
         let Some(key) = self.missing_key(&source.partition) else {
             return;
         };
-        self.registry.fetches.missing.borrow_mut().remove(&key);
+        self.fetches.missing.borrow_mut().remove(&key);
         while !source.is_deposed() {
             match stored(self.shard(), StateRequest::Get(key.clone()))
                 .await
@@ -83,7 +85,7 @@ impl Runner {
     }
 
     fn missing_list(self: &Rc<Self>, source: &Source, key: &[u8]) -> Rc<RefCell<Missing>> {
-        let mut lists = self.registry.fetches.missing.borrow_mut();
+        let mut lists = self.fetches.missing.borrow_mut();
         Rc::clone(lists.entry(key.to_vec()).or_insert_with(|| {
             let (list, led) = (
                 Rc::default(),
@@ -96,7 +98,7 @@ impl Runner {
 
     /// Stores the schemas that a batch of the downlink names, before consumers can see its records.
     /// Returns the batch with the ids that its schemas have here, or why its records must wait.
-    pub(super) async fn fetch_schemas(
+    pub(crate) async fn fetch_schemas(
         self: &Rc<Self>,
         source: &Rc<Source>,
         batch: Bytes,
@@ -129,7 +131,7 @@ impl Runner {
         missing_key: &[u8],
         batch: &[u8],
     ) -> Result<(Ids, Vec<(Part, i32)>), String> {
-        let (partition, fetches) = (&source.partition, &self.registry.fetches);
+        let (partition, fetches) = (&source.partition, &self.fetches);
         let listed = fetches
             .missing
             .borrow()
@@ -176,13 +178,13 @@ impl Runner {
 
     /// The local id for a subject and an id of the centre, unless it is to be checked now.
     fn settled_id(&self, name: &(String, i32), may_be_binary: bool, now: Duration) -> Option<i32> {
-        let settled = self.registry.fetches.settled.borrow();
+        let settled = self.fetches.settled.borrow();
         let (local_id, until) = *settled.get(name)?;
         (now < until && (may_be_binary || is_content_id(name.1))).then_some(local_id)
     }
 
     fn settle(&self, name: (String, i32), entry: (i32, Duration)) {
-        let mut settled = self.registry.fetches.settled.borrow_mut();
+        let mut settled = self.fetches.settled.borrow_mut();
         if settled.len() >= MIRROR_FETCHED_IDS_MAX {
             settled.clear();
         }
@@ -192,7 +194,6 @@ impl Runner {
     fn take_for_binary(&self, (subject, id): (String, i32), now: Duration) {
         // No schema has the id 0, so it can stand for the warning.
         if !self
-            .registry
             .fetches
             .settled
             .borrow()
@@ -228,13 +229,13 @@ impl Runner {
             let left = due.saturating_sub(clock.now());
             task::sleep(left.clamp(MIRROR_STATE_RETRY, WARNING_INTERVAL / 2)).await;
             list.borrow_mut().trim(partition.first_offset());
-            let is_leader = partition.leadership() == Some(leadership) && !self.is_stopped();
+            let is_leader = partition.leadership() == Some(leadership) && !self.uplink.is_stopped();
             let Some(id) = list.borrow().first().filter(|_| is_leader) else {
                 break;
             };
             // This keeps the warning of `sluice status` alive between attempts.
             NOT_FETCHED.count();
-            if clock.now() < due || !self.may_use_link() {
+            if clock.now() < due || !self.uplink.may_use_link() {
                 continue;
             }
             let result = Box::pin(self.fetch(&partition, id)).await;
@@ -242,7 +243,8 @@ impl Runner {
             list.borrow_mut().handle_attempt(id, result.is_ok());
             if result.as_ref().is_ok_and(|local_id| *local_id != id.1) {
                 // The records were stored before another schema took their id.
-                self.record_lost_schema(RecipientKind::Downlink, partition.topic())
+                self.uplink
+                    .record_lost_schema(RecipientKind::Downlink, partition.topic())
                     .await;
             }
             if let Err(reason) = result {
@@ -253,8 +255,7 @@ impl Runner {
                 write_state(self.shard(), key.clone(), value).await;
             }
         }
-        self.registry
-            .fetches
+        self.fetches
             .missing
             .borrow_mut()
             .retain(|_, other| !Rc::ptr_eq(other, &list));
@@ -267,7 +268,7 @@ impl Runner {
         source: &Source,
         candidate: Candidate,
     ) -> Result<Result<i32, Absence>, String> {
-        while !self.may_use_link() {
+        while !self.uplink.may_use_link() {
             if !source.is_active.get() {
                 return Err("this node no longer leads the partition".to_owned());
             }
@@ -301,14 +302,14 @@ impl Runner {
                 continue;
             }
             if self.attempt_fetch(&source, candidate).await.is_ok() {
-                if let Some(downlink) = self.shard().service::<MirrorService>().downlink(&self) {
-                    downlink.input(Downlink::retry_now);
+                if !self.uplink.is_stopped() {
+                    self.input(Downlink::retry_now);
                 }
                 break;
             }
             due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
         }
-        let waiting = &self.registry.fetches.waiting;
+        let waiting = &self.fetches.waiting;
         waiting.borrow_mut().remove(&source.key);
     }
 
@@ -356,7 +357,7 @@ impl Runner {
 
     /// Whether the downlink of another mirror could store a schema under this id.
     fn may_be_taken(&self, id: i32) -> bool {
-        let runners = self.shard().service::<MirrorService>().runners.borrow();
+        let runners = Forwarders::of(self.shard()).runners.borrow();
         let fetches_schemas = |config: &MirrorConfig| {
             config.name != self.config().name
                 && config.schemas.options().is_some()
@@ -389,7 +390,7 @@ impl Runner {
                 return Ok(Ok(id));
             }
         }
-        match self.download(id).await? {
+        match self.uplink.download(id).await? {
             Ok(bundle) => self.store_schema(&subject, id, &bundle).await,
             Err(absence) => Ok(Err(absence)),
         }

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mirror::schema_checks::{BACKLOG_READ_BYTES, end_of};
-use mirror::schemas::{Mapping, Part, Wanted, generation_key, ids_in};
+use mirror::schemas::{Mapping, Part, generation_key, ids_in};
+use mirror::translation::Wanted;
 use mirror::{LaneKey, Mirror, StateRequest};
 use node::losses::RecipientKind;
 use node::shard::Shard;
@@ -25,34 +26,22 @@ use runtime::task;
 use schema::definition::LOCAL_ID_MIN;
 use storage::disk::Clock;
 
-use super::connection::Host;
-use super::limits::{
+use crate::base::limits::{
     MIRROR_SCHEMA_CHECK_FAILURES_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_CHECK_PAUSE_MAX,
     MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_STATE_RETRY,
 };
-use super::runner::Runner;
-use super::schemas::{Absence, HELD, REPLACED, UNCHECKED, is_content_id, stored};
-use super::sources::Source;
+use crate::base::sources::{Pacing, Source};
+use crate::base::state::stored;
+use crate::forward::runner::Runner;
+use crate::forward::schemas::{Absence, HELD, REPLACED, UNCHECKED, is_content_id};
+use crate::link::connection::Host;
 
 /// A local id with the centre's.
 type Watched = (Wanted, i32);
 
-/// Whether the next read of a partition waits, so that more records share a check.
-#[derive(Clone, Copy, Default)]
-pub(super) enum Pacing {
-    /// The last read needed no check, or was part of a backlog.
-    #[default]
-    Immediate,
-    /// The last read needed a check for a few records, those below `end`. Reading them again, as
-    /// after a registration, does not wait.
-    Paused { end: i64 },
-    /// A read has waited and then found no slot. Its records are those below `end`.
-    Waited { end: i64, committed_by: Duration },
-}
-
 /// The state of one mirror on one shard.
 #[derive(Default)]
-pub(super) struct Mappings {
+pub(crate) struct Mappings {
     /// For those that are being registered: the generation to store, and the id that seemed false.
     next: RefCell<BTreeMap<Wanted, (u32, Option<i32>)>>,
     /// Those in use but the newest, in the order of their next checks.
@@ -79,7 +68,7 @@ pub(super) struct Mappings {
 }
 
 impl Mappings {
-    pub(super) fn count_link_event(&self) {
+    pub(crate) fn count_link_event(&self) {
         self.link_events
             .set(self.link_events.get().saturating_add(1));
     }
@@ -87,7 +76,7 @@ impl Mappings {
 
 /// The number of generations for a centre, or for any, and the last one unless it is a guess.
 /// `None` if the state is not available.
-pub(super) async fn latest(
+pub(crate) async fn latest(
     shard: &Rc<Shard>,
     key: &[u8],
     (_, id): (Part, i32),
@@ -112,7 +101,7 @@ pub(super) async fn latest(
 
 impl Runner {
     /// The value for `Mirror::handle_mapping`.
-    pub(super) async fn load_mapping(
+    pub(crate) async fn load_mapping(
         self: &Rc<Self>,
         wanted: &Wanted,
         key: &[u8],
@@ -153,7 +142,7 @@ impl Runner {
     }
 
     /// Stores the result of a registration, unless another node was first. Returns what holds.
-    pub(super) async fn keep_mapping(
+    pub(crate) async fn keep_mapping(
         self: &Rc<Self>,
         wanted: &Wanted,
         key: &[u8],
@@ -219,7 +208,7 @@ impl Runner {
 
     /// A centre that was away may be back with another registry. Batches that are built already
     /// wait for the check; otherwise the next read makes it.
-    pub(super) async fn check_mappings_after_outage(self: &Rc<Self>) {
+    pub(crate) async fn check_mappings_after_outage(self: &Rc<Self>) {
         let mappings = &self.registry.mappings;
         if mappings.link_events.take() > 1 {
             for time in [
@@ -238,7 +227,7 @@ impl Runner {
     /// Delays a read of the offsets up to `end` while checks have spent their allowance, without a
     /// read slot or memory. Returns the end to read to, and a time by which those records were
     /// committed; `None` if the read is cancelled.
-    pub(super) async fn wait_for_check(
+    pub(crate) async fn wait_for_check(
         self: &Rc<Self>,
         lane: LaneKey,
         source: &Source,
@@ -268,7 +257,7 @@ impl Runner {
     }
 
     /// Checks the mappings of the records in `pieces`, which were committed before `committed_by`.
-    pub(super) async fn check_read(
+    pub(crate) async fn check_read(
         self: &Rc<Self>,
         source: &Source,
         pieces: &[Bytes],
@@ -414,7 +403,7 @@ impl Runner {
     }
 
     /// Whether a mapping may stay in use; `None` if the centre does not say.
-    pub(super) async fn judge_mapping(
+    pub(crate) async fn judge_mapping(
         self: &Rc<Self>,
         wanted: &Wanted,
         remote_id: i32,

@@ -1,5 +1,7 @@
 //! Requests to the centre's schema registry, and the registration of local schemas there. The
-//! rules are in `mirror::schemas` and in the crate `schema`.
+//! rules are in `mirror::translation` and in the crate `schema`.
+
+mod mappings;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +15,8 @@ use kafka_lite::order::CollectByInsert;
 use mirror::refusal::Streak;
 use mirror::schema_aliases::{ALIAS_MIN, original_id};
 use mirror::schema_checks::Checks;
-use mirror::schemas::{Binary, Ids, Part, SchemaOutput, Wanted, ids_in, numeric_keys};
-use mirror::{StateRequest, StateResponse};
+use mirror::schemas::{Binary, Ids, Part, ids_in, numeric_keys};
+use mirror::translation::{SchemaOutput, Wanted};
 use node::limit_events::Limit;
 use node::shard::Shard;
 use outbound::registry::IdleConnection;
@@ -28,34 +30,32 @@ use schema_service::with_parser;
 use storage::disk::Clock;
 use tracing::warn;
 
-use super::MirrorService;
-use super::connection::Host;
-use super::limits::{
+use self::mappings::Mappings;
+use crate::base::limits::{
     MIRROR_FETCHED_IDS_MAX, MIRROR_REGISTRY_THREADS, MIRROR_SCHEMA_CHECK_TIMEOUT,
     MIRROR_SCHEMA_CHECK_TIMEOUT_MAX,
 };
-use super::runner::Runner;
-use super::schema_fetches::Fetches;
-use super::schema_mappings::{self, Mappings};
-use super::sources::Source;
-use super::state;
+use crate::base::sources::Source;
+use crate::forward::Forwarders;
+use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 
-pub(super) static HELD: Limit = Limit::new(
+pub(crate) static HELD: Limit = Limit::new(
     "mirror_schema",
     "a mirror holds records because the centre's schema registry refused a schema or cannot be reached",
     "`sluice mirror status` or the log names the schema and the registry's reason",
 );
-pub(super) static NOT_FETCHED: Limit = Limit::new(
+pub(crate) static NOT_FETCHED: Limit = Limit::new(
     "mirror_schema_fetch",
     "a record came from the centre whose schema cannot be stored here, so it cannot be decoded",
     "the log names the schema and the reason; leave topics with binary data out of schemas.topics",
 );
-pub(super) static UNCHECKED: Limit = Limit::new(
+pub(crate) static UNCHECKED: Limit = Limit::new(
     "mirror_schema_check",
     "the centre's schema registry keeps failing, so a mirror forwards ids that it cannot check",
     "check the mirror's schemas.url, its login and its certificates",
 );
-pub(super) static REPLACED: Limit = Limit::new(
+pub(crate) static REPLACED: Limit = Limit::new(
     "mirror_schema_lost",
     "the centre's schema registry has lost a schema, so earlier records there have a false id",
     "the log names the topic and both ids; import the schema at the centre with its former id",
@@ -63,12 +63,12 @@ pub(super) static REPLACED: Limit = Limit::new(
 
 /// Whether a Sluice registry has derived the id from its schema. No other schema can get such an
 /// id, whereas a registry that counts gives its ids out again after it was emptied.
-pub(super) fn is_content_id(id: i32) -> bool {
+pub(crate) fn is_content_id(id: i32) -> bool {
     (LOCAL_ID_MIN..ALIAS_MIN).contains(&id)
 }
 
 /// Why a schema of the centre is not here.
-pub(super) enum Absence {
+pub(crate) enum Absence {
     Unknown,
     /// A registry with rules for subjects may also say so of an id that it does not have.
     Denied,
@@ -86,7 +86,7 @@ impl std::fmt::Display for Absence {
 }
 
 /// The state of one mirror on one shard.
-pub(super) struct Registry {
+pub(crate) struct Registry {
     /// One request at a time, so that a silent registry takes only one of the threads.
     lock: OnceCell<Rc<MemoryBudget>>,
     /// When the last useful response arrived.
@@ -94,13 +94,12 @@ pub(super) struct Registry {
     /// The time that this response took.
     latency: Cell<Duration>,
     /// The bytes of its request and itself.
-    pub(super) last_bytes: Cell<u64>,
+    pub(crate) last_bytes: Cell<u64>,
     idle: RefCell<IdleConnection>,
-    pub(super) checks: RefCell<Checks>,
+    pub(crate) checks: RefCell<Checks>,
     /// Failed registrations: until when none is tried again, and the reason.
     refusals: RefCell<BTreeMap<Wanted, (Streak, Duration, String)>>,
-    pub(super) fetches: Fetches,
-    pub(super) mappings: Mappings,
+    pub(crate) mappings: Mappings,
     /// The small ids that are in their topic's own subject.
     certain: RefCell<Usages>,
     /// Those that a warning has called binary data.
@@ -108,7 +107,7 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    pub(super) fn new(config: &MirrorConfig) -> Self {
+    pub(crate) fn new(config: &MirrorConfig) -> Self {
         Self {
             lock: OnceCell::new(),
             responded_at: Cell::default(),
@@ -117,7 +116,6 @@ impl Registry {
             idle: RefCell::default(),
             checks: RefCell::new(Checks::new(config.month_bytes_max)),
             refusals: RefCell::default(),
-            fetches: Fetches::default(),
             mappings: Mappings::default(),
             certain: RefCell::default(),
             reported: RefCell::default(),
@@ -223,15 +221,8 @@ impl Registries for BothRegistries<'_> {
     }
 }
 
-pub(super) async fn stored(shard: &Rc<Shard>, request: StateRequest) -> Option<Vec<u8>> {
-    match state::request(shard, request).await {
-        Some(StateResponse::Found(value)) => Some(value),
-        Some(_) | None => None,
-    }
-}
-
 impl Runner {
-    pub(super) async fn carry_out_schema(self: Rc<Self>, output: SchemaOutput) {
+    pub(crate) async fn carry_out_schema(self: Rc<Self>, output: SchemaOutput) {
         let (value, wanted) = match output {
             SchemaOutput::ListLocal => {
                 let listed = schema_service::local_ids(self.shard())
@@ -302,7 +293,7 @@ impl Runner {
     }
 
     /// Whether a registration would find this id at the centre.
-    pub(super) async fn is_registered_as(
+    pub(crate) async fn is_registered_as(
         self: Rc<Self>,
         wanted: Wanted,
         remote_id: i32,
@@ -317,7 +308,7 @@ impl Runner {
     }
 
     /// Adds to what a lane has read which of its keys and values begin with an id by chance.
-    pub(super) async fn examine_ids(
+    pub(crate) async fn examine_ids(
         self: &Rc<Self>,
         source: Option<&Source>,
         read: Result<Vec<Bytes>, String>,
@@ -402,14 +393,14 @@ impl Runner {
         Ok(binary)
     }
 
-    pub(super) fn may_use_link(&self) -> bool {
+    pub(crate) fn may_use_link(&self) -> bool {
         !self.is_stopped()
             && self.inspect(|mirror, now| !mirror.is_paused() && mirror.closed_until(now).is_none())
     }
 
     /// One request to the centre's registry, whose bytes count against the mirror's limits. Returns
     /// the status, the body and those bytes.
-    pub(super) async fn ask_registry(
+    pub(crate) async fn ask_registry(
         self: &Rc<Self>,
         method: &'static str,
         path: String,
@@ -420,7 +411,7 @@ impl Runner {
             .lock
             .get_or_init(|| MemoryBudget::new("mirror_registry", 1));
         let _lock = lock.reserve(1).await;
-        let shared = &self.shard().service::<MirrorService>().registry_helper;
+        let shared = &Forwarders::of(self.shard()).registry_helper;
         let known = shared.borrow().clone();
         let helper = known.map_or_else(
             || self.shard().new_helper("registry", MIRROR_REGISTRY_THREADS),
@@ -450,7 +441,7 @@ impl Runner {
     }
 
     /// As [`Self::download`], for a check that records wait for; `None` without a response in time.
-    pub(super) async fn download_briefly(
+    pub(crate) async fn download_briefly(
         self: &Rc<Self>,
         id: i32,
     ) -> Option<Result<Result<Bundle, Absence>, String>> {
@@ -461,7 +452,7 @@ impl Runner {
 
     /// Waits for a check until the registry falls silent. A fixed time would end each check on a
     /// slow link, and those that queue behind others.
-    pub(super) async fn while_responding<T: 'static>(
+    pub(crate) async fn while_responding<T: 'static>(
         &self,
         check: impl Future<Output = T> + 'static,
     ) -> Option<T> {
@@ -482,7 +473,7 @@ impl Runner {
     }
 
     /// The centre's schema of an id. The outer error says that no registry has responded.
-    pub(super) async fn download(
+    pub(crate) async fn download(
         self: &Rc<Self>,
         id: i32,
     ) -> Result<Result<Bundle, Absence>, String> {
@@ -525,12 +516,12 @@ impl Runner {
 }
 
 /// For each mirror that translates a topic, the centre's ids for those in these batches.
-pub(super) async fn translations(
+pub(crate) async fn translations(
     shard: &Rc<Shard>,
     topic: &str,
     pieces: &[Bytes],
 ) -> Option<Vec<Ids>> {
-    let runners = shard.service::<MirrorService>().runners.borrow().clone();
+    let runners = Forwarders::of(shard).runners.borrow().clone();
     let mut all = Vec::new();
     for runner in runners {
         let Some(options) = runner
@@ -551,7 +542,7 @@ pub(super) async fn translations(
             .filter(|(_, id)| local.contains(id))
         {
             let key = options.key(&runner.config().name, &target, id);
-            let (_, mapping) = schema_mappings::latest(shard, &key, id, None).await?;
+            let (_, mapping) = mappings::latest(shard, &key, id, None).await?;
             ids.extend(mapping.map(|mapping| (id, mapping.remote_id)));
         }
         all.push(ids);
