@@ -1,9 +1,20 @@
-//! The way of a produced batch into the log.
+//! Appends one batch to a partition, on the shard that owns it.
 //!
-//! Invariants        1. checks and appends of one partition happen in the order of arrival: while
-//!                   one append waits for room, all later ones queue behind it. 2. Raft hears of a
-//!                   batch only when the log has room for it, so that both always agree on the next
-//!                   index.
+//! Every writer arrives here through [`crate::append`], with an [`AppendRequest`] and an
+//! *observer*, which gets the result. The steps are:
+//!
+//! 1. `Partition::append` refuses the batch unless this replica leads. On flash, small batches of
+//!    MQTT and HTTP clients may first be joined into one (`join.rs`).
+//! 2. `append_in_turn` queues the batch (`queue.rs`) if others wait, if it needs the compute
+//!    thread, or if the log has no *room*, which means disk space and buffer memory for it.
+//! 3. `append_now` checks the CRC, the topic's rules and the producer's sequence.
+//! 4. `append_checked` gives it to Raft. The observer gets the offset after the commit.
+//!
+//! # Invariants
+//!
+//! 1. A partition checks and appends in the order of arrival. While one batch waits, all later ones
+//!    wait too.
+//! 2. Raft gets a batch only when the log can take it, so both always agree on the next index.
 
 use std::cell::Cell;
 use std::rc::Rc;
