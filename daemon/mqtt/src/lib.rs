@@ -1,21 +1,37 @@
-//! The MQTT listener: sockets, memory and appends around the rules in `protocols/mqtt`.
+//! The MQTT front end: sockets, memory and appends around the rules in `protocols/mqtt`.
+//!
+//! `ARCHITECTURE.md` has the invariants and the path of a PUBLISH, and
+//! docs/internals/decisions/mqtt.md the reasons. Start reading at [`client::connection`].
+//!
+//! Each folder has its own state on a shard, and imports only those above it. [`base`], [`log`] and
+//! [`state`] come first, and are the crate in `daemon/mqtt/storage`.
+//!
+//! | Folder | Job | Calls the later folders through |
+//! |---|---|---|
+//! | [`routing`] | Matching messages with subscribers; shared subscriptions | `BatcherCalls` |
+//! | [`intake`] | Batches, QoS 2, a full disk | `PublishingClient` |
+//! | [`client`] | Connections, logins, packets, deliveries, wills | `ReportActivity` |
+//! | [`service`] | Wiring; the home and its relays; changes of rules; stalls; status | |
 //!
 //! A connection lives on one shard. The session of a client identifier has one owner shard, which
 //! knows who is connected. The next connection waits there until the one before is closed.
 //!
-//! Each folder has its own state on a shard, and imports only those before it in this list:
-//! [`base`], [`log`], [`state`], [`routing`], [`intake`], [`client`], [`service`].
+//! A partition's shard reads new records once, and its *dispatcher* sends each other shard those
+//! that match its filters. A shard without a match is not woken: it takes the dispatcher's position
+//! from an atomic when it needs a cursor. Only for subscribers that lag does a shard read the log
+//! itself. With few partitions, their shards get fewer connections, and others read for them.
 //!
-//! `ARCHITECTURE.md` has the invariants, and docs/internals/decisions/mqtt.md the reasons. Start
-//! reading at [`client::reader`], [`client::publish`] and [`client::subscribe`].
+//! A subscriber reads only the topics that its filters can reach (`Rules::may_deliver`). Offline
+//! sessions are matched too, and their cursors are stored at their first waiting message. A
+//! subscriber that reaches more than 8 partitions gets a cursor only with its first message in one.
+//! One scan finds these messages for all such subscribers ([`mqtt::routing::Discovery`]).
 
-mod base;
 mod client;
 mod intake;
-mod log;
 mod routing;
 mod service;
-mod state;
+
+use mqtt_storage::{base, log, state};
 
 pub use self::base::{limits, metrics, refusals};
 pub use self::client::reader::{Framing, serve};

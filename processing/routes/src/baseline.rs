@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC, TIER_SPACE};
-use mqtt::filter::covers;
-use mqtt::mapping::{Diversion, Mapping, matches_pattern};
-use mqtt::renaming::Renaming;
+use mqtt_mapping::mapping::{Diversion, Mapping, matches_pattern};
+use mqtt_mapping::renaming::Renaming;
+use mqtt_wire::filter::covers;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::early::{self, EarlyRecords};
@@ -327,9 +327,9 @@ impl Baseline {
 
     /// The keys of [`SPACE`] that must be set or removed to store it, in one change.
     #[must_use]
+#[expect(clippy::expect_used, clippy::missing_panics_doc, reason = "it cannot fail")]
     pub fn entries(&self, catalog: &CatalogSnapshot) -> Vec<(String, Option<Vec<u8>>)> {
-        // Structures without maps always serialise.
-        let json = serde_json::to_vec(self).unwrap_or_default();
+        let json = serde_json::to_vec(self).expect("its maps have text keys");
         let bytes = [&[VERSION], json.as_slice()].concat();
         let parts = bytes.chunks(PART_BYTES).enumerate();
         let mut entries =

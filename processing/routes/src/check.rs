@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kafka_lite::catalog::{CatalogSnapshot, Command};
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::topic_config::ConfigMap;
-use mqtt::mapping::{CATCH_ALL_TOPIC, matches_pattern};
+use mqtt_mapping::mapping::{CATCH_ALL_TOPIC, matches_pattern};
 use transform::Place;
 
 use crate::baseline::Baseline;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use kafka_lite::catalog::check_topic_name;
 use kafka_lite::order::CollectByInsert;
-use mqtt::filter::{is_topic_filter, overlap};
-use mqtt::mapping::{Diversion, Rule, matches_pattern};
+use mqtt_mapping::mapping::{Diversion, Rule, matches_pattern};
+use mqtt_wire::filter::{is_topic_filter, overlap};
 use serde::Serialize;
 use transform::{Builtin, Definition, Place};
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use mqtt::mapping::matches_pattern;
+use mqtt_mapping::mapping::matches_pattern;
 use serde::{Deserialize, Serialize};
 use transform::{Builtin, Definition, Place};
 

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use kafka_lite::record_batch::{BatchBuilder, BatchView, DecompressLimits, Record};
-use mqtt::mapping::{Mapping, matches_pattern};
+use mqtt_mapping::mapping::{Mapping, matches_pattern};
 use transform::{Redaction, Redactor};
 
 use crate::check::Routes;
@@ -57,11 +57,11 @@ impl Step<'_> {
             return true;
         };
         let mut headers = record.headers;
-        let header = headers.find(|header| header.key == mqtt::record::TOPIC);
+        let header = headers.find(|header| header.key == mqtt_mapping::record::TOPIC);
         let Some(name) = header.and_then(|header| str::from_utf8(header.value?).ok()) else {
             return false;
         };
-        mqtt::filter::matches(filter, name)
+        mqtt_wire::filter::matches(filter, name)
             && (rules.targets(name).iter()).any(|target| matches_pattern(&target.topic, self.input))
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use kafka_lite::order::CollectByInsert;
-use mqtt::mapping::Mapping;
+use mqtt_mapping::mapping::Mapping;
 use serde::{Deserialize, Serialize};
 
 use crate::baseline::Baseline;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mqtt::mapping::{Mapping, Rule};
+use mqtt_mapping::mapping::{Mapping, Rule};
 use serde::{Deserialize, Serialize};
 use transform::Place;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use kafka_lite::order::CollectByInsert;
-use mqtt::mapping::Diversion;
+use mqtt_mapping::mapping::Diversion;
 use serde::{Deserialize, Serialize};
 use transform::redaction::DEAD_LETTER_SUFFIX;
 use transform::{Builtin, Definition, Place};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use kafka_lite::catalog::{Catalog, Command, PartitionAssignment, Replica};
 use kafka_lite::topic_config::ConfigMap;
-use mqtt::mapping::{Mapping, Outgoing, matches_pattern};
+use mqtt_mapping::mapping::{Mapping, Outgoing, matches_pattern};
 use transform::{Builtin, Definition, Place};
 
 use crate::{Baseline, Destination, Review, Routes, SPACE, Settings, Site, TransformList, Uplink};

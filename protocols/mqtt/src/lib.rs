@@ -1,18 +1,28 @@
-//! MQTT as rules: what a server of MQTT 3.1, 3.1.1 and 5 has to do, over a Kafka log.
+//! The rules of an MQTT broker (3.1, 3.1.1 and 5) over a Kafka log, without I/O.
 //!
-//! What it is        framing, the state of a connection and of a session, topic filters, the
-//!                   mapping from MQTT topics to Kafka topics, and the form of a message as a
-//!                   Kafka record.
-//! What it is not    sockets, clocks, logs, threads: bytes and `now` come in, bytes and orders go
-//!                   out. The packets themselves are decoded by the crate `mqtt-proto`.
-//! Invariants        1. a PUBACK or PUBREC leaves only after `handle_published` said that the
-//!                      message is committed.
-//!                   2. nothing is allocated by a length that was not checked against a limit.
-//! Source            MQTT 3.1.1 and MQTT 5.0 (OASIS); numbers in brackets are its statements.
-//! Reading order     [`framing`], [`packet`], [`connection`], then [`filter`], [`mapping`],
-//!                   [`record`]; [`store`], [`outbound`] and [`retained`] for state that lasts;
-//!                   [`routing`] for which subscriber gets which record; [`ordering`] for the order
-//!                   of writes.
+//! Bytes and `now` come in, and bytes and outputs go out. This crate re-exports the modules of
+//! `mqtt-wire` (packets and filters) and `mqtt-mapping` (messages as records), and `mqtt-activity`.
+//!
+//! Start at [`connection`]. [`store`], [`outbound`] and [`retained`] hold the state that lasts.
+//! [`routing`] decides which subscriber gets which record, and [`live`] what it gets before the
+//! commit. [`ordering`] holds the order of writes, as `async fn`s over traits that the daemon and
+//! the cluster's simulator both implement:
+//!
+//! * `exact`, for QoS 2 in a persistent session: commit an *intent* to `__mqtt_sessions`, append
+//!   the message, PUBREC; delete the intent, PUBCOMP.
+//! * `recovery`, after an unknown outcome: commit a *fence* against late appends, search the log
+//!   from the intent's offset, CONNACK.
+//! * `wills`: search for an earlier attempt, confirm the home, append.
+//! * `closing`: finish QoS 2 steps, return the intents, store the session, wait for the last
+//!   messages, start the will, free the client identifier.
+//! * `home`: wait for the last term's connections, drop its state, load, give all shards the term,
+//!   admit clients.
+//!
+//! Invariants:
+//! 1. A PUBACK or PUBREC leaves only after `handle_published` has reported the commit.
+//! 2. Nothing is allocated by a length that was not checked against a limit.
+//!
+//! Source: MQTT 3.1.1 and MQTT 5.0 (OASIS); numbers in brackets are their statements.
 #![forbid(unsafe_code)]
 
 /// Whether a test has planted the named bug.
@@ -31,41 +41,31 @@ macro_rules! planted {
     };
 }
 
-pub mod activity;
-pub mod commands;
 pub mod connection;
 pub mod deadlines;
-pub mod encode;
-pub mod filter;
-pub mod filter_set;
-pub mod forward;
-pub mod framing;
 pub mod gaps;
-pub mod history;
 pub mod inbound;
 pub mod limits;
 pub mod live;
-pub mod mapping;
-pub mod message;
 pub mod ordering;
 pub mod outbound;
-pub mod packed;
-pub mod packet;
 pub mod password;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
-pub mod reason;
-pub mod record;
-pub mod renaming;
 pub mod retained;
 pub mod routing;
 pub mod session;
 pub mod share;
 #[cfg(test)]
 mod simulation;
+pub mod spares;
 pub mod store;
 pub mod subscriptions;
 pub mod sys;
-pub mod view;
-pub mod websocket;
 pub mod will;
+
+pub use mqtt_activity as activity;
+pub use mqtt_mapping::{commands, forward, history, mapping, packed, record, renaming};
+pub use mqtt_wire::{
+    encode, filter, filter_set, framing, message, packet, reason, view, websocket,
+};

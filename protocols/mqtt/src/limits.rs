@@ -1,5 +1,11 @@
 //! Every bound of MQTT: unit, reason, and what happens when it is reached.
 
+pub use mqtt_mapping::limits::{RULE_HEADERS_MAX, RULES_MAX};
+pub use mqtt_wire::limits::{
+    FILTERS_PER_PACKET_MAX, PASSWORD_ITERATIONS_MAX, PROPERTY_BYTES_MAX, TOPIC_BYTES_MAX,
+    TOPIC_LEVELS_MAX, USER_PROPERTIES_MAX, WEBSOCKET_HANDSHAKE_BYTES_MAX,
+};
+
 /// Bytes of a packet before the session is open: a CONNECT with its will. It fits what a connection
 /// reads ahead, so a client reserves no memory before its login. More: the connection closes.
 pub const CONNECT_BYTES_MAX: usize = 16 * 1024;
@@ -7,10 +13,6 @@ pub const CONNECT_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of an oversized QoS 0 message that is read and discarded, so that the messages after it
 /// arrive. A larger one closes the connection at once: its client does not repeat it.
 pub const SKIPPED_QOS_0_BYTES_MAX: usize = 64 << 20;
-
-/// Bytes of all properties of one message. Unlike a large payload they are copied for each
-/// subscriber. More: the message is refused.
-pub const PROPERTY_BYTES_MAX: usize = 256 * 1024;
 
 /// The work of appending a message, in thousandths of the work on the connections of its publisher
 /// and one subscriber. Measured with `./tests/bench shards`.
@@ -118,27 +120,12 @@ pub const OFFLINE_CATCH_UP_RECORDS_MAX: i64 = 16 << 20;
 /// The same for a tiered topic, whose older records would be downloaded for nobody.
 pub const OFFLINE_TIERED_CATCH_UP_RECORDS_MAX: i64 = 32 * 1024;
 
-/// Bytes of a topic name or filter. Longer: the message or the filter is refused.
-pub const TOPIC_BYTES_MAX: usize = 1024;
-
-/// Levels of a topic name or filter, as in Mosquitto. More: the message or the filter is refused.
-pub const TOPIC_LEVELS_MAX: usize = 201;
-
 /// Bytes of a client identifier. Longer: CONNACK 0x85 or 0x02.
 pub const CLIENT_ID_BYTES_MAX: usize = 256;
 
 /// Bytes of a client identifier that the server assigns: `auto-` and 32 hexadecimal digits. A
 /// client whose Maximum Packet Size does not allow such a CONNACK is refused.
 pub const ASSIGNED_CLIENT_ID_BYTES: usize = 37;
-
-/// User properties of one packet: a packet may name thousands in few bytes. More: a message is
-/// refused, and any other packet closes the connection.
-pub const USER_PROPERTIES_MAX: usize = 1024;
-
-/// Filters of one SUBSCRIBE or UNSUBSCRIBE. It is above the subscriptions of one client, because
-/// mqtt.js repeats them all in one packet. Further ones are refused in SUBACK; an UNSUBSCRIBE with
-/// more closes the connection.
-pub const FILTERS_PER_PACKET_MAX: usize = 16_384;
 
 /// Publishes of one client that wait for their commit. Beyond it the client is not read.
 pub const WAITING_PUBLISHES_MAX: usize = 64;
@@ -187,16 +174,6 @@ pub const ACKNOWLEDGED_IDS_KEPT: usize = 32;
 /// Time in ms from the connection to its CONNECT. Then it closes.
 pub const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
-/// Bytes of the HTTP request that opens a WebSocket; browsers send cookies in it. More: 431, and
-/// the connection closes.
-pub const WEBSOCKET_HANDSHAKE_BYTES_MAX: usize = 16 * 1024;
-
-/// Rules of a mapping; each publish may try all of them. More are refused at start.
-pub const RULES_MAX: usize = 256;
-
-/// Headers that one rule adds.
-pub const RULE_HEADERS_MAX: usize = 16;
-
 /// Entries of a password file, each about 200 bytes of memory. More are refused.
 pub const PASSWORDS_MAX: usize = 10_000;
 
@@ -206,9 +183,6 @@ pub const USER_NAME_BYTES_MAX: usize = 256;
 /// Iterations of a password's hash when nobody chooses: about 20 ms on a server, 100 ms on a
 /// gateway; a password that was right once is not hashed again.
 pub const PASSWORD_ITERATIONS_DEFAULT: u32 = 20_000;
-
-/// Iterations of a password's hash: an entry that would keep the thread for seconds is refused.
-pub const PASSWORD_ITERATIONS_MAX: u32 = 1_000_000;
 
 const _: () = assert!(PASSWORD_ITERATIONS_DEFAULT <= PASSWORD_ITERATIONS_MAX);
 const _: () = assert!(WAITING_PUBLISHES_MAX <= RECEIVED_IDS_MAX);
@@ -253,3 +227,20 @@ pub const SESSION_GAPS_MAX: usize = 1024;
 
 /// The same for all sessions of a shard.
 pub const SHARD_GAPS_MAX: usize = 32 * 1024;
+
+/// Bytes of empty buffers that a shard keeps for the records of its next batches, and again for
+/// their lists of publishers.
+pub const SPARE_BYTES: usize = 256 * 1024;
+
+/// Payloads of more bytes than this are not held for a subscriber. They are streamed from the
+/// shard's shared reads, and read from the log again if evicted meanwhile.
+pub const STREAMED_PAYLOAD_BYTES: usize = 64 * 1024;
+
+/// Partitions whose last append a shard remembers for live delivery. Beyond it all are forgotten.
+pub const LIVE_PARTITIONS_MAX: usize = 10_000;
+
+/// Memory in bytes of an announcement and its place in a queue, beside the message.
+pub const LIVE_MESSAGE_BYTES: usize = 192;
+
+/// Bytes of announcements that wait for a shard. Beyond it, its subscribers change to the log.
+pub const LIVE_INBOX_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -1,9 +1,9 @@
 //! Buffers that are kept for reuse.
 
-use crate::base::limits::MQTT_SPARE_BYTES;
+use crate::limits::SPARE_BYTES;
 
-/// Empty buffers with their sizes, up to [`MQTT_SPARE_BYTES`] in all.
-pub(crate) struct Spares<T>(Vec<(T, usize)>, usize);
+/// Empty buffers with their sizes, up to [`SPARE_BYTES`] in all.
+pub struct Spares<T>(Vec<(T, usize)>, usize);
 
 impl<T> Default for Spares<T> {
     fn default() -> Self {
@@ -12,15 +12,17 @@ impl<T> Default for Spares<T> {
 }
 
 impl<T> Spares<T> {
-    pub(crate) fn take(&mut self) -> Option<T> {
+    /// The buffer that was kept last.
+    pub fn take(&mut self) -> Option<T> {
         let (spare, bytes) = self.0.pop()?;
         self.1 -= bytes;
         Some(spare)
     }
 
-    pub(crate) fn keep(&mut self, spare: T, heap_bytes: usize) {
+    /// Keeps a buffer, or drops it at the limit.
+    pub fn keep(&mut self, spare: T, heap_bytes: usize) {
         let bytes = size_of::<T>() + heap_bytes;
-        if self.1 + bytes <= MQTT_SPARE_BYTES {
+        if self.1 + bytes <= SPARE_BYTES {
             self.1 += bytes;
             self.0.push((spare, bytes));
         }

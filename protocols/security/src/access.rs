@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use kafka_lite::catalog::{CatalogSnapshot, EntryKeys, SCHEMAS_TOPIC};
 use kafka_lite::order::CollectByInsert;
-use mqtt::filter::{matches, overlap, split_shared};
+use mqtt_wire::filter::{matches, overlap, split_shared};
 use smallvec::SmallVec;
 
 pub use self::readable::ReadableTopics;

@@ -197,7 +197,8 @@ impl Acl {
             return Err("$# can only be allowed; deny a filter such as $SYS/#".to_owned());
         }
         let is_valid = filter == DOLLAR_TOPICS
-            || (mqtt::filter::is_topic_filter(filter) && !mqtt::filter::is_shared(filter));
+            || (mqtt_wire::filter::is_topic_filter(filter)
+                && !mqtt_wire::filter::is_shared(filter));
         if !is_valid || self.pattern_type != PatternType::Literal {
             return Err("An MQTT rule is literal and has a topic filter without $share".to_owned());
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
-use mqtt::limits::PASSWORD_ITERATIONS_MAX;
+use mqtt_wire::limits::PASSWORD_ITERATIONS_MAX;
 use subtle::ConstantTimeEq;
 
 use crate::acl::{ANONYMOUS, WILDCARD};

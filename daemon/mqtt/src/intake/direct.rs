@@ -65,7 +65,7 @@ impl DirectBatch {
             sequence: Some(sequence.clone()),
             ..own_request(shard, author, bytes)
         };
-        if let Some(id) = live_id.filter(|id| checked::is_awaited(shard, *id)) {
+        if let Some(id) = live_id.filter(|id| publisher::of(shard).is_awaited(*id)) {
             let result = checked::append(shard, place, id, request);
             task::spawn(async move { finish(result.await) });
         } else {

@@ -25,11 +25,11 @@ pub(crate) struct RoutingState {
 }
 
 impl RoutingState {
-    pub(crate) fn new(batcher: BatcherCalls) -> Self {
+    pub(crate) fn new(shard: &Shard, batcher: BatcherCalls) -> Self {
         Self {
             router: Rc::default(),
             shares: shares::Shares::default(),
-            live: live::LiveState::default(),
+            live: live::LiveState::new(shard),
             batcher,
         }
     }

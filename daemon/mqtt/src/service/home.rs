@@ -20,7 +20,6 @@ use crate::base::{BaseState, refusals, role};
 use crate::client::{ClientState, wills};
 use crate::log::LogState;
 use crate::service::MqttService;
-use crate::state::host::ShardHost;
 use crate::state::{StoredState, retained, sessions};
 
 pub use crate::base::role::{is_here, is_loaded, term};
@@ -51,7 +50,7 @@ pub(crate) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership
         leadership,
     };
     task::spawn(async move {
-        if ordering::home::take_over(&ShardHost::new(&tenure.shard), &tenure, turn).await {
+        if ordering::home::take_over(&NodeShards(Rc::clone(&tenure.shard)), &tenure, turn).await {
             info!(term = leadership.term, "this node is the MQTT home");
         }
     });
@@ -64,7 +63,7 @@ pub(crate) fn resign(shard: &Rc<Shard>) {
     }
     StoredState::of(shard).sessions.log.take();
     let turn = shard.service::<MqttService>().home_changes.take();
-    task::spawn(ordering::home::resign(ShardHost::new(shard), turn));
+    task::spawn(ordering::home::resign(NodeShards(Rc::clone(shard)), turn));
 }
 
 /// The node is about to stop. If it is the home of a cluster, this shard disconnects its clients
@@ -75,8 +74,8 @@ pub async fn prepare_hand_over(shard: Rc<Shard>) {
     };
     BaseState::of(&shard).role.set(Role::Loaded(term));
     shard.service::<MqttService>().begin_stop(&shard);
-    let host = ShardHost::new(&shard);
-    if task::timeout(MQTT_HAND_OVER_WAIT, host.drained(shard.id()))
+    let shards = NodeShards(Rc::clone(&shard));
+    if task::timeout(MQTT_HAND_OVER_WAIT, shards.drained(shard.id()))
         .await
         .is_err()
     {
@@ -127,7 +126,9 @@ impl Tenure for SessionsLeader {
     }
 }
 
-impl Shards for ShardHost {
+struct NodeShards(Rc<Shard>);
+
+impl Shards for NodeShards {
     fn count(&self) -> u16 {
         self.0.shard_count()
     }

@@ -79,7 +79,7 @@ impl MqttService {
         };
         services
             .with_state(Rc::clone(&service.base))
-            .with_state(Rc::new(RoutingState::new(batcher)))
+            .with_state(Rc::new(RoutingState::new(shard, batcher)))
             .with_state(Rc::new(IntakeState::default()))
             .with_state(Rc::clone(&service.log))
             .with_state(Rc::new(StoredState::new(

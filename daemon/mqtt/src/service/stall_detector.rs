@@ -35,7 +35,8 @@ async fn watch(shard: Rc<Shard>) {
         wait_for_end(&shard).await;
         let settings_changed = &BaseState::of(&shard).settings_changed;
         settings_changed.until(|| is_watched(&shard)).await;
-        let progress = || (publisher::oldest_batch(&shard), exact::progress(&shard));
+        let oldest_batch = || publisher::of(&shard).batches().keys().next().copied();
+        let progress = || (oldest_batch(), exact::progress(&shard));
         BaseState::of(&shard)
             .stall
             .writing

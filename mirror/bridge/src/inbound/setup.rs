@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use kafka_lite::backoff::Backoff;
-use mqtt_wire::message::Qos;
 use mqtt_mapping::renaming::BridgeFilter;
+use mqtt_wire::message::Qos;
 
 use crate::limits::{
     BRIDGE_CLOSING_REQUEST_PAUSE_MS, BRIDGE_FILTERS_PER_PACKET_MAX,

@@ -1,7 +1,7 @@
 //! The bridge's rules, without a broker and without a log.
 
-use mqtt_wire::message::{Message, Qos};
 use mqtt_mapping::renaming::BridgeFilter;
+use mqtt_wire::message::{Message, Qos};
 
 use super::{Bridge, BridgeState, KeepAlive, RequestKind, Setup};
 use crate::limits::{BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS};

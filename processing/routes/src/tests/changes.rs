@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::catalog::Command;
-use mqtt::mapping::{Mapping, Publisher};
+use mqtt_mapping::mapping::{Mapping, Publisher};
 use transform::redaction::Lineage;
 use transform::{Builtin, Definition, Place};
 

@@ -6,11 +6,11 @@
 use std::net::SocketAddr;
 
 use kafka_lite::order::StableSort;
+use mqtt_wire::reason::ReasonCode;
 use serde::{Deserialize, Serialize};
 
 use super::table::{Value, Version};
 use super::{Activity, Topic};
-use crate::reason::ReasonCode;
 
 /// How the ids begin that the broker assigns. Such a client never returns under its id.
 const ASSIGNED_PREFIX: &str = "auto-";

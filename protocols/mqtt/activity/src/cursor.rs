@@ -4,11 +4,11 @@
 
 use std::ops::Range;
 
+use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
 
 use super::Activity;
 use super::table::Version;
-use crate::session::PartitionName;
 
 /// Offsets that are read forward before the reader goes further back.
 const WINDOW_OFFSETS: i64 = 20_000;

@@ -6,9 +6,14 @@
 //! Every node has the tables of the whole site. Nodes exchange [`Page`]s, and of two entries with
 //! one name the higher version wins. A file is a sequence of such pages.
 //!
+//! In the daemon, shard 0 keeps the tables, exchanges them outside Raft, and saves them without a
+//! flush. A request reads the values from the log. For a list, the shard only copies slices of a
+//! table, and the main thread filters, sorts and folds them.
+//!
 //! Invariant: a cursor is merged only after the topics that were found below it.
 //!
 //! Layout: `docs/formats/mqtt-activity.md`.
+#![forbid(unsafe_code)]
 
 mod cadence;
 mod clients;
@@ -21,6 +26,7 @@ mod topics;
 
 use std::collections::BTreeMap;
 
+use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
 
 pub use self::cadence::Cadence;
@@ -30,7 +36,6 @@ pub use self::cursor::Extent;
 pub use self::stored::Saver;
 use self::table::{Dropped, Table, Versioned};
 pub use self::topics::{Listed, Topic};
-use crate::session::PartitionName;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -79,9 +84,13 @@ pub struct Activity {
 
 impl Page {
     /// Its form on a link and in a file.
+    ///
+    /// # Panics
+    /// Never: it encodes into memory.
     #[must_use]
+    #[expect(clippy::expect_used, reason = "postcard writes a page without failing")]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_allocvec(self).expect("a vector takes everything")
     }
 
     /// Reads that form.

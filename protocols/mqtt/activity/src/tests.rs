@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::reason::ReasonCode;
+
 use super::{Activity, Client, Cursors, DAY_MS, Departure, Extent, Listed, Part, Saver};
-use crate::reason::ReasonCode;
-use crate::session::PartitionName;
 
 const START_MS: i64 = 1_800_000_000_000;
 const LOG: PartitionName = PartitionName {

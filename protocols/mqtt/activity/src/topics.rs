@@ -3,11 +3,11 @@
 use std::ops::Bound;
 
 use kafka_lite::wall_clock::elapsed_ms;
+use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
 
 use super::table::{Value, Version};
 use super::{Activity, Age, Cadence, Extent};
-use crate::session::PartitionName;
 
 /// A timestamp further ahead of the clock is wrong, and does not keep later messages out.
 const CLOCK_SKEW_MS: i64 = 60_000;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use kafka_lite::wall_clock::ExpiryClock;
+use mqtt_wire::filter::{covers, matches};
 
-use crate::filter::{covers, matches};
 use crate::record::StoredMessage;
 
 /// What a bridge forwards.
@@ -115,8 +115,9 @@ impl Selection {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::message::{Message, MessageProperties};
+
     use super::{Selected, Selection};
-    use crate::message::{Message, MessageProperties};
     use crate::record::StoredMessage;
 
     #[test]

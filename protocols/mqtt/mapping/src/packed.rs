@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use mqtt_wire::message::{MessageProperties, Qos};
+use mqtt_wire::view::{MessageView, Properties};
 
-use crate::message::{MessageProperties, Qos};
 use crate::record::{RecordParts, StoredMessage};
-use crate::view::{MessageView, Properties};
 
 /// Bytes of one allocation. It is small, because one message that waits long keeps all of it.
 const CHUNK_BYTES: usize = 8192;
@@ -114,6 +114,7 @@ impl Packer {
 impl PackedMessage {
     /// The bytes of its topic name.
     #[must_use]
+    #[inline]
     pub fn topic(&self) -> &[u8] {
         self.part(0..self.client_id.start)
     }
@@ -128,6 +129,7 @@ impl PackedMessage {
 
     /// Borrows the message.
     #[must_use]
+    #[inline]
     pub fn view(&self) -> MessageView<'_> {
         let encoded = Properties::Encoded(self.part(self.client_id.end..self.payload_start));
         MessageView {
@@ -155,6 +157,7 @@ impl PackedMessage {
 
     /// Bytes of memory that it takes, roughly.
     #[must_use]
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         let decoded = self
             .decoded
@@ -164,7 +167,7 @@ impl PackedMessage {
     }
 
     /// The same without a payload.
-    pub(crate) fn cleared(&self) -> Self {
+    pub fn cleared(&self) -> Self {
         let mut cleared = self.clone();
         cleared.bytes.truncate(self.payload_start);
         cleared

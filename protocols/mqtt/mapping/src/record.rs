@@ -12,13 +12,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BuildError, Record, RecordHeader};
 use kafka_lite::wall_clock::ExpiryClock;
+use mqtt_wire::filter::{is_clean, is_topic_name};
+use mqtt_wire::message::{Message, MessageProperties, Qos};
+use mqtt_wire::view::MessageView;
 use smallvec::SmallVec;
 
 use crate::commands::expiry::{age_ms, shorter};
-use crate::filter::{is_clean, is_topic_name};
 use crate::mapping::Target;
-use crate::message::{Message, MessageProperties, Qos};
-use crate::view::MessageView;
 
 /// Full MQTT topic.
 pub const TOPIC: &[u8] = b"mqtt.topic";
@@ -175,18 +175,6 @@ pub struct StoredMessage {
     pub provenance: Provenance,
 }
 
-impl Message {
-    /// The bytes of its topic, payload and properties.
-    #[must_use]
-    pub fn content_bytes(&self) -> usize {
-        let properties = self
-            .properties
-            .as_deref()
-            .map_or(0, MessageProperties::size_bytes);
-        self.topic.len() + self.payload.len() + properties
-    }
-}
-
 impl StoredMessage {
     /// Reads the message of a record that names an MQTT topic; `None` for any other record. MQTT
     /// always says the quality; a Kafka client that does not means QoS 1.
@@ -279,12 +267,14 @@ impl StoredMessage {
 
     /// Bytes of memory that it takes, roughly.
     #[must_use]
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         size_of::<Self>() + self.client_id.as_deref().map_or(0, str::len) + self.content_bytes()
     }
 
     /// Bytes of its topic, payload and properties: roughly what a subscriber is sent.
     #[must_use]
+    #[inline]
     pub fn content_bytes(&self) -> usize {
         self.message.content_bytes()
     }
@@ -342,8 +332,9 @@ pub struct Expired;
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::message::{Message, MessageProperties, Qos};
+
     use super::{Expired, StoredMessage};
-    use crate::message::{Message, MessageProperties, Qos};
     use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 
     fn stored(message: &Message) -> StoredMessage {

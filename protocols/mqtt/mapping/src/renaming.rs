@@ -1,7 +1,7 @@
 //! The local name of a topic that a bridge receives.
 
-use crate::filter::matches;
-use crate::message::Qos;
+use mqtt_wire::filter::matches;
+use mqtt_wire::message::Qos;
 
 /// One filter that the bridge subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,8 +69,9 @@ impl Renaming<'_> {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::message::Qos;
+
     use super::{BridgeFilter, Renaming};
-    use crate::message::Qos;
 
     #[test]
     fn only_the_filters_with_the_prefix_lose_it() {

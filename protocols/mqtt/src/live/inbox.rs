@@ -1,34 +1,34 @@
 //! The announcements that wait for a shard: one queue for all publishers, without a mutex.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, mpsc};
 
-use super::Announcement;
-use crate::base::limits::MQTT_LIVE_INBOX_BYTES_MAX;
+use super::SharedAnnouncement;
+use crate::limits::LIVE_INBOX_BYTES_MAX;
 
-type Messages = Vec<Arc<Announcement>>;
+type Messages<M> = Vec<SharedAnnouncement<M>>;
 
 /// Set when all inboxes have the messages of one release. No shard takes them earlier, because a
 /// client's reaction could otherwise precede them in another inbox.
 pub(super) type Complete = Arc<OnceLock<()>>;
 
 /// What a shard with subscribers shares with all publishers.
-pub(super) struct Inbox {
-    sender: mpsc::Sender<(Messages, Option<Complete>)>,
+pub struct Inbox<M> {
+    sender: mpsc::Sender<(Messages<M>, Option<Complete>)>,
     unread_bytes: AtomicUsize,
     /// Messages were left out.
     has_overflowed: AtomicBool,
     is_read_scheduled: AtomicBool,
     /// The subscribers that take announcements, or are about to.
-    pub(super) listening_count: AtomicUsize,
+    listening_count: AtomicUsize,
     /// The tasks that wait for the outcome of a ticket, or for the content of an announcement.
-    pub(super) waiting_count: AtomicUsize,
+    waiting_count: AtomicUsize,
 }
 
-impl Inbox {
+impl<M> Inbox<M> {
     /// Takes the messages of whole batches. Returns whether its shard has to be woken.
-    pub(super) fn push(&self, messages: Messages, complete: Option<Complete>) -> bool {
-        if self.unread_bytes.load(Ordering::SeqCst) > MQTT_LIVE_INBOX_BYTES_MAX {
+    pub(super) fn push(&self, messages: Messages<M>, complete: Option<Complete>) -> bool {
+        if self.unread_bytes.load(Ordering::SeqCst) > LIVE_INBOX_BYTES_MAX {
             self.has_overflowed.store(true, Ordering::SeqCst);
         } else {
             self.unread_bytes
@@ -41,18 +41,50 @@ impl Inbox {
         !self.is_read_scheduled.swap(true, Ordering::SeqCst)
     }
 
-    pub(super) fn has_listeners(&self) -> bool {
+    /// Whether a subscriber of its shard takes announcements.
+    pub fn has_listeners(&self) -> bool {
         self.listening_count.load(Ordering::Relaxed) > 0
+    }
+
+    /// A subscriber has begun or ceased to take announcements.
+    pub fn count_listener(&self, is_listening: bool) {
+        if is_listening {
+            self.listening_count.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.listening_count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Examine the tickets after this call. The fence pairs with that of the publisher.
+    pub fn begin_waiting(&self) -> Waiting<'_> {
+        self.waiting_count.fetch_add(1, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+        Waiting(&self.waiting_count)
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        self.waiting_count.load(Ordering::Relaxed) > 0
+    }
+}
+
+/// While it exists, publishers on other shards report outcomes to this one.
+pub struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// The end of an [`Inbox`] that its own shard reads.
-pub(super) struct InboxReader {
-    pub(super) shared: Arc<Inbox>,
-    receiver: mpsc::Receiver<(Messages, Option<Complete>)>,
+pub struct InboxReader<M> {
+    /// The end that publishers get.
+    pub shared: Arc<Inbox<M>>,
+    receiver: mpsc::Receiver<(Messages<M>, Option<Complete>)>,
 }
 
-impl Default for InboxReader {
+impl<M> Default for InboxReader<M> {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel();
         let shared = Arc::new(Inbox {
@@ -67,9 +99,9 @@ impl Default for InboxReader {
     }
 }
 
-impl InboxReader {
+impl<M> InboxReader<M> {
     /// Takes all waiting messages; `None` if some were left out.
-    pub(super) fn take(&self) -> Option<Messages> {
+    pub fn take(&self) -> Option<Messages<M>> {
         self.shared.is_read_scheduled.store(false, Ordering::SeqCst);
         let messages = self.drain();
         if self.shared.has_overflowed.swap(false, Ordering::SeqCst) {
@@ -81,7 +113,7 @@ impl InboxReader {
     }
 
     /// The bytes are released last, so publishers cannot keep the loop running.
-    fn drain(&self) -> Messages {
+    fn drain(&self) -> Messages<M> {
         let mut releases = self.receiver.try_iter().map(|(messages, complete)| {
             if let Some(complete) = complete {
                 complete.wait();
@@ -100,6 +132,6 @@ impl InboxReader {
     }
 }
 
-fn size_bytes(messages: &[Arc<Announcement>]) -> usize {
+fn size_bytes<M>(messages: &[SharedAnnouncement<M>]) -> usize {
     messages.iter().map(|message| message.size_bytes).sum()
 }

@@ -1,5 +1,9 @@
 //! Live delivery: which messages a subscriber gets before their commit, and which from the log.
 //!
+//! Before a shard appends a batch, its [`Publisher`] announces the messages to the [`Inbox`] of
+//! each shard that wants them. There each subscriber has a [`LiveQueue`]. One that has caught up
+//! sends the messages at once, and later skips their records. Only reads of the log move a cursor.
+//!
 //! The caller offers all messages of a batch or none, and does so before the subscriber reads any
 //! of its records; `late.rs` has the exceptions. It asks [`LiveQueue::verdict`] about each record
 //! that it reads.
@@ -11,11 +15,17 @@
 //!
 //! Source: docs/internals/decisions/live-delivery.md.
 
+mod batch;
+mod checked;
 mod claims;
+mod content;
 mod cut;
+mod inbox;
 mod late;
 mod loans;
+mod publisher;
 mod refused;
+mod replay;
 #[cfg(test)]
 mod tests;
 mod ticket;
@@ -25,11 +35,16 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+pub use self::batch::{Batch, BatchId, Check, Shards};
 use self::claims::{Claim, Claims};
+pub use self::content::{Candidate, encode, fingerprint};
 pub use self::cut::{Boundary, CutId, EarlierBatch, OpenCuts};
+pub use self::inbox::{Inbox, InboxReader, Waiting};
 use self::late::UnclaimedReads;
 pub use self::loans::Loans;
-pub use self::refused::RefusedTopics;
+pub use self::publisher::{Appended, Conditions, Publisher, PublisherOptions};
+use self::refused::RefusedTopics;
+pub use self::replay::{Replay, ReplayRequest};
 use self::ticket::Fate;
 pub use self::ticket::{Announcement, Fingerprint, MessageId, Outcome, Ticket};
 use crate::limits::{LIVE_IDLE_CAPACITY, LIVE_LAG_MS_MAX, LIVE_ORDER_WAIT_MS, LIVE_RUN_MAX};
@@ -40,6 +55,12 @@ pub const SPACE: &str = "mqtt.live";
 
 /// This entry exists in a cluster that was created with live delivery.
 pub const DEFAULT_KEY: &str = "default";
+
+/// The number of a shard.
+pub type ShardId = u16;
+
+/// An announcement as shards pass it to each other.
+pub type SharedAnnouncement<M> = Arc<Announcement<Arc<M>>>;
 
 /// Where a subscriber gets its messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,14 +12,18 @@ use crate::session::PartitionName;
 
 /// The hashes of such topics on one shard.
 #[derive(Debug, Default)]
-pub struct RefusedTopics {
+pub(super) struct RefusedTopics {
     by_partition: BTreeMap<PartitionName, BTreeSet<u32>>,
     count: usize,
 }
 
 impl RefusedTopics {
     /// A batch with these topics was not stored.
-    pub fn insert<'a>(&mut self, name: PartitionName, topics: impl Iterator<Item = &'a str>) {
+    pub(super) fn insert<'a>(
+        &mut self,
+        name: PartitionName,
+        topics: impl Iterator<Item = &'a str>,
+    ) {
         let hashes = self.by_partition.entry(name).or_default();
         for topic in topics.take(LIVE_REFUSED_TOPICS_MAX - self.count) {
             self.count += usize::from(hashes.insert(murmur2(topic.as_bytes())));
@@ -27,14 +31,14 @@ impl RefusedTopics {
     }
 
     /// The next message of this topic counts as a new one.
-    pub fn remove(&mut self, topic: &str) {
+    pub(super) fn remove(&mut self, topic: &str) {
         for hashes in self.by_partition.values_mut() {
             self.count -= usize::from(hashes.remove(&murmur2(topic.as_bytes())));
         }
     }
 
     /// The partition has stored a batch.
-    pub fn handle_stored(&mut self, name: PartitionName) {
+    pub(super) fn handle_stored(&mut self, name: PartitionName) {
         self.count -= self
             .by_partition
             .remove(&name)
@@ -42,14 +46,12 @@ impl RefusedTopics {
     }
 
     /// Whether the partition has refused such a message since it last stored one.
-    #[must_use]
-    pub fn is_failing(&self, name: PartitionName) -> bool {
+    pub(super) fn is_failing(&self, name: PartitionName) -> bool {
         self.by_partition.contains_key(&name)
     }
 
     /// Whether a message may be a retry.
-    #[must_use]
-    pub fn contains(&self, name: PartitionName, topic: &str) -> bool {
+    pub(super) fn contains(&self, name: PartitionName, topic: &str) -> bool {
         self.by_partition.get(&name).is_some_and(|hashes| {
             self.count == LIVE_REFUSED_TOPICS_MAX || hashes.contains(&murmur2(topic.as_bytes()))
         })

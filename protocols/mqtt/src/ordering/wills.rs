@@ -20,7 +20,7 @@ use crate::store::{Attempt, Outcome, Wills};
 use crate::will::LastWill;
 
 /// The shard that owns a client identifier and its will.
-pub trait WillHost: Host {
+pub trait WillHost {
     /// The monotonic time.
     fn now_ms(&self) -> u64;
     /// Changes the table, and wakes those that wait for it.
@@ -58,7 +58,11 @@ pub struct Connecting<'a> {
 ///
 /// # Errors
 /// The new will holds, but only in memory.
-pub async fn replace(host: &impl WillHost, client: Connecting<'_>) -> Result<(), ErrorCode> {
+pub async fn replace(
+    host: &impl Host,
+    owner: &impl WillHost,
+    client: Connecting<'_>,
+) -> Result<(), ErrorCode> {
     let Connecting {
         client_id,
         user,
@@ -66,18 +70,18 @@ pub async fn replace(host: &impl WillHost, client: Connecting<'_>) -> Result<(),
         will,
         stored,
     } = client;
-    let now_ms = host.now_ms();
+    let now_ms = owner.now_ms();
     let patience_ms = u64::from(host.role() != Role::Single) * WILL_PATIENCE_MS;
     let deadline_ms = now_ms + patience_ms;
-    host.update_wills(|table| {
+    owner.update_wills(|table| {
         table.handle_return((client_id, user), resumes_session, now_ms, deadline_ms);
     });
-    host.until_wills(|table| !table.is_due(client_id)).await;
+    owner.until_wills(|table| !table.is_due(client_id)).await;
     if !host.role().is_loaded() {
         return Ok(());
     }
-    let (may_be_renamed, change) = host.update_wills(|table| {
-        let may_be_renamed = table.may_be_renamed(client_id, host.now_ms());
+    let (may_be_renamed, change) = owner.update_wills(|table| {
+        let may_be_renamed = table.may_be_renamed(client_id, owner.now_ms());
         (
             may_be_renamed,
             table.handle_connected(client_id, will, stored.clone()),
@@ -88,11 +92,11 @@ pub async fn replace(host: &impl WillHost, client: Connecting<'_>) -> Result<(),
     }
     let written = host.commit(change);
     if let Some(stored) = stored.filter(|_| may_be_renamed) {
-        host.cancel_renamed(stored, patience_ms).await;
+        owner.cancel_renamed(stored, patience_ms).await;
     }
     match written.await {
         Err(code) if host.role().is_loaded() => {
-            host.update_wills(|table| table.handle_write_failed(client_id));
+            owner.update_wills(|table| table.handle_write_failed(client_id));
             Err(code)
         }
         Ok(()) | Err(_) => Ok(()),
@@ -102,7 +106,8 @@ pub async fn replace(host: &impl WillHost, client: Connecting<'_>) -> Result<(),
 /// Publishes a will, unless the `unsettled` attempt has done so. `route` checks its user's rights
 /// and finds its partition.
 pub async fn attempt<P: WillPublication>(
-    host: &impl WillHost,
+    host: &impl Host,
+    owner: &impl WillHost,
     unsettled: Option<Intent>,
     route: impl AsyncFnOnce() -> Result<P, Attempt>,
 ) -> Attempt {
@@ -110,7 +115,7 @@ pub async fn attempt<P: WillPublication>(
         .as_ref()
         .filter(|_| !planted!(WillRepeatedBlindly))
     {
-        let _permit = host.search_permit().await;
+        let _permit = owner.search_permit().await;
         match Box::pin(recover(host, intent)).await {
             Ok(Outcome::Stored) => return Attempt::Finished,
             Ok(Outcome::Absent) => {}

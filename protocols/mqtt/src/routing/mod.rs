@@ -21,7 +21,6 @@ mod backpressure;
 mod checkpoint;
 mod discovery;
 mod dispatch;
-mod index;
 mod lag;
 mod partition;
 mod spread;
@@ -32,11 +31,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+pub(crate) use mqtt_wire::filter_index::FilterIndex;
+
 pub use self::backpressure::{Backpressure, ReadKind};
 pub use self::checkpoint::Checkpoints;
 pub use self::discovery::{Discovery, Holder};
 pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead};
-pub(crate) use self::index::FilterIndex;
 pub use self::lag::Lag;
 use self::partition::Partition;
 pub use self::spread::Spread;

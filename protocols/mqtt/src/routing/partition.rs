@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
-use super::index::FilterIndex;
+use super::FilterIndex;
 use super::{Missed, Progress, SubscriberId};
 use crate::limits::{MATCHED_GAP_MAX, MATCHED_RANGES_MAX};
 

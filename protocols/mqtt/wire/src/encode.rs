@@ -119,6 +119,7 @@ fn put_connack_properties(body: &mut Vec<u8>, properties: &ConnackProperties) {
 }
 
 /// PUBACK, PUBREC, PUBREL or PUBCOMP. Older versions have no reason.
+#[inline]
 pub fn acknowledgement(
     out: &mut Vec<u8>,
     version: Version,
@@ -177,6 +178,7 @@ pub fn disconnect(out: &mut Vec<u8>, version: Version, reason: ReasonCode) {
 }
 
 /// PUBLISH.
+#[inline]
 pub fn publish(out: &mut Vec<u8>, version: Version, message: &Message, delivery: &Delivery) {
     publish_head(out, version, message, delivery, 0);
 }

@@ -9,6 +9,7 @@ use crate::limits::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX};
 
 /// Returns whether `name` may be published to.
 #[must_use]
+#[inline]
 pub fn is_topic_name(name: &str) -> bool {
     // One pass decides for printable ASCII.
     let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'+' && byte != b'#';
@@ -20,11 +21,13 @@ pub fn is_topic_name(name: &str) -> bool {
 /// libmosquitto and Paho Java drop the connection when they receive one, so subscribers must never
 /// be sent any (§5.4.9).
 #[must_use]
+#[inline]
 pub fn is_clean(text: &str) -> bool {
     !text.contains(is_disallowed)
 }
 
-pub(crate) fn is_disallowed(character: char) -> bool {
+/// Whether a topic name or filter must not contain this character.
+pub fn is_disallowed(character: char) -> bool {
     let code = u32::from(character);
     character.is_control() || (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe
 }
@@ -78,6 +81,7 @@ pub fn split_shared(filter: &str) -> Result<(Option<&str>, &str), MalformedShare
 
 /// Whether a filter that was checked is that of a shared subscription.
 #[must_use]
+#[inline]
 pub fn is_shared(filter: &str) -> bool {
     filter.starts_with("$share/")
 }
@@ -149,7 +153,7 @@ pub fn covers(wide: &str, narrow: &str) -> bool {
 
 /// Whether two filters or names first differ in a byte that is no wildcard, so that no name matches
 /// both. That is much faster than comparing their levels, and excludes most pairs.
-pub(crate) fn diverge(left: &str, right: &str) -> bool {
+pub fn diverge(left: &str, right: &str) -> bool {
     let is_literal = |byte: u8| !matches!(byte, b'+' | b'#');
     let mut pairs = left.bytes().zip(right.bytes());
     let difference = pairs.find(|(left, right)| left != right);
@@ -202,7 +206,7 @@ mod tests {
         MalformedShare, captures, diverge, is_shared, is_topic_filter, is_topic_name, matches,
         overlap, split_shared,
     };
-    use crate::simulation::{Random, random_filter, random_topic};
+    use crate::testing::{Random, random_filter, random_topic};
 
     #[test]
     fn filters_that_match_the_same_name_never_diverge() {

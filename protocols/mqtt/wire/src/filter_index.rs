@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Values by filter.
 #[derive(Debug)]
-pub(crate) struct FilterIndex<T> {
+pub struct FilterIndex<T> {
     /// Filters without a wildcard.
     exact: BTreeMap<Arc<str>, Values<T>>,
     wildcards: BTreeMap<Arc<str>, Values<T>>,
@@ -44,7 +44,7 @@ impl<T> Default for FilterIndex<T> {
 impl<T: Copy + Ord> FilterIndex<T> {
     /// Adds a value under a filter, and returns the index's copy of the filter for sharing. `None`
     /// if the value is there already.
-    pub(crate) fn insert(&mut self, filter: &Arc<str>, value: T) -> Option<Arc<str>> {
+    pub fn insert(&mut self, filter: &Arc<str>, value: T) -> Option<Arc<str>> {
         let mut entry = match self.map_of(filter).entry(Arc::clone(filter)) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) => {
@@ -64,7 +64,7 @@ impl<T: Copy + Ord> FilterIndex<T> {
     }
 
     /// Returns whether the value was there.
-    pub(crate) fn remove(&mut self, filter: &str, value: T) -> bool {
+    pub fn remove(&mut self, filter: &str, value: T) -> bool {
         let map = self.map_of(filter);
         let Some(values) = map.get_mut(filter) else {
             return false;
@@ -82,12 +82,13 @@ impl<T: Copy + Ord> FilterIndex<T> {
         true
     }
 
-    pub(crate) fn contains(&self, filter: &str) -> bool {
+    /// Whether a filter has a value.
+    pub fn contains(&self, filter: &str) -> bool {
         !self.values(filter).is_empty()
     }
 
     /// The sorted values of one filter.
-    pub(crate) fn values(&self, filter: &str) -> &[T] {
+    pub fn values(&self, filter: &str) -> &[T] {
         let values = self
             .exact
             .get(filter)
@@ -95,12 +96,13 @@ impl<T: Copy + Ord> FilterIndex<T> {
         values.map_or(&[], Values::as_slice)
     }
 
-    pub(crate) fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
+    /// All filters that have a value.
+    pub fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.exact.keys().chain(self.wildcards.keys())
     }
 
     /// Visits the sorted values of each filter that matches. Returns the number of lookups.
-    pub(crate) fn visit(&self, topic: &str, visit: &mut impl FnMut(&[T])) -> u64 {
+    pub fn visit(&self, topic: &str, visit: &mut impl FnMut(&[T])) -> u64 {
         if let Some(values) = self.exact.get(topic) {
             visit(values.as_slice());
         }

@@ -1,6 +1,6 @@
 //! A set of topic filters that is matched against many topics.
 
-use crate::routing::FilterIndex;
+use crate::filter_index::FilterIndex;
 
 /// Topic filters. A match follows the levels of the topic, and does not visit every filter.
 #[derive(Debug, Default)]

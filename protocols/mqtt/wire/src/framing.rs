@@ -20,10 +20,10 @@ const PUBACK: u8 = 0x40;
 pub const FIXED_HEADER_BYTES_MAX: usize = 5;
 
 /// First byte of a CONNECT packet.
-pub(crate) const CONNECT: u8 = 0x10;
+pub const CONNECT: u8 = 0x10;
 
 /// Something else stands where a CONNECT is due.
-pub(crate) const NO_CONNECT: FramingError = FramingError::Rule(
+pub const NO_CONNECT: FramingError = FramingError::Rule(
     "the first packet is not a CONNECT",
     ReasonCode::ProtocolError,
 );
@@ -83,6 +83,7 @@ impl FramingError {
 ///
 /// # Errors
 /// [`FramingError::RemainingLength`]; [`FramingError::TooLarge`] as soon as the header is there.
+#[inline]
 pub fn poll_frame(buffer: &[u8], bytes_max: usize) -> Result<FrameStatus, FramingError> {
     let mut remaining = 0_usize;
     let lengths = buffer.iter().skip(1).take(FIXED_HEADER_BYTES_MAX - 1);
@@ -132,7 +133,10 @@ fn name_and_level(frame: &[u8]) -> Option<(&[u8], u8)> {
 }
 
 /// Refuses Will Retain without a will [MQTT-3.1.2-13], which `mqtt-proto` accepts.
-pub(crate) fn check_connect_flags(frame: &[u8]) -> Result<(), FramingError> {
+///
+/// # Errors
+/// The CONNECT has that flag.
+pub fn check_connect_flags(frame: &[u8]) -> Result<(), FramingError> {
     const WILL: u8 = 0x04;
     const WILL_RETAIN: u8 = 0x20;
     let (name, _) = name_and_level(frame).ok_or(NO_CONNECT)?;
@@ -222,7 +226,8 @@ where
 }
 
 /// Bytes of the fixed header of a complete packet.
-pub(crate) fn header_bytes(frame: &[u8]) -> usize {
+#[inline]
+pub fn header_bytes(frame: &[u8]) -> usize {
     let lengths = frame.iter().skip(1).take(FIXED_HEADER_BYTES_MAX - 1);
     1 + lengths.take_while(|byte| *byte & 0x80 != 0).count() + 1
 }

@@ -51,6 +51,19 @@ pub struct Message {
     pub properties: Option<Box<MessageProperties>>,
 }
 
+impl Message {
+    /// The bytes of its topic, payload and properties.
+    #[must_use]
+    #[inline]
+    pub fn content_bytes(&self) -> usize {
+        let properties = self
+            .properties
+            .as_deref()
+            .map_or(0, MessageProperties::size_bytes);
+        self.topic.len() + self.payload.len() + properties
+    }
+}
+
 /// What an MQTT 5 publisher says of its message.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct MessageProperties {

@@ -400,7 +400,7 @@ impl FilterRequest {
 impl Subscribe {
     /// What a bridge wants without being able to say so before MQTT 5: not its own messages again,
     /// and whether a message was retained. A shared subscription has no No Local.
-    pub(crate) fn take_as_bridge(&mut self) {
+    pub fn take_as_bridge(&mut self) {
         for one in &mut self.filters {
             one.no_local = !is_shared(&one.filter);
             one.retain_as_published = true;

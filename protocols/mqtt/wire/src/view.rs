@@ -29,39 +29,52 @@ pub struct MessageView<'a> {
     pub qos: Qos,
     /// Retain flag.
     pub retain: bool,
-    pub(crate) properties: Properties<'a>,
+    /// MQTT 5 properties.
+    pub properties: Properties<'a>,
 }
 
+/// The MQTT 5 properties of a [`MessageView`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Properties<'a> {
+pub enum Properties<'a> {
     /// Valid properties, as in a packet.
     Encoded(&'a [u8]),
+    /// Those of a [`Message`].
     Decoded(&'a MessageProperties),
 }
 
 /// The properties that a message has at most once.
 #[derive(Default, PartialEq)]
-pub(crate) struct SingleProperties<'a> {
-    pub(crate) payload_is_utf8: Option<bool>,
-    pub(crate) expiry_seconds: Option<u32>,
-    pub(crate) content_type: Option<&'a str>,
-    pub(crate) response_topic: Option<&'a str>,
-    pub(crate) correlation_data: Option<&'a [u8]>,
+pub struct SingleProperties<'a> {
+    /// Whether the payload is UTF-8 text.
+    pub payload_is_utf8: Option<bool>,
+    /// The Message Expiry Interval.
+    pub expiry_seconds: Option<u32>,
+    /// MIME type.
+    pub content_type: Option<&'a str>,
+    /// The topic for a response.
+    pub response_topic: Option<&'a str>,
+    /// Relates a response to its request.
+    pub correlation_data: Option<&'a [u8]>,
     topic_alias: Option<u16>,
 }
 
 /// A borrowed [`Publish`].
 #[derive(Clone, Copy, Debug)]
 pub struct PublishView<'a> {
-    pub(crate) message: MessageView<'a>,
-    pub(crate) dup: bool,
-    pub(crate) packet_id: Option<u16>,
-    pub(crate) topic_alias: Option<u16>,
+    /// The message. Its topic is empty if only the alias names it.
+    pub message: MessageView<'a>,
+    /// The DUP flag.
+    pub dup: bool,
+    /// `None` with QoS 0.
+    pub packet_id: Option<u16>,
+    /// The Topic Alias of MQTT 5.
+    pub topic_alias: Option<u16>,
 }
 
 impl SingleProperties<'_> {
     /// Whether there is none that is stored.
-    pub(crate) fn is_empty(&self) -> bool {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
         *self
             == Self {
                 topic_alias: self.topic_alias,
@@ -73,6 +86,7 @@ impl SingleProperties<'_> {
 impl Message {
     /// Borrows the message.
     #[must_use]
+    #[inline]
     pub fn view(&self) -> MessageView<'_> {
         let properties = self.properties.as_deref();
         MessageView {
@@ -111,15 +125,13 @@ impl<'a> MessageView<'a> {
 
     /// False if it has no MQTT 5 properties.
     #[must_use]
+    #[inline]
     pub fn may_have_properties(&self) -> bool {
         !matches!(self.properties, Properties::Encoded([]))
     }
 
     /// Visits the user properties in order, and returns the others.
-    pub(crate) fn properties(
-        &self,
-        visit: &mut dyn FnMut(&'a str, &'a str),
-    ) -> SingleProperties<'a> {
+    pub fn properties(&self, visit: &mut dyn FnMut(&'a str, &'a str)) -> SingleProperties<'a> {
         let all = match self.properties {
             Properties::Encoded(bytes) => return read_properties(bytes, visit).unwrap_or_default(),
             Properties::Decoded(all) => all,
@@ -141,6 +153,7 @@ impl<'a> MessageView<'a> {
 impl<'a> PublishView<'a> {
     /// Reads a complete frame. `None` unless it is a valid PUBLISH.
     #[must_use]
+    #[inline]
     pub fn parse(version: Version, frame: &'a [u8]) -> Option<Self> {
         let flags = *frame.first().filter(|first| *first & 0xf0 == 0x30)?;
         let (qos, dup) = (Qos::from_level((flags >> 1) & 3)?, flags & 8 != 0);
@@ -180,7 +193,8 @@ impl<'a> PublishView<'a> {
         })
     }
 
-    pub(crate) fn of(publish: &'a Publish) -> Self {
+    /// Borrows a packet.
+    pub fn of(publish: &'a Publish) -> Self {
         Self {
             message: publish.message.view(),
             dup: publish.dup,

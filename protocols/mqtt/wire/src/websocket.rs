@@ -382,5 +382,4 @@ fn frame_head(opcode: OpCode, payload: &[u8], tail_bytes: usize) -> Vec<u8> {
 }
 
 #[cfg(test)]
-#[path = "websocket_tests.rs"]
 mod tests;

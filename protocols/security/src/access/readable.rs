@@ -1,6 +1,6 @@
 //! The MQTT topics that one user may read, for lists that check thousands of topics.
 
-use mqtt::filter_set::FilterSet;
+use mqtt_wire::filter_set::FilterSet;
 use smallvec::SmallVec;
 
 use super::{Access, applies, substitute};

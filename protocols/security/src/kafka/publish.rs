@@ -8,9 +8,9 @@
 use std::sync::Arc;
 
 use kafka_lite::record_batch::{BatchReadError, BatchView, DecompressLimits, Record};
-use mqtt::commands::inherited::Publication;
-use mqtt::mapping::OutgoingRule;
-use mqtt::record::StoredMessage;
+use mqtt_mapping::commands::inherited::Publication;
+use mqtt_mapping::mapping::OutgoingRule;
+use mqtt_mapping::record::StoredMessage;
 
 use crate::access::Access;
 use crate::acl::Operation;

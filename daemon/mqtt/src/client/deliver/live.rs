@@ -3,6 +3,7 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::live::Interest;
 use mqtt::message::Qos;
 use mqtt::session::PartitionName;
@@ -11,7 +12,7 @@ use node::shard::Shard;
 use runtime::task;
 
 use super::{Deliveries, outbox, pending};
-use crate::base::limits::{MQTT_LIVE_CLOSING_WAIT, MQTT_STREAMED_PAYLOAD_BYTES};
+use crate::base::limits::MQTT_LIVE_CLOSING_WAIT;
 use crate::base::{role, stall};
 use crate::client::connection::MqttConnection;
 use crate::log::messages::Deliverable;
@@ -85,7 +86,7 @@ impl Deliveries {
     /// log is copied for each connection.
     pub(crate) fn may_copy(&self, shard: &Shard, message: &Deliverable) -> bool {
         let bytes = message.stored.message.payload.len();
-        bytes <= MQTT_STREAMED_PAYLOAD_BYTES
+        bytes <= STREAMED_PAYLOAD_BYTES
             || (!self.outbox.is_draining() && live::may_copy(shard, bytes))
     }
 }
@@ -94,7 +95,7 @@ impl MqttConnection {
     /// Counts such a copy, which was just sent, until the socket has taken it.
     pub(crate) fn count_copy(self: &Rc<Self>, shard: &Rc<Shard>, message: &Deliverable) {
         let bytes = message.stored.message.payload.len();
-        if bytes > MQTT_STREAMED_PAYLOAD_BYTES && self.sender.is_behind() {
+        if bytes > STREAMED_PAYLOAD_BYTES && self.sender.is_behind() {
             let connection = Rc::clone(self);
             live::count_until(
                 shard,

@@ -138,7 +138,8 @@ pub(crate) async fn connect(
             will,
             stored,
         };
-        if let Err(code) = replace(&ShardHost(there, urgency), client).await {
+        let host = ShardHost(there, urgency);
+        if let Err(code) = replace(&host, &OwnerShard(&host.0), client).await {
             refusals::WILL_UNSTORED.reached(format_args!("client {name:?}: {}", code.name()));
         }
     });
@@ -182,28 +183,31 @@ fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> O
     })
 }
 
-impl WillHost for ShardHost {
+/// The shard that owns a client identifier.
+struct OwnerShard<'a>(&'a Rc<Shard>);
+
+impl WillHost for OwnerShard<'_> {
     fn now_ms(&self) -> u64 {
-        now_ms(&self.0)
+        now_ms(self.0)
     }
 
     fn update_wills<T>(&self, change: impl FnOnce(&mut Wills) -> T) -> T {
-        update(&self.0, change)
+        update(self.0, change)
     }
 
     async fn until_wills(&self, condition: impl Fn(&Wills) -> bool) {
-        let WillService { table, changed, .. } = wills(&self.0);
+        let WillService { table, changed, .. } = wills(self.0);
         changed.until(|| condition(&table.borrow())).await;
     }
 
     async fn cancel_renamed(&self, will: Arc<LastWill>, patience_ms: u64) {
-        if !cancel_renamed(&self.0, &will).await {
-            publish_similar(&self.0, &will, patience_ms).await;
+        if !cancel_renamed(self.0, &will).await {
+            publish_similar(self.0, &will, patience_ms).await;
         }
     }
 
     async fn search_permit(&self) -> impl Sized {
-        wills(&self.0).searches.reserve(1).await
+        wills(self.0).searches.reserve(1).await
     }
 }
 
@@ -267,7 +271,7 @@ pub(crate) async fn follow_messages(
     let keeps_order = live_setting::is_enabled(shard)
         && (is_owner || !shard.is_clustered())
         && !stall::is_disk_full(shard)
-        && !live::publisher::has_failing_batch(shard);
+        && !live::publisher::of(shard).has_failing_batch();
     if !keeps_order {
         stall::unless_stalled(shard, connection.publishes.appends.ended()).await;
     } else if !is_owner {
@@ -290,7 +294,7 @@ pub(crate) async fn disconnect(
     let handled = shard.call(owner_of(shard, client_id), move |there| {
         if is_due {
             if let Some(topic) = &topic {
-                live::publisher::forget_refused(there, topic);
+                live::publisher::of(there).forget_refused(topic);
             }
             let now_ms = now_ms(there);
             update(there, |one| one.handle_lost(&name, expiry_seconds, now_ms));
@@ -339,7 +343,7 @@ fn start_tasks(shard: &Rc<Shard>) {
                 let attempt = publish::attempt(shard, &client_id, &will, unsettled).await;
                 let now_ms = now_ms(shard);
                 if update(shard, |one| one.handle_attempt(&client_id, attempt, now_ms)) {
-                    live::publisher::forget_refused(shard, &will.message.topic);
+                    live::publisher::of(shard).forget_refused(&will.message.topic);
                     refusals::WILL_LOST.reached(format_args!(
                         "client {client_id:?}: it has reconnected, or too many wills are waiting"
                     ));

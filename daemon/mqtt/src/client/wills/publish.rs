@@ -24,6 +24,7 @@ use runtime::promise::Promise;
 use security::acl::Operation;
 use security::revocation;
 
+use super::OwnerShard;
 use crate::base::partitions::name_of;
 use crate::base::{BaseState, refusals, stall};
 use crate::client::ClientState;
@@ -66,7 +67,7 @@ pub(super) async fn attempt(
             Err(code) => Err(refused(client_id, code)),
         }
     };
-    wills::attempt(&ShardHost::new(shard), unsettled, route).await
+    wills::attempt(&ShardHost::new(shard), &OwnerShard(shard), unsettled, route).await
 }
 
 /// Whether the will's login is still valid, and its user may write its topic.

@@ -60,7 +60,7 @@ impl Batch {
             let bytes = self
                 .bytes
                 .take()
-                .or_else(|| live::records(shard, self.live_id))?;
+                .or_else(|| live::of(shard).records(self.live_id))?;
             self.members.shrink_to_fit();
             // Live delivery has a batch of its own, and retained messages are copies too.
             let size_bytes = 3 * (size_of::<Self>() + bytes.len()) + size_of_val(&*self.members);
@@ -113,7 +113,7 @@ pub(crate) fn withdraw_closed(shard: &Rc<Shard>) {
             .map(|batch| (batch.live_id, std::mem::take(&mut batch.withdrawn)));
         drop(state);
         if let Some((live_id, members)) = withdrawn {
-            live::handle_refused(shard, live_id);
+            live::of(shard).handle_refused(live_id);
             handle_withdrawn(shard, members);
         }
     }
@@ -150,7 +150,7 @@ fn give_up(shard: &Rc<Shard>, place: Location) {
 
 /// QoS 0 goes on while the disk is full. A client sends its refused message again afterwards.
 fn refuse_delaying(shard: &Rc<Shard>) {
-    let is_delaying = |batch: &Batch| live::delays_qos_0(shard, batch.live_id);
+    let is_delaying = |batch: &Batch| live::of(shard).delays_qos_0(batch.live_id);
     let batches = waiting(&state(shard).borrow(), is_delaying);
     refuse(shard, batches);
 }

@@ -23,9 +23,11 @@ use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
 use mqtt::inbound::PublishToken;
+use mqtt::live::BatchId;
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
 use mqtt::retained::{Table, Ticket};
+use mqtt::spares::Spares;
 use node::append::{Location, own_request, verdict};
 use node::cadence::{WriterKind, WriterName};
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
@@ -41,7 +43,6 @@ pub(crate) use self::full_disk::withdraw_closed;
 use crate::base::limits::{
     MQTT_LINGER_BATCHES_MIN, MQTT_LINGER_MAX, MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES,
 };
-use crate::base::spares::Spares;
 use crate::base::{BaseState, notices, stall};
 use crate::intake::IntakeState;
 use crate::intake::exact::Worker;
@@ -53,7 +54,7 @@ use crate::log::fetch::for_each_record;
 use crate::log::rules::Appending;
 use crate::log::{forward, topics};
 use crate::routing::live::checked;
-use crate::routing::live::publisher::{self as live, BatchId};
+use crate::routing::live::publisher as live;
 use crate::routing::router::spread;
 use crate::state::retained::{self, Retaining};
 
@@ -100,7 +101,7 @@ struct OpenBatch {
 struct Batch {
     place: Location,
     urgency: Urgency,
-    /// Its records, if they are not the [`live::records`].
+    /// Its records, unless live delivery keeps them.
     bytes: Option<Bytes>,
     /// Its memory, once a full disk has refused it.
     kept_memory: Option<Reservation>,
@@ -395,7 +396,7 @@ fn append_locally(shard: &Rc<Shard>, number: usize, bytes: Bytes) {
         sequence: Some(sequence),
         ..own_request(shard, Author::MqttClient, bytes)
     };
-    if place.shard != shard.id() && checked::is_awaited(shard, live_id) {
+    if place.shard != shard.id() && live::of(shard).is_awaited(live_id) {
         return append_observed(shard, place, request, (HANDLER, number));
     }
     let route = &IntakeState::of(shard).batcher.route;

@@ -4,11 +4,9 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use mqtt::limits::{LIVE_ORDER_WAIT_MS, WAITING_PUBLISHES_MAX};
-use mqtt::live::Outcome;
+use mqtt::live::{BatchId, encode};
 use mqtt::record::{RecordParts, StoredMessage};
 use node::append::{Appends, Location, own_request, verdict};
 use node::partition::{AppendObserver, AppendRequest, AppendResult, Author};
@@ -17,11 +15,11 @@ use node::shard::{CallAnswer, Shard, ShardId};
 use runtime::promise::Promise;
 use runtime::task;
 
-use super::publisher::{self, BatchId, Check, Publisher};
-use super::{Announcement, Receiver, state};
+use super::{Announcement, Receiver, payload_bytes_max, publisher};
 use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
 use crate::base::now_ms;
 use crate::base::stall::{self, Purpose};
+use crate::log::fetch::for_each_record;
 use crate::log::{messages, topics};
 use crate::routing::{flush_batches, request_flush};
 use crate::state::retained::{self, Retaining};
@@ -58,18 +56,9 @@ impl AppendObserver for Observer {
     }
 }
 
-/// Whether a batch is to be reported to [`handle_accepted`].
-pub(crate) fn is_awaited(shard: &Shard, id: BatchId) -> bool {
-    let publisher = state(shard).publisher.borrow();
-    publisher
-        .batches
-        .get(&id)
-        .is_some_and(|batch| batch.check == Check::Awaited)
-}
-
-/// The callback for that in a cluster, if the batch needs one.
+/// The callback that reports a batch to [`handle_accepted`] in a cluster, if it needs one.
 pub(crate) fn on_accepted(shard: &Rc<Shard>, id: BatchId) -> Option<OnAccepted> {
-    if !is_awaited(shard, id) {
+    if !publisher::of(shard).is_awaited(id) {
         return None;
     }
     let shard = Rc::clone(shard);
@@ -78,7 +67,7 @@ pub(crate) fn on_accepted(shard: &Rc<Shard>, id: BatchId) -> Option<OnAccepted> 
     }))
 }
 
-/// Appends a batch that [`is_awaited`], on a single node.
+/// Appends a batch whose report is awaited, on a single node.
 pub(crate) fn append(
     shard: &Rc<Shard>,
     place: Location,
@@ -125,7 +114,7 @@ pub(super) fn dry_run(
     let Some(memory) = stall::try_reserve(shard, Purpose::Transit, bytes) else {
         return;
     };
-    let Some(batch) = publisher::encode(record) else {
+    let Some(batch) = encode(record) else {
         return;
     };
     let id = publisher::open(shard, place, true);
@@ -147,34 +136,25 @@ pub(super) fn dry_run(
 
 /// A batch has passed its transform and its schema, and is now `bytes`.
 pub(crate) fn handle_accepted(shard: &Rc<Shard>, id: BatchId, bytes: &Bytes) {
-    let mut publisher = state(shard).publisher.borrow_mut();
-    let batch = publisher.batches.get_mut(&id);
-    let Some(batch) = batch.filter(|batch| batch.check == Check::Awaited) else {
+    let mut publisher = publisher::of(shard);
+    let Some(batch) = publisher.handle_passed(id) else {
         return;
     };
-    batch.check = Check::Passed;
-    if bytes.len() > topics::accepted_bytes_max(shard, batch.place) {
+    if bytes.len() > topics::accepted_bytes_max(shard, batch.name.topic_id) {
         return;
     }
-    match publisher::first_message(bytes.clone()) {
-        Some(stored) if batch.topics().next() != Some(&*stored.message.topic) => {
-            announce_renamed(shard, &mut publisher, id, stored);
+    match first_message(bytes.clone()) {
+        Some(stored) if batch.is_renamed_to(&stored.message.topic) => {
+            publisher::find_targets(shard, &mut publisher, &stored.message.topic);
+            publisher.handle_renamed(now_ms(shard), id, stored, payload_bytes_max(shard));
+            request_flush(shard);
         }
         stored => {
             if let Some((ticket, stored)) = batch.unchecked_retained.zip(stored.as_ref()) {
                 retained::accept_checked(shard, ticket, stored);
             }
-            if let Some(announced) = &mut batch.announced {
-                match (stored, announced.unaccepted.take()) {
-                    // Only a publish rule can make a message of this record, from the log.
-                    (None, _) => announced.ticket.resolve(Outcome::Absent),
-                    (Some(stored), Some(message)) if publisher::is_deliverable(shard, &stored) => {
-                        announced.set_content(shard, &message, stored);
-                    }
-                    (Some(_), _) => {}
-                }
-                let shards = announced.shards.clone();
-                publisher.wake(shard, &shards);
+            if let Some(shards) = publisher.handle_accepted(id, stored, payload_bytes_max(shard)) {
+                publisher::wake(shard, &publisher, shards);
             }
         }
     }
@@ -182,52 +162,12 @@ pub(crate) fn handle_accepted(shard: &Rc<Shard>, id: BatchId, bytes: &Bytes) {
     publisher::handle_encoded(shard, id, bytes);
 }
 
-/// Announces a message again, to the subscribers of its old and its new topic.
-fn announce_renamed(shard: &Shard, publisher: &mut Publisher, id: BatchId, stored: StoredMessage) {
-    let is_in_order = !may_overtake(shard, publisher, id);
-    publisher.find_targets(shard, &stored.message.topic);
-    let Some(batch) = publisher.batches.get_mut(&id) else {
-        return;
-    };
-    let original_topic = batch.topics().next().map(Arc::from);
-    batch.add_topic(&stored.message.topic);
-    let announced = batch.announce(id, &publisher.targets);
-    let mut message = publisher::announce_again(shard, (&announced.ticket, 0), stored);
-    message.original_topic = original_topic;
-    if let Some(first) = announced.unaccepted.take() {
-        message.publisher = Arc::clone(&first.publisher);
-        message.is_retried = first.is_retried;
-    }
-    if !is_in_order {
-        message.content.take();
-    }
-    if let Some(content) = message.content.get() {
-        announced.add_fingerprint(shard, &content.stored);
-    }
-    announced
-        .shards
-        .as_slice()
-        .clone_into(&mut publisher.targets);
-    publisher.queue(&Arc::new(message));
-    request_flush(shard);
-}
-
-/// Whether the report of an earlier batch is missing, which happens only between nodes. If that
-/// batch was renamed too, nothing keeps its place.
-fn may_overtake(shard: &Shard, publisher: &Publisher, id: BatchId) -> bool {
-    if !shard.is_clustered() {
-        return false;
-    }
-    let place = publisher.batches.get(&id).map(|batch| batch.place);
-    let mut earlier = publisher
-        .batches
-        .range(..id)
-        .rev()
-        .take(WAITING_PUBLISHES_MAX);
-    earlier.any(|(_, batch)| Some(batch.place) == place && batch.check == Check::Awaited)
-        || publisher
-            .unreported_ms
-            .is_some_and(|at_ms| now_ms(shard) < at_ms + LIVE_ORDER_WAIT_MS)
+fn first_message(batch: Bytes) -> Option<StoredMessage> {
+    let mut first = None;
+    for_each_record(vec![batch], 0, |record| {
+        first.get_or_insert_with(|| StoredMessage::read(record));
+    });
+    first.flatten()
 }
 
 /// Whether a subscriber reads the partition of a message. After a change of its topic, the rules

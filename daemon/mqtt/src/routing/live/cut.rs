@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::live::{Boundary, CutId, EarlierBatch, Mode};
+use mqtt::live::{Boundary, CutId, Mode};
 use mqtt::session::PartitionName;
 use node::shard::Shard;
 
 use super::joining::filter_set;
-use super::{Receiver, receive, state, subscriber};
+use super::{Receiver, publisher, receive, state, subscriber};
 use crate::base::live_setting::is_enabled;
 use crate::base::{notices, stall};
 use crate::routing::flush_batches;
@@ -57,21 +57,9 @@ impl Cut {
         let set = filter_set(filters);
         let filters: Arc<[Arc<str>]> = filters.into();
         let id = notices::post(0..shard.shard_count(), move |there, id| {
-            let mut publisher = state(there).publisher.borrow_mut();
+            let mut publisher = publisher::of(there);
             publisher.add_inbox(listener, &inbox, is_listening);
-            let mut earlier = Vec::new();
-            for (batch_id, batch) in publisher
-                .batches
-                .iter_mut()
-                .filter(|(_, batch)| batch.matches(&set))
-            {
-                let ticket = Arc::clone(&batch.announce(*batch_id, &[listener]).ticket);
-                earlier.push(EarlierBatch {
-                    ticket,
-                    topics: batch.final_topics(),
-                });
-            }
-            publisher.cuts.open(id, Arc::clone(&filters), earlier);
+            publisher.open_cut(id, listener, Arc::clone(&filters), &set);
             if has_retained {
                 retained::open_cut(there, id, &set);
             }
@@ -130,10 +118,7 @@ impl Cut {
             responses.push(self.shard.call_async(target, move |there| async move {
                 notices::follow(&there);
                 flush_batches(&there);
-                let boundary = state(&there)
-                    .publisher
-                    .borrow_mut()
-                    .close_cut(id, &next, listener);
+                let boundary = publisher::of(&there).close_cut(id, &next, listener);
                 if has_retained {
                     retained::confirm_reports(&there).await;
                 }

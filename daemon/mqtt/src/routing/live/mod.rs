@@ -9,7 +9,6 @@
 
 pub(crate) mod checked;
 pub(crate) mod cut;
-mod inbox;
 pub(crate) mod joining;
 pub(crate) mod publisher;
 pub(crate) mod replay;
@@ -21,21 +20,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::live::{Fingerprint, Interest, Mode};
-use mqtt::record::StoredMessage;
+use mqtt::limits::{LIVE_INBOX_BYTES_MAX, STREAMED_PAYLOAD_BYTES};
+use mqtt::live::{InboxReader, Interest, Mode, PublisherOptions};
 use mqtt::routing::SubscriberId;
 use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
 use smallvec::SmallVec;
 
-use self::inbox::{Inbox, InboxReader};
-use self::publisher::Publisher;
 pub(crate) use self::subscriber::{LiveSubscriber, Receiver};
-use crate::base::limits::{
-    MQTT_LIVE_INBOX_BYTES_MAX, MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS,
-    MQTT_STREAMED_PAYLOAD_BYTES,
-};
+use crate::base::limits::{MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS, MQTT_SHARED_BATCH_BYTES};
 use crate::base::live_setting::{is_enabled, shared_bytes};
 use crate::base::{BaseState, now_ms};
 use crate::log::messages::Deliverable;
@@ -43,12 +37,13 @@ use crate::routing::RoutingState;
 
 /// A message before its commit.
 pub(crate) type Announcement = mqtt::live::Announcement<Arc<Deliverable>>;
+type Inbox = mqtt::live::Inbox<Deliverable>;
+type Publisher = mqtt::live::Publisher<Deliverable>;
 
 /// Live delivery on one shard.
-#[derive(Default)]
 pub(crate) struct LiveState {
     publisher: RefCell<Publisher>,
-    inbox: InboxReader,
+    inbox: InboxReader<Deliverable>,
     /// All connected subscribers, in any mode.
     receivers: RefCell<BTreeMap<SubscriberId, Rc<dyn Receiver>>>,
     /// Of their queues, claims and copies of large payloads.
@@ -56,6 +51,25 @@ pub(crate) struct LiveState {
     successors: successors::Successors,
     /// A ticket has its outcome, or an announcement its content.
     resolved: Notify,
+}
+
+impl LiveState {
+    pub(crate) fn new(shard: &Shard) -> Self {
+        let publisher = Publisher::new(PublisherOptions {
+            shard: shard.id(),
+            shard_count: shard.shard_count(),
+            is_clustered: shard.is_clustered(),
+            reused_bytes_max: MQTT_SHARED_BATCH_BYTES,
+        });
+        Self {
+            publisher: RefCell::new(publisher),
+            inbox: InboxReader::default(),
+            receivers: RefCell::default(),
+            used_bytes: Cell::new(0),
+            successors: RefCell::default(),
+            resolved: Notify::default(),
+        }
+    }
 }
 
 fn state(shard: &Shard) -> &LiveState {
@@ -83,7 +97,7 @@ fn fall_back_all(shard: &Rc<Shard>) {
 
 /// A larger payload is streamed from the log.
 fn payload_bytes_max(shard: &Shard) -> usize {
-    (shared_bytes(shard) >> 2).clamp(MQTT_STREAMED_PAYLOAD_BYTES, MQTT_LIVE_INBOX_BYTES_MAX >> 1)
+    (shared_bytes(shard) >> 2).clamp(STREAMED_PAYLOAD_BYTES, LIVE_INBOX_BYTES_MAX >> 1)
 }
 
 /// Counts a connection's copy of a large payload in the shared memory, until `written` ends.
@@ -117,22 +131,6 @@ pub(crate) fn interest_within(message: &Announcement, bytes_max: usize) -> Inter
         return Interest::Committed;
     }
     Interest::Live
-}
-
-fn fingerprint(stored: &StoredMessage) -> Fingerprint {
-    let client_id = stored.client_id.as_deref().unwrap_or_default();
-    // A message from the log lacks its streamed payload.
-    let payload =
-        Some(&*stored.message.payload).filter(|it| it.len() <= MQTT_STREAMED_PAYLOAD_BYTES);
-    let parts = [
-        client_id.as_bytes(),
-        stored.message.topic.as_bytes(),
-        payload.unwrap_or_default(),
-    ];
-    Fingerprint {
-        timestamp_ms: stored.timestamp_ms,
-        checksum: parts.into_iter().fold(0, crc32c::crc32c_append),
-    }
 }
 
 /// Whether a subscriber of this shard takes announcements of a topic.

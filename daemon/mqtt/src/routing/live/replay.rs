@@ -6,26 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::filter_set::FilterSet;
-use mqtt::live::Ticket;
-use mqtt::message::Qos;
-use mqtt::record::StoredMessage;
-use node::shard::{Shard, ShardId};
+use mqtt::live::{Replay, ReplayRequest};
+use node::shard::Shard;
 
 use super::joining::filter_set;
-use super::publisher::{self, Batch};
-use super::{Announcement, LiveSubscriber, receive, state, subscriber};
+use super::{Announcement, LiveSubscriber, payload_bytes_max, publisher, receive, subscriber};
 use crate::base::{now_ms, refusals, stall};
-use crate::log::fetch::for_each_record;
+use crate::log::messages::Deliverable;
 use crate::routing::flush_batches;
-
-#[derive(Default)]
-struct Replay {
-    /// The batches that were examined.
-    tickets: Vec<Arc<Ticket>>,
-    /// With their times, the oldest first.
-    messages: Vec<(i64, Arc<Announcement>)>,
-    size_bytes: usize,
-}
 
 /// Offers a subscriber that catches up its messages in flight. False if it has to wait for them.
 pub(super) async fn offer_missed(
@@ -59,79 +47,28 @@ pub(super) async fn offer_missed(
 }
 
 /// The messages in flight for these filters, but QoS 0 only from this time on.
-async fn collect(shard: &Rc<Shard>, filters: &Arc<FilterSet>, since_ms: i64) -> Option<Replay> {
+async fn collect(
+    shard: &Rc<Shard>,
+    filters: &Arc<FilterSet>,
+    since_ms: i64,
+) -> Option<Replay<Deliverable>> {
     let mut all = Replay::default();
-    let listener = shard.id();
     for target in 0..shard.shard_count() {
-        let filters = Arc::clone(filters);
+        let request = ReplayRequest {
+            listener: shard.id(),
+            filters: Arc::clone(filters),
+            since_ms,
+        };
         let found = shard.call(target, move |there| {
-            select(there, listener, &filters, since_ms)
+            flush_batches(there);
+            publisher::of(there).replay(&request, stall::bytes_max(there), payload_bytes_max(there))
         });
-        let found = found.await;
-        all.size_bytes += found.size_bytes;
+        all.merge(found.await);
         if all.size_bytes > stall::bytes_max(shard) {
             refusals::DISK_STALL
                 .reached("a subscriber waits: too many of its messages are not stored");
             return None;
         }
-        all.tickets.extend(found.tickets);
-        all.messages = merge(all.messages, found.messages);
     }
     Some(all)
-}
-
-/// Merges by time, and keeps the order within each list even if the clock was set back.
-fn merge<T>(first: Vec<(i64, T)>, second: Vec<(i64, T)>) -> Vec<(i64, T)> {
-    let mut merged = Vec::with_capacity(first.len() + second.len());
-    let mut second = second.into_iter().peekable();
-    for entry in first {
-        while let Some(earlier) = second.next_if(|(time_ms, _)| *time_ms < entry.0) {
-            merged.push(earlier);
-        }
-        merged.push(entry);
-    }
-    merged.extend(second);
-    merged
-}
-
-/// Examines the batches of this shard, the newest first, and stops at the limit of memory.
-fn select(shard: &Rc<Shard>, listener: ShardId, filters: &FilterSet, since_ms: i64) -> Replay {
-    flush_batches(shard);
-    let mut replay = Replay::default();
-    let mut publisher = state(shard).publisher.borrow_mut();
-    for (id, batch) in publisher.batches.iter_mut().rev() {
-        if replay.size_bytes > stall::bytes_max(shard) {
-            break;
-        }
-        if !batch.matches(filters) {
-            continue;
-        }
-        let Some(messages) = decode(batch) else {
-            continue;
-        };
-        let ticket = Arc::clone(&batch.announce(*id, &[listener]).ticket);
-        for (index, stored) in messages.into_iter().rev() {
-            let message = &stored.message;
-            let is_due = message.qos != Qos::AtMostOnce || stored.timestamp_ms >= since_ms;
-            if is_due && filters.matches(&message.topic) {
-                let timestamp_ms = stored.timestamp_ms;
-                let again = publisher::announce_again(shard, (&ticket, index), stored);
-                replay.size_bytes += again.size_bytes;
-                replay.messages.push((timestamp_ms, Arc::new(again)));
-            }
-        }
-        replay.tickets.push(ticket);
-    }
-    replay.messages.reverse();
-    replay
-}
-
-/// The messages of a batch with their indexes; `None` if its records are not kept.
-fn decode(batch: &Batch) -> Option<Vec<(u32, StoredMessage)>> {
-    let mut messages = Vec::new();
-    let mut indexes = 0..;
-    for_each_record(vec![batch.records()?], 0, |record| {
-        messages.extend(indexes.next().zip(StoredMessage::read(record)));
-    });
-    Some(messages)
 }

@@ -3,9 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, fence};
 
-use mqtt::live::{CutId, Interest, LiveQueue, MessageId, Mode, Outcome, Verdict};
+use mqtt::live::{CutId, Interest, LiveQueue, MessageId, Mode, Outcome, Verdict, fingerprint};
 use mqtt::record::StoredMessage;
 use mqtt::routing::SubscriberId;
 use mqtt::session::PartitionName;
@@ -13,7 +12,7 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
 
-use super::{Announcement, LiveState, fingerprint, has_memory, joining, state};
+use super::{Announcement, has_memory, joining, state};
 use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES};
 use crate::base::now_ms;
 use crate::log::messages::{Deliverable, Read};
@@ -43,7 +42,7 @@ pub(crate) struct LiveSubscriber {
     pub(super) queue: RefCell<LiveQueue<Arc<Deliverable>>>,
     /// While it is among the shard's receivers.
     entry: RefCell<Option<(Rc<RoutingState>, SubscriberId)>>,
-    /// Its part of [`LiveState::used_bytes`].
+    /// Its part of [`super::LiveState::used_bytes`].
     counted_bytes: Cell<usize>,
     is_listening: Cell<bool>,
     is_draining: Cell<bool>,
@@ -56,32 +55,6 @@ pub(crate) struct LiveSubscriber {
     pub(crate) connected_at_ms: Cell<i64>,
     /// Its queue is shorter, or its client may take more.
     pub(crate) changed: Notify,
-}
-
-/// While it exists, publishers on other shards report outcomes to this one.
-struct Waiting<'a>(&'a LiveState);
-
-impl<'a> Waiting<'a> {
-    /// Examine the tickets after this call. The fence pairs with that of the publisher.
-    fn begin(state: &'a LiveState) -> Self {
-        state
-            .inbox
-            .shared
-            .waiting_count
-            .fetch_add(1, Ordering::Relaxed);
-        fence(Ordering::SeqCst);
-        Self(state)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0
-            .inbox
-            .shared
-            .waiting_count
-            .fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 /// Adds a subscriber to the shard's receivers, until [`LiveSubscriber::end`].
@@ -127,12 +100,7 @@ impl LiveSubscriber {
         if let Some((routing, _)) = &*self.entry.borrow()
             && self.is_listening.replace(is_listening) != is_listening
         {
-            let count = &routing.live.inbox.shared.listening_count;
-            if is_listening {
-                count.fetch_add(1, Ordering::Relaxed);
-            } else {
-                count.fetch_sub(1, Ordering::Relaxed);
-            }
+            routing.live.inbox.shared.count_listener(is_listening);
         }
     }
 
@@ -247,7 +215,7 @@ impl LiveSubscriber {
 
     /// Waits while a condition holds that depends on tickets or on the queue.
     pub(crate) async fn wait_while(&self, shard: &Shard, mut is_blocked: impl FnMut() -> bool) {
-        let _waiting = Waiting::begin(state(shard));
+        let _waiting = state(shard).inbox.shared.begin_waiting();
         while is_blocked() {
             self.wait_for_change(&state(shard).resolved).await;
         }
@@ -297,7 +265,7 @@ pub(super) fn serve(shard: &Rc<Shard>, receiver: &Rc<dyn Receiver>) {
 async fn drain(shard: Rc<Shard>, receiver: Rc<dyn Receiver>) {
     let live = receiver.live();
     loop {
-        let waiting = Waiting::begin(state(&shard));
+        let waiting = state(&shard).inbox.shared.begin_waiting();
         let refused = send_queued(&shard, &receiver);
         if refused.is_some_and(|id| live.queue.borrow().is_late(now_ms(&shard), id)) {
             live.fall_back(&shard);

@@ -6,7 +6,8 @@ use node::shard::Shard;
 use crate::base::limits::MQTT_LIVE_PLAN_DIVISOR;
 
 /// Whether subscribers get messages before their commit.
-pub(crate) fn is_enabled(shard: &Shard) -> bool {
+#[inline]
+pub fn is_enabled(shard: &Shard) -> bool {
     let by_default = || shard.catalog().entry(SPACE, DEFAULT_KEY).is_some();
     shard
         .settings()
@@ -15,7 +16,8 @@ pub(crate) fn is_enabled(shard: &Shard) -> bool {
 }
 
 /// The memory that the live subscribers of a shard share.
-pub(crate) fn shared_bytes(shard: &Shard) -> usize {
+#[inline]
+pub fn shared_bytes(shard: &Shard) -> usize {
     let plan_bytes = shard.budgets().plan.mqtt_bytes;
     usize::try_from(plan_bytes.div_euclid(MQTT_LIVE_PLAN_DIVISOR)).unwrap_or(usize::MAX)
 }

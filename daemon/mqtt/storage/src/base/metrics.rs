@@ -9,23 +9,29 @@ use mqtt::sys::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
 
 /// The values that other modules keep.
-pub(crate) struct Gauges {
-    pub(crate) sessions: usize,
-    pub(crate) retained_messages: usize,
+pub struct Gauges {
+    /// Persistent sessions.
+    pub sessions: usize,
+    /// Topics with a retained message.
+    pub retained_messages: usize,
     /// The memory of the retained index and its limit, in bytes.
-    pub(crate) retained_usage: Option<(usize, usize)>,
-    pub(crate) shared_subscriptions: usize,
-    pub(crate) subscriber_reads: u64,
+    pub retained_usage: Option<(usize, usize)>,
+    /// Groups of shared subscriptions.
+    pub shared_subscriptions: usize,
+    /// Reads of the log for subscribers.
+    pub subscriber_reads: u64,
 }
 
 /// Counters of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct MqttMetrics {
+pub struct MqttMetrics {
     opened: Cell<u64>,
     closed: Cell<u64>,
     publishes: [Cell<u64>; 3],
-    pub(crate) received: Cell<Traffic>,
-    pub(crate) sent: Cell<Traffic>,
+    /// Packets from clients.
+    pub received: Cell<Traffic>,
+    /// Packets to clients.
+    pub sent: Cell<Traffic>,
     dropped: Cell<u64>,
     not_stored: Cell<u64>,
     expired: Cell<u64>,
@@ -77,7 +83,7 @@ fn add_publish(total: &Cell<Traffic>, payload_bytes: usize) {
 
 impl MqttMetrics {
     /// Counts for these rules from now on. Those that stay keep their counts.
-    pub(crate) fn set_rules(&self, mapping: &Mapping) {
+    pub fn set_rules(&self, mapping: &Mapping) {
         let mut known = self.rules.take();
         let texts = mapping.rules().iter().map(Rule::text).chain(["catch-all"]);
         let counter = |text: &str| match known.iter().position(|(rule, _)| rule == text) {
@@ -87,16 +93,19 @@ impl MqttMetrics {
         self.rules.replace(texts.map(counter).collect());
     }
 
-    pub(crate) fn count_opened(&self) {
+    /// A connection has opened.
+    pub fn count_opened(&self) {
         add(&self.opened);
     }
 
-    pub(crate) fn count_closed(&self) {
+    /// A connection has closed.
+    pub fn count_closed(&self) {
         add(&self.closed);
     }
 
     /// A message of this quality goes where this rule says.
-    pub(crate) fn count_publish(&self, qos: Qos, target: &Target) {
+    #[inline]
+    pub fn count_publish(&self, qos: Qos, target: &Target) {
         if target.lacks_field {
             add(&self.missing_fields);
         }
@@ -111,22 +120,25 @@ impl MqttMetrics {
     }
 
     /// A message was sent to a subscriber.
-    pub(crate) fn count_delivered(&self, payload_bytes: usize) {
+    #[inline]
+    pub fn count_delivered(&self, payload_bytes: usize) {
         add_publish(&self.sent, payload_bytes);
     }
 
     /// A client's message was taken, refused or dropped.
-    pub(crate) fn count_received_publish(&self, payload_bytes: usize) {
+    #[inline]
+    pub fn count_received_publish(&self, payload_bytes: usize) {
         add_publish(&self.received, payload_bytes);
     }
 
     /// A packet of any type has arrived.
-    pub(crate) fn count_received_packet(&self, bytes: usize) {
+    #[inline]
+    pub fn count_received_packet(&self, bytes: usize) {
         add_packet(&self.received, bytes);
     }
 
     /// These packets are sent. The last one may be the head of a streamed message.
-    pub(crate) fn count_sent_packets(&self, mut bytes: &[u8]) {
+    pub fn count_sent_packets(&self, mut bytes: &[u8]) {
         while let Ok(FrameStatus::Complete { end } | FrameStatus::BodyMissing { end }) =
             poll_frame(bytes, usize::MAX)
         {
@@ -136,13 +148,13 @@ impl MqttMetrics {
     }
 
     /// A message with QoS 0 found no memory.
-    pub(crate) fn count_dropped(&self) {
+    pub fn count_dropped(&self) {
         add(&self.dropped);
         self.count_not_stored();
     }
 
     /// The log could not take a message with QoS 0. Live subscribers may have it.
-    pub(crate) fn count_not_stored(&self) {
+    pub fn count_not_stored(&self) {
         add(&self.not_stored);
     }
 
@@ -152,16 +164,17 @@ impl MqttMetrics {
     }
 
     /// Messages were not taken by the log.
-    pub(crate) fn count_refused(&self) {
+    pub fn count_refused(&self) {
         add(&self.refused);
     }
 
     /// A client was not let in: anonymous, or with a wrong name or password.
-    pub(crate) fn count_login_refused(&self) {
+    pub fn count_login_refused(&self) {
         add(&self.logins_refused);
     }
 
-    pub(crate) fn totals(&self) -> Totals {
+    /// The present values of the counters.
+    pub fn totals(&self) -> Totals {
         Totals {
             opened: self.opened.get(),
             publishes: self.publishes.each_ref().map(Cell::get),
@@ -175,11 +188,12 @@ impl MqttMetrics {
     }
 
     /// Messages per rule; the last one is the catch-all.
-    pub(crate) fn rule_counts(&self) -> Vec<(String, u64)> {
+    pub fn rule_counts(&self) -> Vec<(String, u64)> {
         self.rules.borrow().clone()
     }
 
-    pub(crate) fn collect(&self, collector: &mut Collector, gauges: &Gauges) {
+    /// Reports the counters and the gauges as metrics.
+    pub fn collect(&self, collector: &mut Collector, gauges: &Gauges) {
         let open = self.opened.get() - self.closed.get();
         collector.number(&CONNECTIONS, &[], open);
         collector.number(&OPENED, &[], self.opened.get());

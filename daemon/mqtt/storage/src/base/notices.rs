@@ -28,7 +28,7 @@ thread_local! {
 }
 
 /// Queues a notice for some shards, and returns its number. It wakes none of them.
-pub(crate) fn post(
+pub fn post(
     targets: impl IntoIterator<Item = ShardId>,
     apply: impl Fn(&Rc<Shard>, u64) + Send + Sync + 'static,
 ) -> u64 {
@@ -45,10 +45,14 @@ pub(crate) fn post(
 }
 
 /// Applies all notices that have been posted for this shard.
-pub(crate) fn follow(shard: &Rc<Shard>) {
-    if POSTED.load(Ordering::SeqCst) == FOLLOWED.get() {
-        return;
+#[inline]
+pub fn follow(shard: &Rc<Shard>) {
+    if POSTED.load(Ordering::SeqCst) != FOLLOWED.get() {
+        apply_queued(shard);
     }
+}
+
+fn apply_queued(shard: &Rc<Shard>) {
     let mut queues = lock(&QUEUES);
     FOLLOWED.set(POSTED.load(Ordering::SeqCst));
     let notices = queues.remove(&shard.id()).unwrap_or_default();
@@ -59,6 +63,7 @@ pub(crate) fn follow(shard: &Rc<Shard>) {
 }
 
 /// The number of the last notice that this shard has applied.
-pub(crate) fn followed() -> u64 {
+#[inline]
+pub fn followed() -> u64 {
     FOLLOWED.get()
 }

@@ -7,7 +7,7 @@ use node::append::Location;
 use node::shard::Shard;
 
 /// Finds a partition. In a cluster each access finds the leader anew, so the shard is always 0.
-pub(crate) fn locate(shard: &Shard, topic: &Topic, index: i32) -> Option<Location> {
+pub fn locate(shard: &Shard, topic: &Topic, index: i32) -> Option<Location> {
     if !shard.is_clustered() {
         return Location::find(shard, topic, index);
     }
@@ -19,7 +19,8 @@ pub(crate) fn locate(shard: &Shard, topic: &Topic, index: i32) -> Option<Locatio
 }
 
 /// Name of a partition in a session.
-pub(crate) fn name_of(place: Location) -> PartitionName {
+#[inline]
+pub fn name_of(place: Location) -> PartitionName {
     PartitionName {
         topic_id: place.topic_id.0,
         partition: place.index,

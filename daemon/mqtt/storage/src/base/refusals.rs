@@ -15,7 +15,7 @@ macro_rules! limits {
         )*
 
         /// Exports all counters, so that they start at 0.
-        pub(crate) fn register() {
+        pub fn register() {
             $($constant.register();)*
         }
     };
@@ -110,7 +110,7 @@ limits! {
 }
 
 /// Reports what the connection's core has refused.
-pub(crate) fn report(peer: SocketAddr, client_id: &str, fault: &FramingError) {
+pub fn report(peer: SocketAddr, client_id: &str, fault: &FramingError) {
     let detail = format!("client {client_id:?} at {peer}: {fault}");
     match fault {
         // Before the session is open the limit is that of a CONNECT, which is fixed.

@@ -6,7 +6,8 @@ use node::shard::Shard;
 
 use crate::base::BaseState;
 
-pub(crate) fn current(shard: &Shard) -> Role {
+/// The role of this node, as this shard knows it.
+pub fn current(shard: &Shard) -> Role {
     match shard.is_clustered() {
         true => BaseState::of(shard).role.get(),
         false => Role::Single,
@@ -29,6 +30,6 @@ pub fn is_here(shard: &Shard) -> bool {
 }
 
 /// See [`Role::failure_reason`].
-pub(crate) fn failure_reason(shard: &Shard, on_single_node: ReasonCode) -> ReasonCode {
+pub fn failure_reason(shard: &Shard, on_single_node: ReasonCode) -> ReasonCode {
     current(shard).failure_reason(on_single_node)
 }

@@ -19,7 +19,7 @@ use crate::base::{BaseState, refusals};
 
 /// What one shard knows of a stall.
 #[derive(Default)]
-pub(crate) struct StallState {
+pub struct StallState {
     cause: Cell<Option<Cause>>,
     /// A partition refuses the messages of this shard for lack of space.
     is_disk_full: Cell<bool>,
@@ -27,21 +27,23 @@ pub(crate) struct StallState {
     /// On shard 0: see [`suspect`].
     suspected: Notify,
     /// See [`handle_writing`].
-    pub(crate) writing: Notify,
+    pub writing: Notify,
     budgets: OnceCell<[Rc<MemoryBudget>; 6]>,
 }
 
 /// Why a stall has begun.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
+    /// A flush takes too long.
     NoFlush,
+    /// The disk is full.
     NoSpace,
 }
 
 /// What needs memory when the appends have used up theirs. Each has its own, so that no flood of
 /// messages keeps clients from connecting.
 #[derive(Clone, Copy)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// Writes of sessions and wills, until the stall ends.
     Sessions,
     /// What offline sessions have got live beyond their cursors.
@@ -56,25 +58,31 @@ pub(crate) enum Purpose {
     Requests,
 }
 
+#[inline]
 fn state(shard: &Shard) -> &StallState {
     &BaseState::of(shard).stall
 }
 
-pub(crate) fn is_stalled(shard: &Shard) -> bool {
+/// Whether the disk stalls or is full.
+#[inline]
+pub fn is_stalled(shard: &Shard) -> bool {
     cause(shard).is_some()
 }
 
-pub(crate) fn cause(shard: &Shard) -> Option<Cause> {
+/// `None` unless the disk stalls.
+#[inline]
+pub fn cause(shard: &Shard) -> Option<Cause> {
     state(shard).cause.get()
 }
 
 /// Whether this shard keeps its batches until the disk has space.
-pub(crate) fn is_disk_full(shard: &Shard) -> bool {
+#[inline]
+pub fn is_disk_full(shard: &Shard) -> bool {
     state(shard).is_disk_full.get()
 }
 
 /// A full disk counts as stalled, on all shards, for as long as any shard reports it.
-pub(crate) fn set_disk_full(shard: &Rc<Shard>, is_full: bool) {
+pub fn set_disk_full(shard: &Rc<Shard>, is_full: bool) {
     if state(shard).is_disk_full.replace(is_full) != is_full {
         state(shard).changed.notify();
     }
@@ -84,26 +92,28 @@ pub(crate) fn set_disk_full(shard: &Rc<Shard>, is_full: bool) {
 }
 
 /// Whether a stall would be detected.
-pub(crate) fn is_watched(shard: &Shard) -> bool {
+#[inline]
+pub fn is_watched(shard: &Shard) -> bool {
     !shard.is_clustered() && is_enabled(shard)
 }
 
 /// Returns at once unless the disk stalls.
-pub(crate) async fn wait_for_end(shard: &Shard) {
+pub async fn wait_for_end(shard: &Shard) {
     state(shard).changed.until(|| !is_stalled(shard)).await;
 }
 
 /// Returns at once unless [`is_disk_full`].
-pub(crate) async fn wait_for_space(shard: &Shard) {
+pub async fn wait_for_space(shard: &Shard) {
     state(shard).changed.until(|| !is_disk_full(shard)).await;
 }
 
 /// The most memory that one purpose may take.
-pub(crate) fn bytes_max(shard: &Shard) -> usize {
+pub fn bytes_max(shard: &Shard) -> usize {
     shared_bytes(shard) >> 1
 }
 
-pub(crate) fn try_reserve(shard: &Shard, purpose: Purpose, bytes: usize) -> Option<Reservation> {
+/// Reserves memory from the budget of a purpose; `None` if it has too little.
+pub fn try_reserve(shard: &Shard, purpose: Purpose, bytes: usize) -> Option<Reservation> {
     let limit_bytes = u64::try_from(bytes_max(shard)).ok()?;
     let budgets = || std::array::from_fn(|_| MemoryBudget::new("mqtt stall", limit_bytes));
     let [sessions, claims, kept, postponed, transit, requests] =
@@ -120,7 +130,7 @@ pub(crate) fn try_reserve(shard: &Shard, purpose: Purpose, bytes: usize) -> Opti
 }
 
 /// The result of `work`, or `None` if it has to wait while the disk stalls. It is then dropped.
-pub(crate) fn unless_stalled<T>(
+pub fn unless_stalled<T>(
     shard: &Rc<Shard>,
     work: impl Future<Output = T>,
 ) -> impl Future<Output = Option<T>> {
@@ -137,7 +147,7 @@ pub(crate) fn unless_stalled<T>(
 
 /// As [`unless_stalled`], but a write of `bytes` continues in the background, and reports its own
 /// failure. When too many do so, the caller waits.
-pub(crate) async fn defer<T: 'static>(
+pub async fn defer<T: 'static>(
     shard: &Rc<Shard>,
     bytes: usize,
     write: impl Future<Output = T> + 'static,
@@ -175,23 +185,24 @@ async fn wait_for_stall(shard: &Rc<Shard>) {
 }
 
 /// A batch or a step of QoS 2 begins, perhaps the only one.
-pub(crate) fn handle_writing(shard: &Shard) {
+#[inline]
+pub fn handle_writing(shard: &Shard) {
     state(shard).writing.notify();
 }
 
 /// Has the detector examine the disk, unless it is doing so.
-pub(crate) fn suspect(shard: &Rc<Shard>) {
+pub fn suspect(shard: &Rc<Shard>) {
     shard.send(0, |first| state(first).suspected.notify());
 }
 
 /// Returns at the next [`suspect`] of any shard, on shard 0.
-pub(crate) async fn wait_for_suspicion(shard: &Shard) {
+pub async fn wait_for_suspicion(shard: &Shard) {
     let suspected = &state(shard).suspected;
     suspected.after(suspected.seen()).await;
 }
 
 /// Takes the detector's decision.
-pub(crate) fn set_stalled(shard: &Shard, cause: Option<Cause>) {
+pub fn set_stalled(shard: &Shard, cause: Option<Cause>) {
     state(shard).cause.set(cause);
     state(shard).changed.notify();
 }

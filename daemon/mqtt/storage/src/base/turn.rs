@@ -6,29 +6,35 @@ use runtime::notify::Notify;
 
 /// Counts what is under way.
 #[derive(Default)]
-pub(crate) struct UnderWay {
+pub struct UnderWay {
     count: Cell<usize>,
     changed: Notify,
 }
 
 impl UnderWay {
-    pub(crate) fn begin(&self) {
+    /// Counts an operation that begins.
+    #[inline]
+    pub fn begin(&self) {
         self.count.set(self.count.get() + 1);
     }
 
-    pub(crate) fn end(&self) {
+    /// One of them has ended.
+    #[inline]
+    pub fn end(&self) {
         self.count.set(self.count.get() - 1);
         if self.is_idle() {
             self.changed.notify();
         }
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
+    /// Whether all have ended.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
         self.count.get() == 0
     }
 
     /// Waits until nothing is.
-    pub(crate) async fn ended(&self) {
+    pub async fn ended(&self) {
         self.changed.until(|| self.count.get() == 0).await;
     }
 }

@@ -15,13 +15,16 @@ use crate::base::limits::MQTT_SHARED_BATCH_BYTES;
 
 /// The callbacks of [`AppendObserver`], with the number of the append.
 #[derive(Clone, Copy)]
-pub(crate) struct Handler {
-    pub(crate) accepted: fn(&Rc<Shard>, usize, &Bytes),
-    pub(crate) result: fn(&Rc<Shard>, usize, AppendResult),
+pub struct Handler {
+    /// A batch has passed its transform and its schema.
+    pub accepted: fn(&Rc<Shard>, usize, &Bytes),
+    /// An append has its result.
+    pub result: fn(&Rc<Shard>, usize, AppendResult),
 }
 
 impl Handler {
-    pub(crate) fn of(result: fn(&Rc<Shard>, usize, AppendResult)) -> Self {
+    /// A handler that takes only results.
+    pub fn of(result: fn(&Rc<Shard>, usize, AppendResult)) -> Self {
         Self {
             accepted: |_, _, _| {},
             result,
@@ -31,15 +34,16 @@ impl Handler {
 
 /// The batches of one writer. `T` is what waits for the result of one.
 #[derive(Default)]
-pub(crate) struct Appender<T> {
+pub struct Appender<T> {
     buffers: RefCell<Option<(BatchBuilder, BytesMut)>>,
     sent: RefCell<VecDeque<(usize, T)>>,
-    pub(crate) route: LocalRoute,
+    /// Used on a single node.
+    pub route: LocalRoute,
 }
 
 /// Appends to the partitions of this node, always for the same handler.
 #[derive(Default)]
-pub(crate) struct LocalRoute(OnceCell<Rc<Observer>>);
+pub struct LocalRoute(OnceCell<Rc<Observer>>);
 
 struct Observer(Weak<Shard>, Handler);
 
@@ -59,7 +63,7 @@ impl AppendObserver for Observer {
 
 impl LocalRoute {
     /// The handler may run before this returns.
-    pub(crate) fn append(
+    pub fn append(
         &self,
         shard: &Rc<Shard>,
         place: Location,
@@ -107,7 +111,7 @@ impl AppendObserver for RemoteObserver {
 }
 
 /// Appends to a partition of another shard, at the cost of a message for [`Handler::accepted`].
-pub(crate) fn append_observed(
+pub fn append_observed(
     shard: &Rc<Shard>,
     place: Location,
     request: AppendRequest,
@@ -129,7 +133,7 @@ pub(crate) fn append_observed(
 
 impl<T> Appender<T> {
     /// The batch of the records that `fill` adds.
-    pub(crate) fn encode(
+    pub fn encode(
         &self,
         fill: impl FnOnce(&mut BatchBuilder) -> Result<(), BuildError>,
     ) -> Result<Bytes, BuildError> {
@@ -149,7 +153,7 @@ impl<T> Appender<T> {
     }
 
     /// Returns the number for an append.
-    pub(crate) fn begin(&self, waiting: T) -> usize {
+    pub fn begin(&self, waiting: T) -> usize {
         let mut sent = self.sent.borrow_mut();
         let number = sent.back().map_or(0, |last| last.0.wrapping_add(1));
         sent.push_back((number, waiting));
@@ -157,7 +161,7 @@ impl<T> Appender<T> {
     }
 
     /// An append has its result.
-    pub(crate) fn end(&self, number: usize) -> Option<T> {
+    pub fn end(&self, number: usize) -> Option<T> {
         let mut sent = self.sent.borrow_mut();
         let index = sent.iter().position(|one| one.0 == number)?;
         sent.remove(index).map(|one| one.1)

@@ -20,7 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The changes to the held commands that the catalog does not have yet, on one shard.
 #[derive(Default)]
-pub(crate) struct Withheld {
+pub struct Withheld {
     /// Whether each is held, or has reached a subscriber.
     offsets: RefCell<BTreeMap<PartitionName, BTreeMap<i64, bool>>>,
     is_storing: Cell<bool>,
@@ -42,7 +42,7 @@ pub fn awaits_time(
 }
 
 /// The seconds of expiry that a message has left. One that must not be delivered is counted.
-pub(crate) fn admit(
+pub fn admit(
     shard: &Rc<Shard>,
     position: (PartitionName, i64),
     stored: &StoredMessage,

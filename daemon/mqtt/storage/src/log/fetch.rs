@@ -34,21 +34,21 @@ pub(crate) const DOWNLOADING: i64 = -1;
 
 /// What a partition gave.
 #[derive(Clone, Debug)]
-pub(crate) struct Fetched {
+pub struct Fetched {
     /// As a log gives them; empty when nothing came in time.
-    pub(crate) pieces: Vec<Bytes>,
+    pub pieces: Vec<Bytes>,
     /// The last stable offset, or for an uncommitted read the high watermark; or [`DOWNLOADING`].
-    pub(crate) high_watermark: i64,
+    pub high_watermark: i64,
     /// First offset that is there.
-    pub(crate) log_start_offset: i64,
+    pub log_start_offset: i64,
 }
 
 /// The partition is gone, or cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unreadable;
+pub struct Unreadable;
 
 /// Reads about `bytes_max` of what is committed from `offset` on. The first batch comes whole.
-pub(crate) async fn fetch(
+pub async fn fetch(
     shard: &Rc<Shard>,
     place: Location,
     offset: i64,
@@ -86,7 +86,7 @@ async fn fetch_with(
 
 /// Visits the records from `offset` to the present high watermark, until `visit` returns true.
 /// Those of transactions are left out. Returns the lowest high watermark that it has read.
-pub(crate) async fn scan(
+pub async fn scan(
     shard: &Rc<Shard>,
     place: Location,
     mut offset: i64,
@@ -113,13 +113,13 @@ pub(crate) async fn scan(
 }
 
 /// The last stable offset.
-pub(crate) async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+pub async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     let fetched = fetch(shard, place, i64::MAX, 0).await?;
     Ok(fetched.high_watermark)
 }
 
 /// The end of the committed records. A stored cursor above it would skip messages after a crash.
-pub(crate) async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+pub async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     if shard.is_clustered() {
         return start_offset(shard, place).await;
     }
@@ -132,7 +132,7 @@ pub(crate) async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result
 }
 
 /// The same after a brief wait for the commit of everything that is appended now.
-pub(crate) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+pub async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     if shard.is_clustered() {
         let start = leader_reads::ask(shard, place, Query::Start).await?;
         return Ok(start.high_watermark);
@@ -156,7 +156,7 @@ async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Un
 
 /// The offsets up to which these partitions are readable now or soon, as far as this node's
 /// replicas know. Unlike [`start_offset`], it asks no leader.
-pub(crate) async fn stable_ends(
+pub async fn stable_ends(
     shard: &Rc<Shard>,
     names: Vec<PartitionName>,
 ) -> Vec<(PartitionName, i64)> {
@@ -203,7 +203,7 @@ pub(crate) async fn wait_for_commit(partition: &Partition) {
 
 /// Waits until there is something to read at `offset`, or the partition is gone, or for
 /// [`MQTT_FETCH_WAIT`]; false when the reader's `end` comes first.
-pub(crate) async fn wait_for_more(
+pub async fn wait_for_more(
     shard: &Rc<Shard>,
     place: Location,
     offset: i64,
@@ -234,7 +234,7 @@ fn watch(shard: &Shard, place: Location, offset: i64, signal: &Rc<ReadSignal>) {
 }
 
 /// Waits before a partition that could not be read is tried again; false when its topic is gone.
-pub(crate) async fn wait_until_retry(shard: &Rc<Shard>, place: Location) -> bool {
+pub async fn wait_until_retry(shard: &Rc<Shard>, place: Location) -> bool {
     if shard.catalog().topic_by_id(&place.topic_id.0).is_none() {
         return false;
     }
@@ -258,7 +258,7 @@ async fn fetch_here(
 }
 
 /// Reads what is committed in a partition of this shard.
-pub(crate) async fn read(
+pub async fn read(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
     isolation: Isolation,
@@ -378,11 +378,7 @@ async fn intact(
 
 /// Calls `look` with every record of the pieces at `from` or behind it. Returns the offset behind
 /// the last batch, or `from`.
-pub(crate) fn for_each_record(
-    pieces: Vec<Bytes>,
-    from: i64,
-    mut look: impl FnMut(&Record<'_>),
-) -> i64 {
+pub fn for_each_record(pieces: Vec<Bytes>, from: i64, mut look: impl FnMut(&Record<'_>)) -> i64 {
     for_each_record_of(pieces, from, |_| true, |_, record| look(record))
 }
 

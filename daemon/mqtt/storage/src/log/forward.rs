@@ -16,7 +16,7 @@ use storage::Urgency;
 use crate::base::role::{is_loaded, term};
 
 /// Appends in a cluster, under the home's fence.
-pub(crate) fn append(
+pub fn append(
     shard: &Rc<Shard>,
     place: Location,
     (author, order, on_accepted): (Author, Order, Option<OnAccepted>),

@@ -134,7 +134,7 @@ fn key_of(place: Location) -> LogKey {
 }
 
 /// Serves the reads of other nodes.
-pub(crate) fn register(shard: &Shard) {
+pub fn register(shard: &Shard) {
     serve_reads::<Query>(shard);
 }
 
@@ -224,7 +224,7 @@ async fn read_few(shard: &Rc<Shard>, partition: &Rc<Partition>, offset: i64) -> 
 }
 
 /// Waits until a partition has a committed record at `offset` or above, or is deleted.
-pub(crate) async fn wait_for_more(shard: &Rc<Shard>, place: Location, offset: i64) {
+pub async fn wait_for_more(shard: &Rc<Shard>, place: Location, offset: i64) {
     let watch = watch_of(shard, place);
     while offset >= watch.high_watermark.get() && !watch.is_deleted.get() {
         let signal = ReadSignal::new();
@@ -287,10 +287,7 @@ impl Watch {
 }
 
 /// Fences a partition for the current home, if this is a cluster.
-pub(crate) async fn fence_if_clustered(
-    shard: &Rc<Shard>,
-    place: Location,
-) -> Result<(), Unreadable> {
+pub async fn fence_if_clustered(shard: &Rc<Shard>, place: Location) -> Result<(), Unreadable> {
     match role::term(shard) {
         Some(term) => fence(shard, place, term).await.map(drop),
         None if shard.is_clustered() => Err(Unreadable),

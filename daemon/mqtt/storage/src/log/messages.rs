@@ -19,6 +19,7 @@ use kafka_lite::catalog::Topic;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, Record};
 use mqtt::history::History;
+use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::record::StoredMessage;
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
@@ -33,7 +34,6 @@ use runtime::task;
 use crate::base::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
     MQTT_SELECTIONS_BYTES_MAX, MQTT_SELECTIONS_MAX, MQTT_SPARSE_READ_BYTES,
-    MQTT_STREAMED_PAYLOAD_BYTES,
 };
 use crate::base::partitions::{locate, name_of};
 use crate::base::refusals;
@@ -49,6 +49,12 @@ pub struct Deliverable {
     pub tail: Option<Tail>,
 }
 
+impl From<StoredMessage> for Deliverable {
+    fn from(stored: StoredMessage) -> Self {
+        Self { stored, tail: None }
+    }
+}
+
 /// A large payload that is streamed from the log.
 #[derive(Clone, Copy)]
 pub struct Tail {
@@ -60,14 +66,16 @@ pub struct Tail {
 
 /// The offsets that a read has found missing.
 #[derive(Clone)]
-pub(crate) struct Gone {
-    pub(crate) log_start_offset: i64,
+pub struct Gone {
+    /// The offsets below it are deleted.
+    pub log_start_offset: i64,
     /// To corruption.
-    pub(crate) lost: Vec<Range<i64>>,
+    pub lost: Vec<Range<i64>>,
 }
 
 impl Gone {
-    pub(crate) fn of(fetched: &Fetched) -> Self {
+    /// What a fetch has found missing.
+    pub fn of(fetched: &Fetched) -> Self {
         let lost = batch_headers(&fetched.pieces).filter(BatchHeader::is_placeholder);
         Self {
             log_start_offset: fetched.log_start_offset,
@@ -77,11 +85,11 @@ impl Gone {
 }
 
 /// A message and its offset.
-pub(crate) type Read = (i64, Arc<Deliverable>);
+pub type Read = (i64, Arc<Deliverable>);
 
 /// Reads of one shard that others may want as well.
 #[derive(Default)]
-pub(crate) struct SharedReads {
+pub struct SharedReads {
     reads: RefCell<VecDeque<Rc<SharedRead>>>,
     /// Reads of other shards, with the messages that the present subscribers match.
     selections: RefCell<VecDeque<(PartitionName, Rc<Reserved>)>>,
@@ -98,31 +106,34 @@ struct SharedRead {
 }
 
 /// The messages of one read.
-pub(crate) struct Messages {
+pub struct Messages {
     /// In the order of their offsets.
     messages: Vec<Read>,
     /// The payloads of those with a tail, by offset.
     payloads: Vec<(i64, Bytes)>,
-    pub(crate) start: i64,
+    /// The offset at which the read began.
+    pub start: i64,
     /// The offset after the last record that was decoded.
-    pub(crate) end: i64,
-    pub(crate) high_watermark: i64,
+    pub end: i64,
+    /// Of the partition, at the read.
+    pub high_watermark: i64,
     /// The size of the batches that were read.
-    pub(crate) log_bytes: usize,
-    pub(crate) gone: Gone,
+    pub log_bytes: usize,
+    /// The offsets that were missing.
+    pub gone: Gone,
     /// Its topic holds desired state, so a later record may have replaced a message.
-    pub(crate) is_desired: bool,
+    pub is_desired: bool,
 }
 
 /// A read with the memory that this shard has reserved for it.
-pub(crate) struct Reserved {
+pub struct Reserved {
     read: Messages,
     _memory: Option<Reservation>,
 }
 
 impl Reserved {
     /// Another shard's read, which that shard and the cache of selections bound.
-    pub(crate) fn selection(read: Messages) -> Self {
+    pub fn selection(read: Messages) -> Self {
         Self {
             read,
             _memory: None,
@@ -140,7 +151,7 @@ impl Deref for Reserved {
 
 impl Messages {
     /// The read from `start` on with only these messages, and without large payloads.
-    pub(crate) fn selection(&self, start: i64, messages: Vec<Read>) -> Self {
+    pub fn selection(&self, start: i64, messages: Vec<Read>) -> Self {
         Self {
             log_bytes: self.log_bytes,
             messages,
@@ -152,23 +163,23 @@ impl Messages {
     }
 
     /// Its memory without large payloads, roughly.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         let sizes = self.messages.iter().map(|(_, one)| one.stored.size_bytes());
         size_of::<Self>() + sizes.sum::<usize>()
     }
 
     /// Whether the read is empty because its records are being downloaded.
-    pub(crate) const fn is_downloading(&self) -> bool {
+    pub const fn is_downloading(&self) -> bool {
         self.high_watermark == DOWNLOADING
     }
 
     /// Whether the read covers an offset.
-    pub(crate) fn holds(&self, offset: i64) -> bool {
+    pub fn holds(&self, offset: i64) -> bool {
         (self.start..self.end).contains(&offset)
     }
 
     /// The messages at these offsets.
-    pub(crate) fn range(&self, offsets: Range<i64>) -> &[Read] {
+    pub fn range(&self, offsets: Range<i64>) -> &[Read] {
         let index = |bound| self.messages.partition_point(|(offset, _)| *offset < bound);
         let found = self.messages.get(index(offsets.start)..index(offsets.end));
         found.unwrap_or_default()
@@ -176,29 +187,30 @@ impl Messages {
 }
 
 /// Messages that are wanted.
-pub(crate) struct Wanted {
-    pub(crate) messages: Vec<Read>,
+pub struct Wanted {
+    /// In the order of their offsets.
+    pub messages: Vec<Read>,
     /// There are no others below this offset.
-    pub(crate) end: i64,
+    pub end: i64,
     /// Up to this offset (exclusive) messages were made, and are kept for a short while.
-    pub(crate) decoded_end: i64,
+    pub decoded_end: i64,
 }
 
 impl SharedReads {
     /// Batches that were made into messages.
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.count.get()
     }
 
     /// New rules may make messages of records that were none.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.reads.take();
         self.selections.take();
         self.selected_bytes.set(0);
     }
 
     /// Keeps another shard's read for subscribers that cannot take its messages at once.
-    pub(crate) fn keep_selection(&self, name: PartitionName, read: &Rc<Reserved>) {
+    pub fn keep_selection(&self, name: PartitionName, read: &Rc<Reserved>) {
         let (mut all, mut bytes) = (self.selections.borrow_mut(), self.selected_bytes.get());
         while (all.len() >= MQTT_SELECTIONS_MAX || bytes > MQTT_SELECTIONS_BYTES_MAX)
             && let Some((_, oldest)) = all.pop_front()
@@ -210,7 +222,7 @@ impl SharedReads {
     }
 
     /// A partition has a subscriber whose messages the selections may lack.
-    pub(crate) fn forget_selections(&self, name: PartitionName) {
+    pub fn forget_selections(&self, name: PartitionName) {
         self.selections.borrow_mut().retain(|(other, read)| {
             if *other == name {
                 self.selected_bytes
@@ -266,7 +278,7 @@ impl SharedReads {
 
 /// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
 /// `None` while they are being downloaded.
-pub(crate) async fn read_wanted(
+pub async fn read_wanted(
     shard: &Rc<Shard>,
     place: Location,
     pending: &Pending,
@@ -315,7 +327,7 @@ pub(crate) async fn read_wanted(
 }
 
 /// All messages of about `bytes_max` from an offset on, or a cached read that holds the offset.
-pub(crate) async fn read_all(
+pub async fn read_all(
     shard: &Rc<Shard>,
     place: Location,
     from: i64,
@@ -431,7 +443,7 @@ fn decode_all(
         share_names(&mut stored, messages.last());
         decoded_bytes += stored.size_bytes();
         let (offset, bytes) = (record.offset, stored.message.payload.len());
-        let tail = (bytes > MQTT_STREAMED_PAYLOAD_BYTES).then_some(Tail {
+        let tail = (bytes > STREAMED_PAYLOAD_BYTES).then_some(Tail {
             place,
             offset,
             bytes,
@@ -467,7 +479,7 @@ fn share_names(stored: &mut StoredMessage, previous: Option<&Read>) {
 }
 
 /// The message at an offset; `None` when the log has none there any more.
-pub(crate) async fn read_one(
+pub async fn read_one(
     shard: &Rc<Shard>,
     place: Location,
     offset: i64,
@@ -481,7 +493,7 @@ pub(crate) async fn read_one(
 }
 
 /// As [`read_all`], but waits a few seconds for the bucket.
-pub(crate) async fn read_downloaded(
+pub async fn read_downloaded(
     shard: &Rc<Shard>,
     place: Location,
     from: i64,
@@ -499,7 +511,7 @@ pub(crate) async fn read_downloaded(
 }
 
 /// The whole payload of a tail; `None` if it cannot be read. Not to be held across a wait.
-pub(crate) async fn read_tail(shard: &Rc<Shard>, tail: Tail) -> Option<Bytes> {
+pub async fn read_tail(shard: &Rc<Shard>, tail: Tail) -> Option<Bytes> {
     let found = read_downloaded(shard, tail.place, tail.offset).await.ok()?;
     let mut payloads = found.payloads.iter();
     let found = payloads.find(|(offset, _)| *offset == tail.offset);
@@ -511,7 +523,7 @@ fn topic_of(shard: &Rc<Shard>, place: Location) -> Option<Arc<Topic>> {
 }
 
 /// The partitions of a topic, if new records may be messages that one of the filters matches.
-pub(crate) fn places<'a>(
+pub fn places<'a>(
     shard: &Rc<Shard>,
     topic: &Arc<Topic>,
     mut filters: impl Iterator<Item = &'a str>,

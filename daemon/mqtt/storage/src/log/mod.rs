@@ -1,14 +1,14 @@
 //! Reads of partitions and appends to them, and the rules that choose a message's partition.
 
-pub(crate) mod appender;
-pub(crate) mod commands;
-pub(crate) mod fetch;
-pub(crate) mod forward;
-pub(crate) mod leader_reads;
-pub(crate) mod messages;
-pub(crate) mod offsets;
+pub mod appender;
+pub mod commands;
+pub mod fetch;
+pub mod forward;
+pub mod leader_reads;
+pub mod messages;
+pub mod offsets;
 pub mod rules;
-pub(crate) mod topics;
+pub mod topics;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,11 +22,13 @@ use node::shard::Shard;
 type ReportGone = fn(&Rc<Shard>, PartitionName, &messages::Gone);
 
 /// What this folder keeps on one shard.
-pub(crate) struct LogState {
-    pub(crate) rules: rules::RuleState,
+pub struct LogState {
+    /// The mapping rules in force.
+    pub rules: rules::RuleState,
     /// The results of [`topics::accepted_bytes_max`] since the catalog last changed.
-    pub(crate) batch_limits: RefCell<BTreeMap<TopicId, usize>>,
-    pub(crate) reads: messages::SharedReads,
+    pub batch_limits: RefCell<BTreeMap<TopicId, usize>>,
+    /// The decoded reads that subscribers share.
+    pub reads: messages::SharedReads,
     report_gone: ReportGone,
     withheld: commands::Withheld,
     watches: leader_reads::Watches,
@@ -34,7 +36,8 @@ pub(crate) struct LogState {
 }
 
 impl LogState {
-    pub(crate) fn new(report_gone: ReportGone) -> Self {
+    /// The state of a shard that starts.
+    pub fn new(report_gone: ReportGone) -> Self {
         Self {
             rules: rules::RuleState::default(),
             batch_limits: RefCell::default(),
@@ -46,7 +49,9 @@ impl LogState {
         }
     }
 
-    pub(crate) fn of(shard: &Shard) -> &Rc<Self> {
+    /// The state of this shard.
+    #[inline]
+    pub fn of(shard: &Shard) -> &Rc<Self> {
         shard.service_state()
     }
 }

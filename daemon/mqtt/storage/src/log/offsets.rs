@@ -75,7 +75,7 @@ pub(crate) async fn recent_offset(shard: &Rc<Shard>, place: Location) -> Option<
 }
 
 /// A batch is committed at this offset, which is negative if a transform has dropped it.
-pub(crate) fn handle_committed(shard: &Shard, place: Location, offset: i64) {
+pub fn handle_committed(shard: &Shard, place: Location, offset: i64) {
     if offset >= 0 {
         let recent = LogState::of(shard).offsets.of(shard, name_of(place));
         recent.offset.set(Some((offset, shard.clock().now())));

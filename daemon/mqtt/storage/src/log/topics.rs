@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
+use kafka_lite::catalog::TopicId;
 use kafka_lite::catalog::{NewTopic, Planner, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::partitioner::partition_of;
@@ -152,17 +153,17 @@ fn size_limit(shard: &Shard) -> Option<String> {
 }
 
 /// The size up to which messages share a batch, so that the topic refuses none for the others.
-pub(crate) fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
+pub fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
     // Half, which leaves space for the batch's header and for a codec that expands it.
-    MQTT_SHARED_BATCH_BYTES.min(accepted_bytes_max(shard, place) >> 1)
+    MQTT_SHARED_BATCH_BYTES.min(accepted_bytes_max(shard, place.topic_id.0) >> 1)
 }
 
 /// The size of the largest batch that a topic takes.
-pub(crate) fn accepted_bytes_max(shard: &Shard, place: Location) -> usize {
+pub fn accepted_bytes_max(shard: &Shard, topic_id: TopicId) -> usize {
     let mut known = LogState::of(shard).batch_limits.borrow_mut();
-    *known.entry(place.topic_id.0).or_insert_with(|| {
+    *known.entry(topic_id).or_insert_with(|| {
         let catalog = shard.catalog();
-        let limit = catalog.topic_by_id(&place.topic_id.0).and_then(|topic| {
+        let limit = catalog.topic_by_id(&topic_id).and_then(|topic| {
             let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
             usize::try_from(config.max_message_bytes.min(config.segment_bytes)).ok()
         });
@@ -171,6 +172,7 @@ pub(crate) fn accepted_bytes_max(shard: &Shard, place: Location) -> usize {
 }
 
 /// Whether a message may be too large for a topic whose limit nobody has chosen.
+#[inline]
 pub fn is_limit_too_low(shard: &Shard, place: Location, payload: &[u8]) -> bool {
     if payload.len() <= MQTT_ORDINARY_PAYLOAD_BYTES {
         return false;
@@ -186,7 +188,7 @@ pub fn is_limit_too_low(shard: &Shard, place: Location, payload: &[u8]) -> bool 
 }
 
 /// Whether nobody has chosen a topic's limit, and it does not allow the largest packet.
-pub(crate) fn may_raise_limit(shard: &Shard, topic: &Topic) -> bool {
+pub fn may_raise_limit(shard: &Shard, topic: &Topic) -> bool {
     !topic.configs.contains_key(SIZE_LIMIT) && size_limit(shard).is_some()
 }
 
@@ -226,7 +228,7 @@ pub async fn raise_limit(shard: &Rc<Shard>, place: Location) {
 
 /// Whether an empty payload deletes: the topic is compacted, or the message clears a retained one,
 /// and the topic's schema would refuse an empty value.
-pub(crate) fn is_tombstone(shard: &Rc<Shard>, topic_id: Uuid, retain: bool) -> bool {
+pub fn is_tombstone(shard: &Rc<Shard>, topic_id: Uuid, retain: bool) -> bool {
     let catalog = shard.catalog();
     let config =
         |topic: &Topic| catalog.topic_config(topic, shard.node_id(), shard.static_configs());

@@ -19,10 +19,11 @@ use crate::log::{leader_reads, offsets};
 use crate::state::{StoredState, retained, sessions};
 
 /// Carries out the steps whose order the core decides, and commits with this urgency.
-pub(crate) struct ShardHost(pub(crate) Rc<Shard>, pub(crate) storage::Urgency);
+pub struct ShardHost(pub Rc<Shard>, pub storage::Urgency);
 
 impl ShardHost {
-    pub(crate) fn new(shard: &Rc<Shard>) -> Self {
+    /// A host whose commits are prompt.
+    pub fn new(shard: &Rc<Shard>) -> Self {
         Self(Rc::clone(shard), storage::Urgency::Prompt)
     }
 

@@ -1,10 +1,10 @@
 //! The stored state of the broker: sessions, retained messages and desired state.
 
-pub(crate) mod desired;
-pub(crate) mod host;
-pub(crate) mod owner;
-pub(crate) mod retained;
-pub(crate) mod sessions;
+pub mod desired;
+pub mod host;
+pub mod owner;
+pub mod retained;
+pub mod sessions;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,17 +17,20 @@ use self::retained::RetainedIndex;
 use self::sessions::{SessionEvents, Sessions};
 
 /// What this folder keeps on one shard.
-pub(crate) struct StoredState {
-    pub(crate) sessions: Sessions,
-    pub(crate) retained: RetainedIndex,
+pub struct StoredState {
+    /// The sessions that this shard owns.
+    pub sessions: Sessions,
+    /// Its part in keeping the retained messages.
+    pub retained: RetainedIndex,
     desired: DesiredIndex,
     /// Copies the messages that are retained or wait for their intent.
-    pub(crate) packer: RefCell<Packer>,
+    pub packer: RefCell<Packer>,
     session_events: &'static dyn SessionEvents,
 }
 
 impl StoredState {
-    pub(crate) fn new(shard: &Shard, session_events: &'static dyn SessionEvents) -> Self {
+    /// The state of a shard that starts.
+    pub fn new(shard: &Shard, session_events: &'static dyn SessionEvents) -> Self {
         Self {
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
@@ -37,7 +40,9 @@ impl StoredState {
         }
     }
 
-    pub(crate) fn of(shard: &Shard) -> &Rc<Self> {
+    /// The state of this shard.
+    #[inline]
+    pub fn of(shard: &Shard) -> &Rc<Self> {
         shard.service_state()
     }
 }

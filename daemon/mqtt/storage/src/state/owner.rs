@@ -11,9 +11,11 @@ pub fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
 
 /// A connection, wherever it lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Holder {
-    pub(crate) shard: ShardId,
-    pub(crate) connection: ConnectionId,
+pub struct Holder {
+    /// The shard of the connection.
+    pub shard: ShardId,
+    /// Its id on that shard.
+    pub connection: ConnectionId,
     /// A hash of its user, if it has logged in.
-    pub(crate) user: Option<u64>,
+    pub user: Option<u64>,
 }

@@ -47,10 +47,11 @@ type Pair = (SessionKey, Option<Vec<u8>>);
 
 /// The sessions of one owner shard.
 #[derive(Default)]
-pub(crate) struct Sessions {
-    pub(crate) store: RefCell<SessionStore>,
+pub struct Sessions {
+    /// The sessions in memory.
+    pub store: RefCell<SessionStore>,
     /// On the partition's shard, while that leads it.
-    pub(crate) log: RefCell<Option<Rc<StateLog>>>,
+    pub log: RefCell<Option<Rc<StateLog>>>,
     is_loaded: Cell<bool>,
     /// The only replica is corrupt, so no client gets a persistent session.
     is_corrupt: Cell<bool>,
@@ -58,7 +59,7 @@ pub(crate) struct Sessions {
 }
 
 /// The modules that have records in `__mqtt_sessions`, or depend on the sessions.
-pub(crate) trait SessionEvents {
+pub trait SessionEvents {
     /// Takes a record that was loaded or committed; `None` is a tombstone.
     fn load(
         &self,
@@ -94,17 +95,17 @@ fn sessions(shard: &Shard) -> &Sessions {
 }
 
 /// Where the sessions are stored; `None` before the first one.
-pub(crate) fn place(shard: &Shard) -> Option<Location> {
+pub fn place(shard: &Shard) -> Option<Location> {
     Location::find(shard, shard.catalog().topic(MQTT_SESSIONS_TOPIC)?, 0)
 }
 
 /// Whether a session was ever stored.
-pub(crate) fn exist(shard: &Shard) -> bool {
+pub fn exist(shard: &Shard) -> bool {
     place(shard).is_some()
 }
 
 /// The user to whom a stored session belongs, on its owner. The topic must [`exist`].
-pub(crate) async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String> {
+pub async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String> {
     let Sessions { store, loaded, .. } = sessions(shard);
     loaded.taken().await;
     let store = store.borrow();
@@ -115,7 +116,7 @@ pub(crate) async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String
 
 /// Sends the records of `__mqtt_sessions` to their owners, on the partition's shard. False if the
 /// leadership ends first.
-pub(crate) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
+pub async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
     sessions(&shard).log.replace(Some(Rc::clone(&log)));
     let mut by_owner: BTreeMap<ShardId, Vec<Pair>> = BTreeMap::new();
     let send = |by_owner: BTreeMap<ShardId, Vec<Pair>>| {
@@ -170,7 +171,7 @@ pub(crate) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
 }
 
 /// Resolves to whether this node was still the home at the call, as a majority has confirmed.
-pub(crate) fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
+pub fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
     let (is_clustered, term) = (shard.is_clustered(), role::term(shard));
     let confirmed = place(shard).filter(|_| is_clustered).map(|place| {
         shard.call_async(place.shard, move |there| async move {
@@ -191,7 +192,7 @@ pub(crate) fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
 }
 
 /// Forgets the sessions of this shard, and leaves what is stored of them.
-pub(crate) fn unload(shard: &Rc<Shard>) {
+pub fn unload(shard: &Rc<Shard>) {
     sessions(shard).is_loaded.set(false);
     sessions(shard).store.take();
     events(shard).handle_unloaded(shard);
@@ -222,7 +223,7 @@ fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
 }
 
 /// Whether this shard has all its stored sessions and groups.
-pub(crate) fn is_loaded(shard: &Shard) -> bool {
+pub fn is_loaded(shard: &Shard) -> bool {
     sessions(shard).is_loaded.get()
 }
 
@@ -241,7 +242,7 @@ pub fn is_corrupt(shard: &Shard) -> bool {
 /// Opens the session of a client, on its owner shard.
 ///
 /// Errors: there are too many sessions, or a log cannot be read or written.
-pub(crate) async fn open(
+pub async fn open(
     shard: &Rc<Shard>,
     (client_id, user): (&Arc<str>, Option<&str>),
     clean_start: bool,
@@ -288,7 +289,7 @@ pub(crate) async fn open(
 
 /// Changes a client's state on its owner shard, in the order of the calls. Resolves to whether the
 /// change is committed.
-pub(crate) fn change(
+pub fn change(
     shard: &Rc<Shard>,
     client_id: Arc<str>,
     make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
@@ -297,7 +298,7 @@ pub(crate) fn change(
 }
 
 /// As [`change`], for one that may wait for other appends on flash.
-pub(crate) fn change_with(
+pub fn change_with(
     shard: &Rc<Shard>,
     client_id: Arc<str>,
     urgency: Urgency,
@@ -316,7 +317,7 @@ pub(crate) fn change_with(
 }
 
 /// Gives the owner the intents of a connection that has ended. A later home loads them instead.
-pub(crate) fn return_intents(shard: &Rc<Shard>, client_id: &Arc<str>, intents: Intents) {
+pub fn return_intents(shard: &Rc<Shard>, client_id: &Arc<str>, intents: Intents) {
     if !intents.is_changed() {
         return;
     }
@@ -332,7 +333,7 @@ pub(crate) fn return_intents(shard: &Rc<Shard>, client_id: &Arc<str>, intents: I
 }
 
 /// Appends the records of a change at once; the future does the rest.
-pub(crate) fn commit(
+pub fn commit(
     shard: &Rc<Shard>,
     change: Change,
     urgency: Urgency,
@@ -359,7 +360,7 @@ pub(crate) fn commit(
 
 /// As [`commit`], but succeeds early if the disk stalls. A change that frees QoS 2 identifiers
 /// always waits: after a crash, their next messages would count as duplicates.
-pub(crate) fn commit_unless_stalled(
+pub fn commit_unless_stalled(
     shard: &Rc<Shard>,
     change: Change,
     urgency: Urgency,
@@ -383,7 +384,7 @@ pub(crate) fn commit_unless_stalled(
 }
 
 /// Deletes the sessions that have expired.
-pub(crate) async fn expire(shard: &Rc<Shard>) {
+pub async fn expire(shard: &Rc<Shard>) {
     let changes = sessions(shard)
         .store
         .borrow_mut()
@@ -400,7 +401,7 @@ pub(crate) async fn expire(shard: &Rc<Shard>) {
 
 /// Appends to `__mqtt_sessions` at once; resolves at the commit, or without records when this node
 /// is confirmed as the home.
-pub(crate) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), ErrorCode>> {
+pub fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), ErrorCode>> {
     write_with(shard, pairs, Urgency::Prompt)
 }
 
@@ -448,7 +449,7 @@ pub fn write_with(
 }
 
 /// Stores further gaps of a session that this shard owns. After a failure, they are read again.
-pub(crate) fn save_gaps(shard: &Rc<Shard>, client_id: &str, gaps: Vec<Gap>) {
+pub fn save_gaps(shard: &Rc<Shard>, client_id: &str, gaps: Vec<Gap>) {
     if !role::is_loaded(shard) {
         return;
     }

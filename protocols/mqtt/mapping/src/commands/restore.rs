@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::session::PartitionName;
+use crate::partition::PartitionName;
 
 /// The space of the entries.
 pub const SPACE: &str = "mqtt.commands";
@@ -185,12 +185,14 @@ impl Entry {
     /// # Panics
     /// Never: it encodes into memory.
     #[must_use]
+    #[expect(
+        clippy::expect_used,
+        reason = "postcard writes an entry without failing"
+    )]
     pub fn changed(value: Option<&[u8]>, change: impl FnOnce(&mut Self)) -> Vec<u8> {
         let mut entry = Self::decode(value);
         change(&mut entry);
-        let bytes = postcard::to_extend(&entry, vec![VERSION]).unwrap_or_default();
-        assert!(!bytes.is_empty(), "encoding into memory does not fail");
-        bytes
+        postcard::to_extend(&entry, vec![VERSION]).expect("a vector takes everything")
     }
 
     /// The commands at these rising offsets of the centre will be appended from `local_end` on.

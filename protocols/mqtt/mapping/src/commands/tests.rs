@@ -4,14 +4,14 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchView, DecompressLimits, RecordHeader,
 };
 use kafka_lite::wall_clock::ExpiryClock;
+use mqtt_wire::message::Qos;
 
 use super::published::PublishedTopics;
 use super::restore::{Entry, Lineage, Start};
 use crate::history::{History, Rules, TopicEnds};
 use crate::mapping::{Mapping, Outgoing};
-use crate::message::Qos;
+use crate::partition::PartitionName;
 use crate::record::{Expired, StoredMessage};
-use crate::session::PartitionName;
 
 const SENT_MS: i64 = 1_795_000_000_000;
 const PARTITION: PartitionName = PartitionName {

@@ -7,7 +7,7 @@ use kafka_lite::order::CollectByInsert;
 
 use super::{Basis, History, Rules, Span};
 use crate::mapping::CATCH_ALL_TOPIC;
-use crate::session::PartitionName;
+use crate::partition::PartitionName;
 
 /// A topic at the moment of a change.
 #[derive(Clone, Debug)]

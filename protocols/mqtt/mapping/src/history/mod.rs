@@ -21,6 +21,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use kafka_lite::catalog::TopicId;
+use mqtt_wire::filter::overlap;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::TopicEnds;
@@ -28,9 +29,8 @@ use self::order::Cut;
 pub use self::order::Order;
 pub use self::reading::{Decoder, UnnamedRecord, is_dead_letter};
 pub use self::stored::SPACE;
-use crate::filter::overlap;
 use crate::mapping::{CATCH_ALL_TOPIC, Mapping, Outgoing, OutgoingRule, TopicSource};
-use crate::session::PartitionName;
+use crate::partition::PartitionName;
 
 /// Stands for every MQTT topic, including those with `$` that `#` does not match.
 const ANY_TOPIC: &str = "";

@@ -3,7 +3,7 @@
 //! A span waits only for spans that were closed earlier, so the oldest unread one never waits.
 
 use super::{History, span_at};
-use crate::session::PartitionName;
+use crate::partition::PartitionName;
 
 /// The end of a span in a partition in which it has records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,15 +9,15 @@ use std::borrow::Cow;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{BatchHeader, Record};
+use mqtt_wire::filter::{is_topic_name, matches};
 
 use super::{ANY_TOPIC, Basis, History, Span, span_at};
 use crate::commands::expiry::shorter;
 use crate::commands::inherited::is_inherited;
 use crate::commands::published::PublishedTopics;
-use crate::filter::{is_topic_name, matches};
 use crate::mapping::{Mapping, OutgoingRule, TopicSource};
+use crate::partition::PartitionName;
 use crate::record::{CLIENT, Provenance, RETAIN, StoredMessage, TOPIC};
-use crate::session::PartitionName;
 
 /// Reads the records of one partition.
 #[derive(Debug)]

@@ -184,9 +184,12 @@ impl History {
     }
 }
 
+#[expect(
+    clippy::expect_used,
+    reason = "postcard writes these types without failing"
+)]
 fn encode_value(entries: &mut Entries, name: &str, value: &impl Serialize) {
-    let bytes = postcard::to_extend(value, vec![VERSION]).unwrap_or_default();
-    assert!(!bytes.is_empty(), "encoding into memory does not fail");
+    let bytes = postcard::to_extend(value, vec![VERSION]).expect("a vector takes everything");
     for (number, part) in bytes.chunks(PART_BYTES).enumerate() {
         entries.insert(format!("{name}.{number:02x}"), part.to_vec());
     }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use mqtt_wire::filter::matches;
+use mqtt_wire::testing::{Random, offset, random_filter, random_topic};
+
 use super::{History, Order, Rules, TopicEnds};
-use crate::filter::matches;
 use crate::mapping::{Mapping, Outgoing, Publisher};
-use crate::session::PartitionName;
-use crate::simulation::{Random, offset, random_filter, random_topic};
+use crate::partition::PartitionName;
 
 const TOPICS: [&str; 4] = ["mqtt", "t1", "t2", "t3"];
 

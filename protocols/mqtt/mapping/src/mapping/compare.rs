@@ -1,7 +1,8 @@
 //! Which messages two lists of rules route differently.
 
+use mqtt_wire::filter::{diverge, overlap};
+
 use super::{CATCH_ALL_TOPIC, Mapping, Publisher, Rule};
-use crate::filter::{diverge, overlap};
 
 /// Fills the wildcards of an example. It is valid in a Kafka topic, and no real filter has it.
 const ANY_LEVEL: &str = "-any-level-";
@@ -253,8 +254,9 @@ pub fn matches_pattern(pattern: &str, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::testing::{Random, random_filter, random_topic};
+
     use super::{Mapping, Publisher};
-    use crate::simulation::{Random, random_filter, random_topic};
 
     #[test]
     fn only_rules_that_take_messages_from_the_topic_are_reported() {

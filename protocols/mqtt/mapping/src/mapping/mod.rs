@@ -15,10 +15,11 @@ mod outgoing;
 mod rule;
 mod template;
 
-use crate::filter::{covers, overlap};
+use mqtt_wire::filter::{covers, overlap};
+use mqtt_wire::message::Message;
+use mqtt_wire::view::MessageView;
+
 use crate::limits::RULES_MAX;
-use crate::message::Message;
-use crate::view::MessageView;
 
 pub use self::compare::{Diversion, matches_pattern};
 pub use self::outgoing::{Outgoing, OutgoingRule, TopicSource};
@@ -270,10 +271,11 @@ impl Mapping {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::filter::matches;
+    use mqtt_wire::message::{Message, MessageProperties};
+    use mqtt_wire::testing::{Random, random_filter, random_topic};
+
     use super::{Mapping, Publisher, RuleError};
-    use crate::filter::matches;
-    use crate::message::{Message, MessageProperties};
-    use crate::simulation::{Random, random_filter, random_topic};
 
     const C1: Publisher<'_> = Publisher {
         client_id: "c1",

@@ -9,13 +9,13 @@
 
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use kafka_lite::record_batch::Record;
+use mqtt_wire::filter::{is_disallowed, is_topic_name, overlap};
+use mqtt_wire::message::Qos;
 use serde::{Deserialize, Serialize};
 
 use super::{RuleError, matches_pattern};
 use crate::commands::expiry::parse_seconds;
-use crate::filter::{is_disallowed, is_topic_name, overlap};
 use crate::limits::RULES_MAX;
-use crate::message::Qos;
 use crate::record::StoredMessage;
 
 /// All rules of the way back.
@@ -354,8 +354,9 @@ fn read_parts(template: &str) -> Result<Vec<Part>, String> {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::message::Qos;
+
     use super::Outgoing;
-    use crate::message::Qos;
     use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 
     const RULES: &str = "commands -> cmd/{key}; alerts.* -> alert/{topic} qos=0";

@@ -1,12 +1,12 @@
 //! One rule of the mapping.
 
 use kafka_lite::catalog::{check_topic_name, is_internal};
+use mqtt_wire::filter::{captures, diverge, is_topic_filter, overlap};
 use thiserror::Error;
 
 use super::compare::{intersection, matches_pattern};
 use super::template::{Filling, Template, foreign_placeholder};
 use super::{CATCH_ALL_TOPIC, Publisher, Target};
-use crate::filter::{captures, diverge, is_topic_filter, overlap};
 use crate::limits::{RULE_HEADERS_MAX, RULES_MAX};
 use crate::record::RESERVED;
 

@@ -51,11 +51,12 @@ pub fn may_fall_back(shard: &Rc<Shard>, topic: &str) -> bool {
 }
 
 /// What [`History::bypassed`] is with the settings in force, which followed `previous`.
-pub(crate) fn remaining(shard: &Shard, old: &History, previous: &Config) -> Vec<Bypassed> {
+pub fn remaining(shard: &Shard, old: &History, previous: &Config) -> Vec<Bypassed> {
     examine(shard, old, [previous, &shard.settings()]).1
 }
 
-pub(crate) fn log(shard: &Rc<Shard>) {
+/// Logs a warning for each of the [`bypasses`].
+pub fn log(shard: &Rc<Shard>) {
     for sentence in bypasses(shard, &shard.settings()) {
         warn!("{sentence}; {}", health::mqtt::BYPASS_ADVICE);
     }

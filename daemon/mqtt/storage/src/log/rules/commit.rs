@@ -9,7 +9,7 @@ use node::controller;
 use node::shard::Shard;
 
 /// Stores what `edit` makes of the history, if it returns true and `old` is still the stored one.
-pub(crate) async fn commit(
+pub async fn commit(
     shard: &Rc<Shard>,
     old: &Arc<History>,
     edit: impl Fn(&mut History, &CatalogSnapshot) -> bool + Send + 'static,

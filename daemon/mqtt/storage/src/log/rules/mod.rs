@@ -7,9 +7,9 @@
 //! 1. A message is counted as [`Appending`] from the choice of its partition to its outcome.
 //! 2. During a change no partition is chosen, and no record is decoded for delivery.
 
-pub(crate) mod bypass;
-pub(crate) mod commit;
-pub(crate) mod order;
+pub mod bypass;
+pub mod commit;
+pub mod order;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -42,7 +42,7 @@ static PUBLISHED: OnceLock<PublishedTopics> = OnceLock::new();
 
 /// One shard's part.
 #[derive(Default)]
-pub(crate) struct RuleState {
+pub struct RuleState {
     history: RefCell<Arc<History>>,
     /// The catalog's version that `history` and `is_due` show; `None` after new settings.
     version: Cell<Option<u64>>,
@@ -52,25 +52,28 @@ pub(crate) struct RuleState {
     /// Settings with other rules are about to be applied.
     is_prepared: Cell<bool>,
     /// The home is taking the end offsets.
-    pub(crate) is_held: Cell<bool>,
+    pub is_held: Cell<bool>,
     /// Why the change has failed. The old rules serve until a retry succeeds.
-    pub(crate) postponed: RefCell<Option<String>>,
+    pub postponed: RefCell<Option<String>>,
     /// Why the stored history is not used.
-    pub(crate) unreadable: RefCell<Option<String>>,
+    pub unreadable: RefCell<Option<String>>,
     /// As found at the last reload, when the previous transforms were still known.
     bypassed: RefCell<Vec<Bypassed>>,
-    pub(crate) appends: Rc<UnderWay>,
+    /// The appends in flight, for which a change of rules waits.
+    pub appends: Rc<UnderWay>,
     /// Partitions whose end was just compared with their last cut.
     checked: RefCell<BTreeSet<PartitionName>>,
     /// The catalog, the settings, the home or the pause has changed.
-    pub(crate) changed: Notify,
+    pub changed: Notify,
 }
 
 /// A change of rules waits until this is dropped.
 pub struct Appending(Rc<UnderWay>);
 
 impl Appending {
-    pub(crate) fn new(shard: &Shard) -> Self {
+    /// Counts an append.
+    #[inline]
+    pub fn new(shard: &Shard) -> Self {
         let appends = Rc::clone(&state(shard).appends);
         appends.begin();
         Self(appends)
@@ -78,16 +81,20 @@ impl Appending {
 }
 
 impl Drop for Appending {
+    #[inline]
     fn drop(&mut self) {
         self.0.end();
     }
 }
 
-pub(crate) fn state(shard: &Shard) -> &RuleState {
+/// The rules of this shard.
+#[inline]
+pub fn state(shard: &Shard) -> &RuleState {
     &LogState::of(shard).rules
 }
 
-pub(crate) fn wanted(settings: &Config) -> Rules {
+/// The rules that the settings ask for.
+pub fn wanted(settings: &Config) -> Rules {
     Rules {
         incoming: settings.mqtt_rules.clone(),
         outgoing: settings.mqtt_publish_rules.clone(),
@@ -130,12 +137,14 @@ fn refreshed(shard: &Shard) -> &RuleState {
     state
 }
 
-pub(crate) fn is_due(shard: &Shard) -> bool {
+/// Whether this node has to commit a change of rules.
+pub fn is_due(shard: &Shard) -> bool {
     refreshed(shard).is_due.get() && role::is_here(shard)
 }
 
 /// Whether the rules are being changed.
-pub(crate) fn is_changing(shard: &Shard) -> bool {
+#[inline]
+pub fn is_changing(shard: &Shard) -> bool {
     let state = state(shard);
     state.is_held.get()
         || state.is_prepared.get()
@@ -171,11 +180,7 @@ pub async fn enter(shard: &Rc<Shard>) -> Appending {
 
 /// Where a message goes. `None` if a postponed change would give it to a transform on ingest, which
 /// may already have left its old topic.
-pub(crate) fn target(
-    shard: &Rc<Shard>,
-    message: &Message,
-    publisher: Publisher<'_>,
-) -> Option<Target> {
+pub fn target(shard: &Rc<Shard>, message: &Message, publisher: Publisher<'_>) -> Option<Target> {
     let mut target = Target::default();
     fill_target(
         shard,
@@ -188,7 +193,7 @@ pub(crate) fn target(
 }
 
 /// As [`target`], in the memory of an earlier one.
-pub(crate) fn fill_target(
+pub fn fill_target(
     shard: &Rc<Shard>,
     target: &mut Target,
     topic: &str,
@@ -214,7 +219,7 @@ pub(crate) fn fill_target(
 }
 
 /// How a producer's records may reach subscribers, by the rules in force or the wanted ones.
-pub(crate) fn subscribed_topic<'a>(shard: &Shard, name: &'a str) -> Option<SubscribedTopic<'a>> {
+pub fn subscribed_topic<'a>(shard: &Shard, name: &'a str) -> Option<SubscribedTopic<'a>> {
     let (history, settings, catalog) = (history(shard), shard.settings(), shard.catalog());
     let incoming = [&history.rules().incoming, &settings.mqtt_rules];
     let outgoing = [&history.rules().outgoing, &settings.mqtt_publish_rules];
@@ -228,7 +233,7 @@ pub(crate) fn subscribed_topic<'a>(shard: &Shard, name: &'a str) -> Option<Subsc
 }
 
 /// Returns the first rules in force.
-pub(crate) fn start(shard: &Shard) -> Arc<History> {
+pub fn start(shard: &Shard) -> Arc<History> {
     state(shard).version.set(None);
     let first = history(shard);
     state(shard).is_started.set(true);
@@ -236,7 +241,7 @@ pub(crate) fn start(shard: &Shard) -> Arc<History> {
 }
 
 /// Lets messages that the old rules have routed pass the old transforms.
-pub(crate) fn prepare(shard: &Rc<Shard>, next: &Config) -> Option<Loading> {
+pub fn prepare(shard: &Rc<Shard>, next: &Config) -> Option<Loading> {
     let (state, settings) = (state(shard), shard.settings());
     if settings.mqtt_rules == next.mqtt_rules || settings.transforms == next.transforms {
         return None;
@@ -249,7 +254,8 @@ pub(crate) fn prepare(shard: &Rc<Shard>, next: &Config) -> Option<Loading> {
 }
 
 impl RuleState {
-    pub(crate) fn handle_settings_changed(&self, shard: &Shard, previous: &Config) {
+    /// The settings were reloaded.
+    pub fn handle_settings_changed(&self, shard: &Shard, previous: &Config) {
         if shard.id() == 0 && self.is_started.get() {
             let old = Arc::clone(&self.history.borrow());
             self.bypassed
@@ -262,7 +268,7 @@ impl RuleState {
 }
 
 /// The facts for `sluice status`.
-pub(crate) fn report_health(shard: &Rc<Shard>, facts: &mut health::mqtt::Intake) {
+pub fn report_health(shard: &Rc<Shard>, facts: &mut health::mqtt::Intake) {
     let state = state(shard);
     if shard.id() == 0 && state.is_started.get() {
         facts.postponed_rules = state.postponed.borrow().clone();

@@ -22,17 +22,18 @@ use crate::base::partitions::{locate, name_of};
 use crate::log::fetch::start_offset;
 
 /// A partition that a subscriber is to read.
-pub(crate) struct Opening {
-    pub(crate) place: Location,
+pub struct Opening {
+    /// The partition.
+    pub place: Location,
     /// `None` is its end.
-    pub(crate) start: Option<i64>,
+    pub start: Option<i64>,
     /// It matters only for the messages of earlier rules.
-    pub(crate) is_retired: bool,
+    pub is_retired: bool,
 }
 
 /// The partitions of a topic for a subscriber that had all the cursors it needed at the catalog's
 /// version `since`. For new subscriptions that is `u64::MAX`.
-pub(crate) fn openings(
+pub fn openings(
     shard: &Shard,
     topic: &Topic,
     (filters, since): (&[&str], u64),
@@ -61,7 +62,7 @@ pub(crate) fn openings(
 
 /// The partitions of a topic that a subscriber has gained since `previous`, each with its start.
 /// `since` is as for [`openings`].
-pub(crate) fn gained(
+pub fn gained(
     shard: &Shard,
     (previous, topic): (&History, &Topic),
     (filters, since): (&[&str], u64),
@@ -93,7 +94,7 @@ fn places(shard: &Shard, topic: &Topic) -> impl Iterator<Item = Location> {
 
 /// Keeps one subscriber's partitions from overtaking older messages of the same MQTT topics.
 #[derive(Default)]
-pub(crate) struct Gate {
+pub struct Gate {
     order: Cell<Order>,
     /// The partitions that others wait for.
     awaited: RefCell<BTreeSet<PartitionName>>,
@@ -102,24 +103,24 @@ pub(crate) struct Gate {
 
 impl Gate {
     /// The subscriber reads a further partition.
-    pub(crate) fn forget_passed(&self) {
+    pub fn forget_passed(&self) {
         self.order.take();
     }
 
     /// The cursor of a partition has moved.
-    pub(crate) fn handle_moved(&self, name: PartitionName) {
+    pub fn handle_moved(&self, name: PartitionName) {
         if self.awaited.borrow_mut().remove(&name) {
             self.wake();
         }
     }
 
     /// Partitions that were waited for may not be read after all.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         self.moved.notify();
     }
 
     /// The part of `pending` that may be sent now, or the partition that comes first.
-    pub(crate) fn admit(
+    pub fn admit(
         &self,
         shard: &Shard,
         (name, mut pending): (PartitionName, Pending),
@@ -138,7 +139,7 @@ impl Gate {
 
     /// Waits for the partition `first`, but at most for `pause`: a cursor also passes records that
     /// match nothing, and nobody is notified of that.
-    pub(crate) async fn wait(&self, shard: &Rc<Shard>, first: PartitionName, pause: Duration) {
+    pub async fn wait(&self, shard: &Rc<Shard>, first: PartitionName, pause: Duration) {
         self.awaited.borrow_mut().insert(first);
         let moved = self.moved.after(self.moved.seen());
         if task::timeout(pause, moved).await.is_err() {

@@ -27,9 +27,9 @@ use crate::log::rules;
 use crate::state::retained::LoadedPage;
 
 /// The moment at which a subscriber could not get all its values.
-pub(crate) struct Withheld {
+pub struct Withheld {
     /// See [`generation`].
-    pub(crate) generation: u64,
+    pub generation: u64,
     /// It gets the records from these offsets on from the log.
     ends: BTreeMap<PartitionName, i64>,
 }
@@ -55,7 +55,7 @@ fn topics(shard: &Shard) -> Vec<Arc<Topic>> {
 }
 
 /// Those of them that may have values for a filter.
-pub(crate) fn sources(shard: &Shard, filter: &str) -> Vec<Arc<Topic>> {
+pub fn sources(shard: &Shard, filter: &str) -> Vec<Arc<Topic>> {
     let mut topics = topics(shard);
     topics.retain(|topic| {
         rules::history(shard)
@@ -83,12 +83,12 @@ fn may_be_outdated(shard: &Shard, topic: &Topic, partition: i32) -> bool {
 }
 
 /// It rises when withheld values have become available.
-pub(crate) async fn generation(shard: &Rc<Shard>) -> u64 {
+pub async fn generation(shard: &Rc<Shard>) -> u64 {
     query(shard, |index| index.generation.get()).await
 }
 
 /// The messages of a partition that no later value has replaced; `None` while that is not known.
-pub(crate) async fn latest(
+pub async fn latest(
     shard: &Rc<Shard>,
     name: PartitionName,
     mut messages: Vec<Read>,
@@ -111,7 +111,7 @@ pub(crate) async fn latest(
 
 /// Adds up to `count` desired values to a page of clients' retained messages that begins at `from`.
 /// With `earlier`, it adds only those that existed then. The result says whether some are withheld.
-pub(crate) async fn complete_page(
+pub async fn complete_page(
     shard: &Rc<Shard>,
     filter: &Arc<str>,
     from: &Arc<str>,
@@ -210,7 +210,7 @@ async fn read(shard: &Rc<Shard>, topic: &str, value: DesiredValue) -> Option<Arc
 }
 
 /// Reports the topics that are not compacted or are withheld, as far as this shard has them.
-pub(crate) fn report_health(shard: &Shard, facts: &mut health::tables::Tables) {
+pub fn report_health(shard: &Shard, facts: &mut health::tables::Tables) {
     let topics = topics(shard);
     if topics.is_empty() {
         return;

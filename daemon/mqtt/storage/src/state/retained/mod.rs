@@ -35,15 +35,15 @@ use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 
-pub(crate) use self::pages::{LoadedPage, load_page};
+pub use self::pages::{LoadedPage, load_page};
 pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
-pub(crate) use self::publisher::{
+pub use self::publisher::{
     accept, accept_checked, confirm_reports, poll_result, start_retaining, write_accepted,
 };
-pub(crate) use self::reader::{StateAtCut, current, open_cut};
+pub use self::reader::{StateAtCut, current, open_cut};
 pub use self::reader::{list_retained, read};
 use self::writer::Report;
-pub(crate) use self::writer::write_before_stop;
+pub use self::writer::write_before_stop;
 use crate::base::limits::{
     MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP,
 };
@@ -54,7 +54,7 @@ use crate::log::leader_reads;
 use crate::state::StoredState;
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
-pub(crate) struct RetainedIndex {
+pub struct RetainedIndex {
     core: RefCell<Retained>,
     /// Of the owner's index, once this shard knows that it is loaded.
     tickets: OnceCell<Arc<Tickets>>,
@@ -102,12 +102,12 @@ impl RetainedIndex {
     }
 
     /// Number of retained messages.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.core().count()
     }
 
     /// Memory of the index and its limit, in bytes.
-    pub(crate) fn usage(&self) -> Option<(usize, usize)> {
+    pub fn usage(&self) -> Option<(usize, usize)> {
         let core = self.core();
         let usage = (core.index_bytes(), core.limits().index_bytes);
         self.is_loaded.get().then_some(usage)
@@ -119,7 +119,8 @@ impl RetainedIndex {
 }
 
 impl Admission {
-    pub(crate) fn into_admitted(self) -> Option<Admitted> {
+    /// `None` unless the message is to be retained.
+    pub fn into_admitted(self) -> Option<Admitted> {
         match self {
             Self::Admitted(admitted) => Some(admitted),
             Self::Unneeded | Self::Full | Self::Refused => None,
@@ -128,13 +129,13 @@ impl Admission {
 }
 
 /// Returns when [`flush`] or [`poll_result`] may have something to do.
-pub(crate) async fn wait_for_work(shard: &Rc<Shard>) {
+pub async fn wait_for_work(shard: &Rc<Shard>) {
     let time_left = publisher::time_left(shard);
     index(shard).has_work.wait_at_most(time_left).await;
 }
 
 /// Sends the reports that are due, and appends the queued writes now.
-pub(crate) fn flush(shard: &Rc<Shard>) {
+pub fn flush(shard: &Rc<Shard>) {
     if publisher::time_left(shard).is_some_and(|left| left.is_zero()) {
         publisher::send_reports(shard);
     }
@@ -165,7 +166,7 @@ fn place(shard: &Shard) -> Option<Location> {
 
 /// Builds the index of a single node, on the partition's shard. If the log is corrupt the index
 /// stays empty: any of the messages that could be read may have been replaced.
-pub(crate) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) {
+pub async fn load(shard: Rc<Shard>, log: Rc<StateLog>) {
     index(&shard).log.set(Some(Rc::clone(&log)));
     let loaded = log.load(OnCorruption::Skip(CORRUPT_STATE), |record| {
         apply(&shard, record);
@@ -178,7 +179,7 @@ pub(crate) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) {
 }
 
 /// Builds the index of a new home, after the last write of earlier ones; false if that failed.
-pub(crate) async fn load_as_home(shard: Rc<Shard>, term: u32) -> bool {
+pub async fn load_as_home(shard: Rc<Shard>, term: u32) -> bool {
     let Some(place) = place(&shard) else {
         return false;
     };
@@ -233,7 +234,7 @@ fn finish_loading(shard: &Shard) {
 }
 
 /// Empties the index, and leaves what is stored.
-pub(crate) fn unload(shard: &Shard) {
+pub fn unload(shard: &Shard) {
     let index = index(shard);
     index.core().clear();
     index.is_loaded.set(false);
@@ -241,7 +242,7 @@ pub(crate) fn unload(shard: &Shard) {
 }
 
 /// Admits a retained publish if that needs no waiting.
-pub(crate) fn try_admit(shard: &Rc<Shard>, message: &MessageView<'_>) -> Option<Admission> {
+pub fn try_admit(shard: &Rc<Shard>, message: &MessageView<'_>) -> Option<Admission> {
     let clears = message.payload.is_empty();
     let Some(place) = place(shard) else {
         return clears.then_some(Admission::Unneeded);
@@ -313,10 +314,7 @@ pub async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
 }
 
 /// As [`admit`]; `None` if a stalled disk keeps `__mqtt_retained` from being created.
-pub(crate) async fn admit_unless_stalled(
-    shard: &Rc<Shard>,
-    message: &Message,
-) -> Option<Admission> {
+pub async fn admit_unless_stalled(shard: &Rc<Shard>, message: &Message) -> Option<Admission> {
     if !exists(shard) {
         return stall::unless_stalled(shard, admit(shard, message)).await;
     }
@@ -324,7 +322,7 @@ pub(crate) async fn admit_unless_stalled(
 }
 
 /// Whether a message was ever retained.
-pub(crate) fn exists(shard: &Shard) -> bool {
+pub fn exists(shard: &Shard) -> bool {
     place(shard).is_some()
 }
 
@@ -373,7 +371,7 @@ pub(crate) async fn restore(
 }
 
 /// Frees the entries of expired messages, on any shard.
-pub(crate) async fn expire(shard: &Shard) {
+pub async fn expire(shard: &Shard) {
     let mut next = Some(String::new());
     while let Some(from) = next {
         shard.yield_if_due().await;

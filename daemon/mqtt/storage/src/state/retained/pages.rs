@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_lite::order::StableSort as _;
+use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::retained::{Located, Page, PageLimits, Snapshot};
 use node::append::Location;
 use node::limits::MQTT_FETCH_BYTES;
@@ -16,19 +17,21 @@ use runtime::memory_budget::Reservation;
 use super::{index, place, read, reader};
 use crate::base::limits::{
     MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_PAGE_BYTES,
-    MQTT_RETAINED_PER_STEP, MQTT_RETAINED_REMOTE_PAGES, MQTT_STREAMED_PAYLOAD_BYTES,
+    MQTT_RETAINED_PER_STEP, MQTT_RETAINED_REMOTE_PAGES,
 };
 use crate::log::messages::{self, Deliverable};
 
 /// A [`Page`] with the content of its messages.
-pub(crate) struct LoadedPage {
-    pub(crate) messages: Vec<Arc<Deliverable>>,
-    pub(crate) next: Option<Arc<str>>,
+pub struct LoadedPage {
+    /// The retained messages.
+    pub messages: Vec<Arc<Deliverable>>,
+    /// Where the next page continues; `None` after the last one.
+    pub next: Option<Arc<str>>,
     _permit: Reservation,
 }
 
 /// One step of a search: up to `count` missing messages of a filter, in the order of topics.
-pub(crate) async fn load_page(
+pub async fn load_page(
     shard: &Rc<Shard>,
     filter: Arc<str>,
     from: Arc<str>,
@@ -82,7 +85,7 @@ pub(crate) async fn load_page(
 /// Leaves streamed payloads, replaced values and failures to [`read`] on the subscriber's shard.
 async fn read_contents(shard: &Rc<Shard>, place: Location, page: &mut Page) {
     let mut unread = Vec::from_iter(page.messages.iter_mut().filter(|located| {
-        located.cached.is_none() && located.size_bytes <= MQTT_STREAMED_PAYLOAD_BYTES
+        located.cached.is_none() && located.size_bytes <= STREAMED_PAYLOAD_BYTES
     }));
     unread.stable_sort_by_key(|located| located.offset);
     let mut rest = unread.as_mut_slice();

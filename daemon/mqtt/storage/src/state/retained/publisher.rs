@@ -77,7 +77,7 @@ pub struct Admitted {
 pub struct Retaining {
     admitted: Admitted,
     /// In that partition, once it is committed.
-    pub(crate) offset: i64,
+    pub offset: i64,
 }
 
 fn publishes(shard: &Shard) -> &Publishes {
@@ -94,7 +94,8 @@ impl Admitted {
         }
     }
 
-    pub(crate) fn with_message(self, message: PackedMessage) -> Retaining {
+    /// Adds the message that was admitted.
+    pub fn with_message(self, message: PackedMessage) -> Retaining {
         if let Some(shard) = &self.shard {
             publishes(shard).messages.borrow_mut().insert(
                 self.ticket,
@@ -115,6 +116,7 @@ impl Admitted {
 
 impl Retaining {
     /// Names the publish.
+    #[inline]
     pub const fn ticket(&self) -> Ticket {
         self.admitted.ticket
     }
@@ -171,7 +173,7 @@ pub(super) fn send_reports(shard: &Rc<Shard>) {
 }
 
 /// Returns when the index has all reports that this shard has made so far.
-pub(crate) async fn confirm_reports(shard: &Rc<Shard>) {
+pub async fn confirm_reports(shard: &Rc<Shard>) {
     send_reports(shard);
     let owner = publishes(shard).owner.get();
     if owner != shard.id() && index(shard).tickets.get().is_some() {
@@ -180,7 +182,7 @@ pub(crate) async fn confirm_reports(shard: &Rc<Shard>) {
 }
 
 /// A publish has just joined a batch. It takes effect now, or else with its commit.
-pub(crate) fn accept(shard: &Rc<Shard>, ticket: Ticket, takes_effect: bool) {
+pub fn accept(shard: &Rc<Shard>, ticket: Ticket, takes_effect: bool) {
     let mut messages = publishes(shard).messages.borrow_mut();
     if let Some(publish) = messages.get_mut(&ticket).filter(|it| it.last_cut.is_none()) {
         let last_cut = *publish.last_cut.insert(notices::followed());
@@ -198,7 +200,7 @@ fn numbered(message: PackedMessage) -> AcceptedValue {
 }
 
 /// An accepted publish has passed its transform and schema, and takes effect in this form.
-pub(crate) fn accept_checked(shard: &Rc<Shard>, ticket: Ticket, stored: &StoredMessage) {
+pub fn accept_checked(shard: &Rc<Shard>, ticket: Ticket, stored: &StoredMessage) {
     let messages = publishes(shard).messages.borrow();
     if let Some(last_cut) = messages.get(&ticket).and_then(|publish| publish.last_cut) {
         report(
@@ -233,12 +235,7 @@ pub fn write_ahead<'a>(
 }
 
 /// The same for a message that had to pass a transform or a schema first, and is now `batch`.
-pub(crate) fn write_accepted(
-    shard: &Rc<Shard>,
-    partition: Location,
-    one: &Retaining,
-    batch: &Bytes,
-) {
+pub fn write_accepted(shard: &Rc<Shard>, partition: Location, one: &Retaining, batch: &Bytes) {
     let (mut messages, ticket) = (publishes(shard).messages.borrow_mut(), one.admitted.ticket);
     let publish = messages.get_mut(&ticket);
     let Some(publish) = publish.filter(|one| !one.is_written_ahead && may_write_ahead(shard))
@@ -276,7 +273,7 @@ fn report_ahead(shard: &Rc<Shard>, ticket: Ticket, publish: &mut Publish) {
 }
 
 /// Retains a committed message of a topic without a transform. [`poll_result`] gives the result.
-pub(crate) fn start_retaining(shard: &Rc<Shard>, partition: Location, message: Retaining) {
+pub fn start_retaining(shard: &Rc<Shard>, partition: Location, message: Retaining) {
     commit(shard, partition, message, None);
 }
 
@@ -370,7 +367,7 @@ pub(super) fn handle_results(
 }
 
 /// The next result of [`start_retaining`]. Those of [`retain`] are passed on meanwhile.
-pub(crate) fn poll_result(shard: &Shard) -> Option<(Ticket, Written)> {
+pub fn poll_result(shard: &Shard) -> Option<(Ticket, Written)> {
     let publishes = publishes(shard);
     loop {
         let (ticket, result) = publishes.results.borrow_mut().pop_front()?;

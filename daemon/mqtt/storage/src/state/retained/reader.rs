@@ -17,22 +17,24 @@ use crate::base::{notices, refusals, stall};
 use crate::log::messages::{self, Deliverable};
 
 /// This shard has learned of a cut whose subscriber wants the retained messages of these filters.
-pub(crate) fn open_cut(shard: &Shard, cut: CutId, filters: &Arc<FilterSet>) {
+pub fn open_cut(shard: &Shard, cut: CutId, filters: &Arc<FilterSet>) {
     if place(shard).is_some_and(|place| place.shard == shard.id()) {
         index(shard).core().open_cut(cut, Arc::clone(filters));
     }
 }
 
 /// The retained state at such a cut, which the index keeps until this is dropped.
-pub(crate) struct StateAtCut {
-    pub(crate) shard: Rc<Shard>,
-    pub(crate) cut: CutId,
+pub struct StateAtCut {
+    /// The subscriber's shard.
+    pub shard: Rc<Shard>,
+    /// The cut of its subscription.
+    pub cut: CutId,
 }
 
 impl StateAtCut {
     /// The snapshot, and for each filter whether it may match a message; `None` if nothing was ever
     /// retained. All shards must have confirmed their reports since the cut.
-    pub(crate) async fn take(self, filters: Vec<Arc<str>>) -> Option<(Snapshot, Vec<bool>)> {
+    pub async fn take(self, filters: Vec<Arc<str>>) -> Option<(Snapshot, Vec<bool>)> {
         let cut = self.cut;
         let taken = self
             .shard
@@ -90,7 +92,7 @@ pub(super) async fn page(
 }
 
 /// The retained message of a topic.
-pub(crate) async fn current(shard: &Rc<Shard>, topic: Arc<str>) -> Option<Located> {
+pub async fn current(shard: &Rc<Shard>, topic: Arc<str>) -> Option<Located> {
     ask(shard, move |core| core.get(&topic)).await
 }
 

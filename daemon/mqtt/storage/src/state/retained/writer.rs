@@ -181,7 +181,7 @@ async fn write_when_possible(shard: Rc<Shard>) {
 }
 
 /// Writes those values now, even into the reserve: the next start would serve outdated ones.
-pub(crate) fn write_before_stop(shard: &Rc<Shard>) {
+pub fn write_before_stop(shard: &Rc<Shard>) {
     let Some(place) = place(shard).filter(|_| index(shard).core().has_unstored()) else {
         return;
     };

@@ -188,7 +188,8 @@ impl Connection {
             will,
         };
         // The daemon warns and goes on. Here every connected client's will must survive the home.
-        if wills::replace(&*self.service, client).await.is_err() {
+        let service = &*self.service;
+        if wills::replace(service, service, client).await.is_err() {
             self.close();
         }
     }

@@ -178,7 +178,7 @@ impl Service {
             }
             Ok(will)
         };
-        let attempt = wills::attempt(&*self, unsettled, route).await;
+        let attempt = wills::attempt(&*self, &*self, unsettled, route).await;
         self.attempts.update(|count| count - 1);
         self.update_wills(|table| table.handle_attempt(&client_id, attempt, self.now_ms()));
     }
