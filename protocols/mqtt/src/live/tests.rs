@@ -3,6 +3,8 @@
 //! Each step is one event of a publisher's shard, a partition or the subscriber, chosen by a seed.
 //! Time stands still, so no timeout can hide that the two paths wait for each other.
 
+mod publisher;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
