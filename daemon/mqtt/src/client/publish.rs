@@ -1,14 +1,25 @@
-//! Publishes of one connection on their way into the log.
+//! Takes a client's PUBLISH from its connection to a batch of its partition.
 //!
-//! What it is        rights, routing and memory for each publish, which then goes to
-//!                   [`crate::intake::batcher`]. A publish whose topic has to be made, or whose
-//!                   memory is not there, waits, and everything behind it does.
-//! Invariants        1. messages of one connection to one partition keep their order.
-//!                   2. memory is reserved from the requests budget before a batch is built, and
-//!                      goes back when its outcome is known.
-//!                   3. a retained message is admitted before it is appended, so that one which
-//!                      cannot be retained is refused whole. If its client cannot hear of that, it
-//!                      is only not retained.
+//! [`super::connection`] makes one [`Intake`] for the packets of a read, and calls [`Intake::take`]
+//! with each message:
+//! 1. [`route`] checks the ACLs, and applies the mapping rules. They give the *target* (Kafka
+//!    topic, key and headers), which gives the *place* (partition and owner shard).
+//! 2. `store` reserves memory. A retained message also needs an *admission*: space in the index of
+//!    retained messages.
+//! 3. The message joins a batch in [`crate::intake::batcher`], which reports the commit. With QoS 2
+//!    in a persistent session, it goes to [`exact`] first, which commits an intent.
+//!
+//! A *token* identifies a publish that needs an acknowledgement, so QoS 0 has none. If a step has
+//! to wait, for example for a new topic, `take` returns [`Taken::MustWait`] and the connection
+//! repeats the call later. While the disk *stalls* (it is full, or a flush takes too long), such a
+//! message is postponed instead, or with QoS 0 delivered without being stored.
+//!
+//! Invariants:
+//! 1. Messages of one connection to one partition keep their order.
+//! 2. Memory is reserved from the requests budget before a batch is built, and is released when its
+//!    outcome is known.
+//! 3. A retained message is admitted before it is appended, so that one which cannot be retained is
+//!    refused whole. If its client cannot be informed of that, it is stored but not retained.
 
 use std::rc::Rc;
 use std::sync::Arc;

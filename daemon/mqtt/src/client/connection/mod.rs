@@ -1,10 +1,24 @@
-//! One MQTT connection on its shard.
+//! One MQTT connection: it feeds the client's bytes to the protocol's state machine, and performs
+//! the actions that this asks for.
 //!
-//! What it is        the glue around `mqtt::connection::Connection`: bytes go in, its orders are
-//!                   carried out, its bytes go out.
-//! Invariants        1. orders are carried out in their order; one that must wait (for a topic, for
-//!                      memory) holds up all that come behind it, and the frames too.
-//!                   2. no borrow of the core lives while another room is called.
+//! The state machine is [`Connection`], here called the *core*. It does no I/O, and asks for each
+//! action with an [`Output`] (an *order* in the comments below): open a session, store a message,
+//! subscribe, close. A *frame* is the bytes of one packet.
+//!
+//! The task in [`super::reader`] calls [`MqttConnection::handle_bytes`] after each read. Then:
+//! 1. `take_frames` gives the core one complete frame at a time. The rest stays in `pending`.
+//! 2. A PUBLISH goes to [`super::publish`]. `carry_out` passes other outputs to their modules.
+//! 3. An output that has to wait, for example for memory or a new topic, is stored in `held`, and
+//!    no further frame is taken. [`MqttConnection::go_on`] continues when the wait has ended.
+//! 4. [`MqttConnection::flush`] writes the core's responses to the socket. A PUBACK follows later,
+//!    when the batcher reports the commit to [`outcomes`].
+//!
+//! [`overtaking`] lets some packets pass a waiting PUBLISH, and [`postponed`] keeps publishes while
+//! the disk stalls. [`pacing`] has the backpressure and the timeouts.
+//!
+//! Invariants:
+//! 1. Outputs are performed in order. One that has to wait delays all later outputs and frames.
+//! 2. The core is not borrowed while another module is called.
 
 mod outcomes;
 mod overtaking;
