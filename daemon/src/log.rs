@@ -17,8 +17,8 @@ use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 /// Replaces the filter of the running log.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
-/// Modules that a release had in another crate, each with its present path.
-const MOVED_TARGETS: [(&str, &str); 23] = [
+/// Modules that a release had in another place, each with its present path.
+const MOVED_TARGETS: [(&str, &str); 38] = [
     ("daemon::access", "daemon_access"),
     ("daemon::admin", "daemon_admin"),
     ("daemon::command::start", "daemon::start"),
@@ -37,6 +37,36 @@ const MOVED_TARGETS: [(&str, &str); 23] = [
     ("daemon::process_info", "daemon_admin::process_info"),
     ("daemon::shard", "daemon_node::shard"),
     ("daemon::transform_service", "daemon_transform"),
+    (
+        "daemon_mirror::commands",
+        "daemon_mirror::downlink::commands",
+    ),
+    (
+        "daemon_mirror::handover",
+        "daemon_mirror::service::handover",
+    ),
+    (
+        "daemon_mirror::lifecycle",
+        "daemon_mirror::service::lifecycle",
+    ),
+    ("daemon_mirror::naming", "daemon_mirror::forward::naming"),
+    ("daemon_mirror::replay", "daemon_mirror::operator::replay"),
+    ("daemon_mirror::replies", "daemon_mirror::downlink::replies"),
+    ("daemon_mirror::runner", "daemon_mirror::forward::runner"),
+    (
+        "daemon_mirror::schema_aliases",
+        "daemon_mirror::downlink::schemas::aliases",
+    ),
+    (
+        "daemon_mirror::schema_fetches",
+        "daemon_mirror::downlink::schemas",
+    ),
+    ("daemon_mirror::schemas", "daemon_mirror::forward::schemas"),
+    ("daemon_mirror::sources", "daemon_mirror::base::sources"),
+    ("daemon_mirror::state", "daemon_mirror::base::state"),
+    ("daemon_mirror::token", "daemon_mirror::link::token"),
+    ("daemon_mqtt::log", "daemon_mqtt_storage::log"),
+    ("daemon_mqtt::state", "daemon_mqtt_storage::state"),
     ("storage::compaction", "storage_segments::compaction"),
     ("storage::journal", "storage_journal::journal"),
     ("storage::losses", "storage_policy::losses"),
