@@ -19,7 +19,7 @@ mod arrows;
 use arrows::ARROWS;
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 25] = [
+const CORES: [&str; 31] = [
     "operations/fleet",
     "operations/admin-api",
     "processing/routes",
@@ -41,8 +41,14 @@ const CORES: [&str; 25] = [
     "replication/cluster",
     "mirror",
     "mirror/policy",
+    "mirror/state",
+    "mirror/client",
+    "mirror/downlink",
     "mirror/bridge",
     "protocols/mqtt",
+    "protocols/mqtt/wire",
+    "protocols/mqtt/mapping",
+    "protocols/mqtt/activity",
     "processing/transform",
     "operations/web",
 ];
@@ -123,9 +129,17 @@ const LICENCES: [&str; 11] = [
     "Zlib",
 ];
 
-/// The folders of `daemon/mqtt/src`. Each imports only those before it.
-const MQTT_FOLDERS: [&str; 7] = [
-    "base", "log", "state", "routing", "intake", "client", "service",
+/// Crates whose source is in folders. Each folder imports only those before it.
+const ORDERED_FOLDERS: [(&str, &[&str]); 3] = [
+    ("daemon/mqtt/storage/src/", &["base", "log", "state"]),
+    (
+        "daemon/mqtt/src/",
+        &["routing", "intake", "client", "service"],
+    ),
+    (
+        "daemon/mirror/src/",
+        &["base", "link", "forward", "downlink", "operator", "service"],
+    ),
 ];
 
 const CRATE_LINES_MAX: usize = 25_000;
@@ -244,37 +258,61 @@ fn crates_depend_only_along_the_arrows() {
     check("arrows that the design does not have", &faults);
 }
 
+/// The lines of a file below `source` that import a later folder, or the root of the crate.
+fn imports_against_the_order(path: &str, source: &str, folders: &[&str]) -> Vec<String> {
+    let module = path.trim_start_matches(source);
+    let is_its_folder = |folder: &&str| module.starts_with(&format!("{folder}/"));
+    let Some(rank) = folders.iter().position(is_its_folder) else {
+        return vec![format!("{path}: it is in none of the folders")];
+    };
+    let depth = module.trim_end_matches("/mod.rs").split('/').count();
+    let is_allowed = |import: &str| {
+        let folder = import.split([':', ';']).next().unwrap_or_default();
+        folders[..=rank].contains(&folder)
+    };
+    let is_fault = |line: &String| {
+        !line.split("crate::").skip(1).all(is_allowed) || line.contains(&"super::".repeat(depth))
+    };
+    let text = read(path);
+    let faults = production(&text).lines().map(code_of).filter(is_fault);
+    faults
+        .map(|line| format!("{path}: {}", line.trim()))
+        .collect()
+}
+
 #[test]
-fn the_folders_of_the_mqtt_daemon_import_in_one_direction() {
+fn the_folders_of_a_daemon_crate_import_in_one_direction() {
     let mut faults = Vec::new();
-    for path in rust_files() {
-        let Some(module) = path
-            .strip_prefix("daemon/mqtt/src/")
-            .filter(|name| *name != "lib.rs")
-        else {
-            continue;
-        };
-        let mut folders = MQTT_FOLDERS.iter();
-        let Some(rank) = folders.position(|folder| module.starts_with(&format!("{folder}/")))
-        else {
-            faults.push(format!("{path}: it is in none of the folders"));
-            continue;
-        };
-        let depth = module.trim_end_matches("/mod.rs").split('/').count();
-        for line in production(&read(&path)).lines().map(code_of) {
-            let is_allowed = |import: &str| {
-                let folder = import.split([':', ';']).next().unwrap_or_default();
-                MQTT_FOLDERS[..=rank].contains(&folder)
-            };
-            if !line.split("crate::").skip(1).all(is_allowed)
-                || line.contains(&"super::".repeat(depth))
-            {
-                faults.push(format!("{path}: {}", line.trim()));
-            }
+    for (source, folders) in ORDERED_FOLDERS {
+        let mut paths = rust_files();
+        paths.retain(|path| path.starts_with(source) && !path.ends_with("/lib.rs"));
+        assert!(!paths.is_empty(), "{source} has no files");
+        for path in paths {
+            faults.extend(imports_against_the_order(&path, source, folders));
         }
     }
     check(
-        "import only crate::FOLDER, with this folder or an earlier one of MQTT_FOLDERS",
+        "import only crate::FOLDER, with this folder or an earlier one of ORDERED_FOLDERS",
+        &faults,
+    );
+}
+
+/// Empty bytes would be stored or sent with a valid checksum.
+#[test]
+fn no_serialisation_falls_back_to_empty_bytes() {
+    let calls = ["postcard::to_", "serde_json::to_"];
+    let is_fault = |statement: &&str| {
+        let mut after_calls = calls.iter().filter_map(|call| statement.split_once(call));
+        after_calls.any(|(_, rest)| rest.contains(".unwrap_or"))
+    };
+    let mut faults = Vec::new();
+    for path in rust_files().iter().filter(|path| is_product(path)) {
+        let text = read(path);
+        let statements = production(&text).split([';', '}']).filter(is_fault);
+        faults.extend(statements.map(|statement| format!("{path}: {}", statement.trim())));
+    }
+    check(
+        "use `kafka_lite::serialize`, `admin_api::to_json` or `expect`",
         &faults,
     );
 }
@@ -464,7 +502,7 @@ fn unsafe_code_is_in_one_room() {
 /// `tests/system/limits/test_shared_locks.py` sees only the locks that are counted.
 #[test]
 fn mutexes_that_shards_share_are_counted() {
-    let crates = "access bridge http kafka mirror mqtt node schema tier transform";
+    let crates = "access bridge http kafka mirror mqtt mqtt/storage node schema tier transform";
     let is_of_shards = |path: &String| {
         let is_in = |name| path.starts_with(&format!("daemon/{name}/src/"));
         crates.split(' ').any(is_in)
@@ -646,8 +684,8 @@ fn records_leave_only_with_a_permit() {
     let senders = ["daemon/bridge/", "daemon/mirror/", "daemon/tier/"];
     // What these read stays on the node.
     let exempt = [
-        "daemon/mirror/src/commands/",
-        "daemon/mirror/src/letter_writers.rs",
+        "daemon/mirror/src/downlink/commands/",
+        "daemon/mirror/src/forward/letter_writers.rs",
     ];
     let has_unchecked_read = |path: &String| {
         let text = read(path);

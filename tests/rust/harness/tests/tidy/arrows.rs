@@ -1,7 +1,7 @@
 //! The dependencies between the crates, as ARCHITECTURE.md describes them.
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-pub(crate) const ARROWS: [(&str, &[&str]); 43] = [
+pub(crate) const ARROWS: [(&str, &[&str]); 50] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -23,13 +23,48 @@ pub(crate) const ARROWS: [(&str, &[&str]); 43] = [
         &["kafka-coordinator", "kafka-lite", "replication", "storage"],
     ),
     ("mirror-policy", &["kafka-lite"]),
-    ("mirror", &["kafka-lite", "mirror-policy"]),
-    ("bridge", &["kafka-lite", "mirror", "mqtt"]),
+    ("mirror-state", &["kafka-lite", "mirror-policy"]),
+    ("mirror-client", &["kafka-lite", "mirror-policy"]),
+    (
+        "mirror-downlink",
+        &[
+            "kafka-lite",
+            "mirror-client",
+            "mirror-policy",
+            "mirror-state",
+        ],
+    ),
+    (
+        "mirror",
+        &[
+            "kafka-lite",
+            "mirror-client",
+            "mirror-downlink",
+            "mirror-policy",
+            "mirror-state",
+        ],
+    ),
+    (
+        "bridge",
+        &["kafka-lite", "mirror", "mqtt-mapping", "mqtt-wire"],
+    ),
     ("json-fields", &[]),
-    ("mqtt", &["json-fields", "kafka-lite"]),
+    ("mqtt-wire", &[]),
+    ("mqtt-mapping", &["json-fields", "kafka-lite", "mqtt-wire"]),
+    (
+        "mqtt-activity",
+        &["kafka-lite", "mqtt-mapping", "mqtt-wire"],
+    ),
+    (
+        "mqtt",
+        &["kafka-lite", "mqtt-activity", "mqtt-mapping", "mqtt-wire"],
+    ),
     ("transform", &["json-fields", "kafka-lite", "sparkplug"]),
-    ("routes", &["kafka-lite", "mqtt", "transform"]),
-    ("security", &["kafka-lite", "mqtt"]),
+    (
+        "routes",
+        &["kafka-lite", "mqtt-mapping", "mqtt-wire", "transform"],
+    ),
+    ("security", &["kafka-lite", "mqtt-mapping", "mqtt-wire"]),
     ("sparkplug", &["kafka-lite"]),
     ("http-api", &["kafka-lite"]),
     ("health", &["storage"]),
@@ -147,11 +182,26 @@ pub(crate) const ARROWS: [(&str, &[&str]); 43] = [
         ],
     ),
     (
+        "daemon-mqtt-storage",
+        &[
+            "cluster",
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "health",
+            "kafka-lite",
+            "mqtt",
+            "security",
+            "storage",
+        ],
+    ),
+    (
         "daemon-mqtt",
         &[
             "cluster",
             "daemon-access",
             "daemon-config",
+            "daemon-mqtt-storage",
             "daemon-node",
             "daemon-runtime",
             "health",
