@@ -26,6 +26,7 @@ pub mod producer;
 pub mod random;
 pub mod record_batch;
 pub mod sasl;
+pub mod serialize;
 pub mod shared_rate;
 pub mod topic_config;
 pub mod wall_clock;

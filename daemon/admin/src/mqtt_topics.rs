@@ -69,7 +69,7 @@ pub(super) async fn list(
     }
     let listing = Listing::new(admin, &caller, query)?;
     let report = in_turn(listing.json_page()).await?;
-    let json = serde_json::to_string(&report).unwrap_or_default();
+    let json = admin_api::to_json(&report);
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 

@@ -15,6 +15,7 @@ use security::acl::{Operation, SUBJECT_PREFIX};
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 /// Serves a request of a client that has logged in. The body is whole and inflated.
+#[expect(clippy::expect_used, reason = "it cannot fail")]
 pub(crate) async fn handle(
     shard: &Rc<Shard>,
     session: &Rc<Session>,
@@ -24,7 +25,7 @@ pub(crate) async fn handle(
         Ok(body) => (200, body),
         Err(error) => (
             error.status(),
-            serde_json::to_string(&error).unwrap_or_default(),
+            serde_json::to_string(&error).expect("it has only a number and a text"),
         ),
     };
     let mut response = crate::response::json(status, body);

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use kafka_lite::serialize::to_postcard;
 use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
 use runtime::lock::lock;
@@ -160,6 +161,6 @@ pub fn serve_sandbox(invocation: &Invocation) -> ExitCode {
             postcard::from_bytes(job).map_err(|error| Failure::Unavailable(error.to_string()));
         let reply =
             job.and_then(|job| engine.run_until(&job, payloads, &|| start.elapsed() > TURN_TIME));
-        postcard::to_allocvec(&reply).unwrap_or_default()
+        to_postcard(&reply)
     })
 }

@@ -80,12 +80,13 @@ struct PartitionStatus {
 }
 
 /// Serves the calls of other nodes.
+#[expect(clippy::expect_used, reason = "it cannot fail")]
 pub fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, call: StatusCall, _| async move {
         let shards = of_node(&shard, &call).await;
         let transforms = shards.iter().flat_map(|one| &one.transforms);
         let occurrences = Vec::from_iter(transforms.map(|one| &one.occurrences));
-        let payload = serde_json::to_vec(&occurrences).unwrap_or_default();
+        let payload = serde_json::to_vec(&occurrences).expect("its maps have text keys");
         (shards, Bytes::from(payload))
     });
 }

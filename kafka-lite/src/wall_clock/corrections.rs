@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CLOCK_TOLERANCE_MS;
 use crate::order::StableSort;
+use crate::serialize::to_postcard;
 
 /// The read-only config under which DescribeConfigs returns [`Corrections::to_text`], if it is
 /// requested alone and by name for one topic.
@@ -120,7 +121,7 @@ impl Corrections {
         for period in &mut displayed.periods {
             period.correction = period.correction.for_display();
         }
-        BASE64.encode(postcard::to_allocvec(&displayed).unwrap_or_default())
+        BASE64.encode(to_postcard(&displayed))
     }
 
     /// The reverse of [`Self::to_text`].

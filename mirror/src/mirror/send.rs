@@ -79,6 +79,7 @@ impl Mirror {
 
     /// Sends the empty Produce request that precedes a batch with which connections were lost, or
     /// the batch without records that precedes a refused one.
+    #[expect(clippy::expect_used, reason = "it cannot fail")]
     pub(super) fn send_probe(&mut self, now: &Now, lane: &mut Lane) {
         if lane.probe != Probe::Due || !lane.has_paused(now) {
             return;
@@ -88,7 +89,7 @@ impl Mirror {
         };
         let empty = BatchBuilder::new(BatchOptions::default())
             .finish()
-            .unwrap_or_default();
+            .expect("an empty batch is neither compressed nor too large");
         let refusing = lane
             .progress
             .target

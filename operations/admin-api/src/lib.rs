@@ -15,3 +15,13 @@ pub mod moves;
 pub mod process;
 pub mod readers;
 pub mod site;
+
+/// The JSON text of a body.
+///
+/// # Panics
+/// If the type has a map whose keys JSON cannot represent.
+#[must_use]
+#[expect(clippy::expect_used, reason = "that is a mistake in the program")]
+pub fn to_json(body: &impl serde::Serialize) -> String {
+    serde_json::to_string(body).expect("JSON can represent the type")
+}

@@ -126,8 +126,13 @@ impl Manifest {
     pub const FORMAT: u32 = 1;
 
     /// The text of its file.
+    #[expect(
+        clippy::expect_used,
+        clippy::missing_panics_doc,
+        reason = "it cannot fail"
+    )]
     pub fn encode(&self) -> String {
-        serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
+        serde_json::to_string_pretty(self).expect("its maps have text keys") + "\n"
     }
 
     /// `None` if the text is corrupt or of a newer release.

@@ -337,7 +337,7 @@ fn result_from(ledger: &Ledger, slot: Slot, serial: u64) -> OrderResult {
                 warnings: vec!["the list of changes was lost".to_owned()],
                 ..Outcome::default()
             };
-            let body = serde_json::to_string(&outcome).unwrap_or_default();
+            let body = admin_api::to_json(&outcome);
             OrderResult::new(serial, 200, &body)
         }
     }

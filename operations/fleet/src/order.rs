@@ -184,7 +184,7 @@ impl Order {
                 true => Slot::Request,
                 false => Slot::Settings,
             },
-            body: serde_json::to_string(&request).unwrap_or_default(),
+            body: admin_api::to_json(&request),
             overwrite,
             ..Self::request(site, "POST", APPLY_PATH)
         }
@@ -192,7 +192,7 @@ impl Order {
 
     /// The value of its record.
     pub fn sign(&self, key: &SigningKey) -> Vec<u8> {
-        Self::sign_payload(&serde_json::to_vec(self).unwrap_or_default(), key)
+        Self::sign_payload(admin_api::to_json(self).as_bytes(), key)
     }
 
     /// The value of a record with any payload, so that a fuzzer gets past the signature.
@@ -288,7 +288,7 @@ impl OrderResult {
 
     /// The value of its record.
     pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
+        admin_api::to_json(self).into_bytes()
     }
 
     /// `None` if the value is not a result.

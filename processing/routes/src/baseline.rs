@@ -327,7 +327,11 @@ impl Baseline {
 
     /// The keys of [`SPACE`] that must be set or removed to store it, in one change.
     #[must_use]
-#[expect(clippy::expect_used, clippy::missing_panics_doc, reason = "it cannot fail")]
+    #[expect(
+        clippy::expect_used,
+        clippy::missing_panics_doc,
+        reason = "it cannot fail"
+    )]
     pub fn entries(&self, catalog: &CatalogSnapshot) -> Vec<(String, Option<Vec<u8>>)> {
         let json = serde_json::to_vec(self).expect("its maps have text keys");
         let bytes = [&[VERSION], json.as_slice()].concat();

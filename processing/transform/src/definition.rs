@@ -365,6 +365,11 @@ struct Stored {
 impl Deployment {
     /// The value of its catalog entry.
     #[must_use]
+    #[expect(
+        clippy::expect_used,
+        clippy::missing_panics_doc,
+        reason = "it cannot fail"
+    )]
     pub fn encode(&self) -> Vec<u8> {
         let mut deployment = self.clone();
         let builtin = deployment.definition.builtin.take();
@@ -372,8 +377,7 @@ impl Deployment {
             deployment,
             builtin: builtin.map(|one| one.name().to_owned()),
         };
-        // Maps with text keys and numbers always serialise.
-        let json = serde_json::to_vec(&stored).unwrap_or_default();
+        let json = serde_json::to_vec(&stored).expect("its maps have text keys");
         [&[VERSION], json.as_slice()].concat()
     }
 

@@ -25,8 +25,9 @@ pub(crate) fn whitespace_length(text: &[u8]) -> usize {
 }
 
 /// A JSON string with this text.
+#[expect(clippy::expect_used, reason = "it cannot fail")]
 pub(crate) fn string(text: &str) -> String {
-    serde_json::to_string(text).unwrap_or_default()
+    serde_json::to_string(text).expect("every text is a JSON string")
 }
 
 /// The text of a value that [`check`] has passed.

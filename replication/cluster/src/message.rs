@@ -4,6 +4,7 @@
 //! Layout: docs/formats/replication.md.
 
 use bytes::Bytes;
+use kafka_lite::serialize::to_postcard;
 use replication::{
     AppendRequest, EntryId, InstallRequest, LogIndex, Message, NodeId, Term, VoterSet,
 };
@@ -192,6 +193,5 @@ pub(crate) struct StoredVoters {
 
 /// The payload of a side entry.
 pub(crate) fn encode_side(content: &impl Serialize) -> Bytes {
-    // Only allocation could fail: the contents are numbers and bounded lists.
-    postcard::to_allocvec(content).unwrap_or_default().into()
+    to_postcard(content).into()
 }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use kafka_lite::serialize::to_postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Clock, Disk};
@@ -69,8 +70,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 
     fn queue_contacts(&self, contacts: &NodeSet) {
-        let value = postcard::to_allocvec(&(self.journal.incarnation(), contacts));
-        self.queue_cursor(CURSOR, &value.unwrap_or_default());
+        let value = to_postcard(&(self.journal.incarnation(), contacts));
+        self.queue_cursor(CURSOR, &value);
     }
 }
 

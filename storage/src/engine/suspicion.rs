@@ -12,6 +12,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use kafka_lite::order::CollectByInsert;
+use kafka_lite::serialize::to_postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Clock, Disk};
@@ -138,7 +139,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             }
         }
         let mut value = vec![cause as u8];
-        value.extend(postcard::to_allocvec(&exposure).unwrap_or_default());
+        value.extend(to_postcard(&exposure));
         Some(self.queue_cursor(name, &value))
     }
 

@@ -5,6 +5,7 @@
 //! Invariants        1. a decoded manifest is consistent: an install can rely on it.
 
 use kafka_lite::producer::{ProducerSnapshot, ProducerTable, ProducerTableOptions, SnapshotError};
+use kafka_lite::serialize::to_postcard;
 use thiserror::Error;
 
 use crate::disk::{Clock, Disk};
@@ -192,8 +193,7 @@ impl Manifest {
     /// The bytes that [`Manifest::decode`] reads.
     pub fn encode(&self) -> Vec<u8> {
         let log = (self.log_start_offset, self.end_offset, &self.side);
-        // Serializing integers and vectors into a vector cannot fail.
-        let log = postcard::to_extend(&log, Vec::new()).unwrap_or_default();
+        let log = to_postcard(&log);
         let mut bytes = MAGIC.to_vec();
         for (kind, body) in [(LOG_SECTION, &log), (PRODUCERS_SECTION, &self.producers)] {
             let length = u32::try_from(body.len()).unwrap_or(u32::MAX);

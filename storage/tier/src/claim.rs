@@ -5,6 +5,7 @@
 //! other. This needs consistent listings, but no conditional PUT.
 
 use bytes::Bytes;
+use kafka_lite::serialize::to_postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{SiteState, parse_key};
@@ -103,8 +104,7 @@ impl Ownership {
 
     /// The value of the catalog entry.
     pub fn encode(&self) -> Vec<u8> {
-        // Only allocation could fail.
-        postcard::to_allocvec(self).unwrap_or_default()
+        to_postcard(self)
     }
 
     /// Reads the catalog entry.

@@ -6,6 +6,7 @@
 //! the previous entry's end and below the footer's own blocks, which lets a repair replace a part.
 
 use bytes::BufMut;
+use kafka_lite::serialize::to_postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::key::ObjectId;
@@ -204,8 +205,7 @@ impl Footer {
 
     /// The footer with its trailer.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        // Only allocation could fail.
-        let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
+        let mut bytes = to_postcard(self);
         let size_bytes = u32::try_from(bytes.len() + TRAILER_BYTES).unwrap_or(u32::MAX);
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes.put_u32(size_bytes);

@@ -1,5 +1,6 @@
 //! What a partition's Raft log says about its objects.
 
+use kafka_lite::serialize::to_postcard;
 use serde::{Deserialize, Serialize};
 
 use crate::footer::ObjectRef;
@@ -48,8 +49,7 @@ impl State {
 
     /// The payload of the note.
     pub fn encode(&self) -> Vec<u8> {
-        // Only allocation could fail.
-        postcard::to_allocvec(self).unwrap_or_default()
+        to_postcard(self)
     }
 
     /// Reads the payload of a note. Later releases may append fields.

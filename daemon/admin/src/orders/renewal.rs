@@ -271,7 +271,7 @@ impl Renewer {
             return retrying(serial, &reason);
         }
         let state = self.status.state;
-        let body = serde_json::to_string(&Outcome { state, details }).unwrap_or_default();
+        let body = admin_api::to_json(&Outcome { state, details });
         OrderResult::new(serial, 200, &body)
     }
 

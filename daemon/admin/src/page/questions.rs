@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kafka_coordinator::group::{Coordinator, FetchedTopic};
 use kafka_lite::primitive::Uuid;
+use kafka_lite::serialize::to_postcard;
 use kafka_server::group_service::coordinator;
 use node::leader_call::serve_leader;
 use node::partition::Partition;
@@ -69,10 +70,11 @@ pub(crate) fn serve(shard: &Shard) {
             shard,
             |shard, _from, _: Remote<Q>, payload: Bytes| async move {
                 let answer = match postcard::from_bytes::<Q>(&payload) {
-                    Ok(question) => postcard::to_allocvec(&question.answer(&shard).await),
-                    Err(error) => Err(error),
+                    Ok(question) => to_postcard(&question.answer(&shard).await),
+                    // A question of another release gets no payload.
+                    Err(_) => Vec::new(),
                 };
-                ((), Bytes::from(answer.unwrap_or_default()))
+                ((), Bytes::from(answer))
             },
         );
     }
@@ -120,7 +122,7 @@ impl Asker {
         if self.silent_nodes.borrow().contains(&node) {
             return None;
         }
-        let payload = Bytes::from(postcard::to_allocvec(&question).ok()?);
+        let payload = Bytes::from(to_postcard(&question));
         let call = Remote::<Q>(PhantomData);
         let response = peers::call(&self.shard, node, call, payload, NODE_TIMEOUT).await;
         let answer = response

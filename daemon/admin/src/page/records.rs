@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::record_batch::DecompressLimits;
+use kafka_lite::serialize::to_postcard;
 use node::leader_call::{Answered, LeaderCall, LeaderError};
 use node::partition::{Isolation, Partition};
 use node::peers::Call;
@@ -82,7 +83,7 @@ impl LeaderCall for SearchCall {
         let rows = found.iter().flat_map(|found| &found.rows);
         let labels = Vec::from_iter(rows.map(|row| row.uncommitted));
         let coverage = found.as_ref().map(|found| found.coverage).ok();
-        let encoded = postcard::to_allocvec(&(found, labels, coverage)).unwrap_or_default();
+        let encoded = to_postcard(&(found, labels, coverage));
         ((), vec![encoded.into()])
     }
 

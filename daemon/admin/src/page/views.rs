@@ -432,8 +432,10 @@ fn note_silent_nodes(visit: &mut Visit, status: &Value) {
     visit.context.silent_nodes = serde_json::from_value(nodes).unwrap_or_default();
 }
 
+#[expect(clippy::expect_used, reason = "it cannot fail")]
 pub(super) async fn find_nodes(asker: Rc<Asker>) -> Value {
-    serde_json::to_value(node::peers::status::report(&asker.shard)).unwrap_or_default()
+    serde_json::to_value(node::peers::status::report(&asker.shard))
+        .expect("its maps have text keys")
 }
 
 /// The addresses that the Kafka listeners of all nodes advertise.

@@ -204,7 +204,7 @@ impl Runner {
 }
 
 fn encode(response: &Response) -> Vec<u8> {
-    serde_json::to_vec(response).unwrap_or_default()
+    admin_api::to_json(response).into_bytes()
 }
 
 /// Serves the steps that other nodes forward.

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use clock_timeline::{LegacyTimeline, Timeline};
+use kafka_lite::serialize::to_postcard;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
@@ -49,8 +50,9 @@ impl Call for OfferTimeline {
 /// Serves the other nodes, and starts the tasks of the timeline.
 pub(crate) fn serve(shard: &Rc<Shard>) {
     peers::serve(shard, |shard, _from, FetchTimeline, _payload| async move {
-        let encoded = update(&shard, |own| postcard::to_allocvec(own).ok());
-        ((), Bytes::from(encoded.flatten().unwrap_or_default()))
+        // A node that has no timeline yet sends no payload.
+        let encoded = update(&shard, |own| to_postcard(own));
+        ((), Bytes::from(encoded.unwrap_or_default()))
     });
     peers::serve(shard, |shard, from, OfferTimeline, _payload| async move {
         (fetch(&shard, from).await.is_ok(), Bytes::new())

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
+use kafka_lite::serialize::to_postcard;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::info;
@@ -76,8 +77,8 @@ impl Survey {
 
 pub(super) fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, call: ForgetCall, _| async move {
-        let encoded = postcard::to_allocvec(&call.on_node(&shard).await);
-        ((), Bytes::from(encoded.unwrap_or_default()))
+        let encoded = to_postcard(&call.on_node(&shard).await);
+        ((), Bytes::from(encoded))
     });
 }
 

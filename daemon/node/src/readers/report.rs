@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
+use kafka_lite::serialize::to_postcard;
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::task;
 use serde::{Deserialize, Serialize};
@@ -29,8 +30,8 @@ impl Call for ReportCall {
 
 pub(super) fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, _: ReportCall, _| async move {
-        let encoded = postcard::to_allocvec(&of_node(&shard).await);
-        ((), Bytes::from(encoded.unwrap_or_default()))
+        let encoded = to_postcard(&of_node(&shard).await);
+        ((), Bytes::from(encoded))
     });
 }
 

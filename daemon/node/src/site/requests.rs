@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::site::changes::Change;
+use kafka_lite::serialize::to_postcard;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::error::TryRecvError;
@@ -99,8 +100,8 @@ pub(crate) fn serve(shard: &Shard) {
             Ok(request) => respond(&shard, request).await,
             Err(_) => Err("it does not know the request; upgrade it".to_owned()),
         };
-        let payload = postcard::to_extend(&result, Vec::new());
-        ((), Bytes::from(payload.unwrap_or_default()))
+        let payload = to_postcard(&result);
+        ((), Bytes::from(payload))
     });
 }
 

@@ -384,11 +384,15 @@ impl Registry {
         changes
     }
 
+    #[expect(
+        clippy::expect_used,
+        clippy::missing_panics_doc,
+        reason = "it cannot fail"
+    )]
     fn changes_to(&self, next: &IdEntries) -> Vec<EntryChange> {
         let ids: BTreeSet<&u64> = self.ids.keys().chain(next.keys()).collect_by_insert();
         let changed = (ids.into_iter()).filter(|id| self.ids.get(id) != next.get(id));
-        // Names and numbers always serialise.
-        let encode = |entry| serde_json::to_vec(entry).unwrap_or_default();
+        let encode = |entry| serde_json::to_vec(entry).expect("it has only names and numbers");
         Vec::from_iter(changed.map(|id| (IDS, format!("{id:016x}"), next.get(id).map(encode))))
     }
 }

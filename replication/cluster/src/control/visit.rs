@@ -3,6 +3,7 @@
 //! Layout            postcard. Variants are only added at the end.
 
 use kafka_lite::catalog::NodeRegistration;
+use kafka_lite::serialize::{append_postcard, to_postcard};
 use serde::{Deserialize, Serialize};
 
 use super::copies::{Claimant, Rejection, RejectionAction};
@@ -128,7 +129,7 @@ impl Visit {
     /// The bytes on the wire, followed by the visitor's protocol versions and, if it is a member,
     /// by who it is.
     pub fn encode_from(&self, visitor: Option<&Claimant>) -> Vec<u8> {
-        postcard::to_extend(&(VERSIONS, visitor), self.encode()).unwrap_or_default()
+        append_postcard(self.encode(), &(VERSIONS, visitor))
     }
 
     /// The member that has sent a visit. Older releases do not say.
@@ -145,7 +146,7 @@ impl Visit {
 
     /// The bytes on the wire.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::new()).unwrap_or_default()
+        to_postcard(self)
     }
 
     /// `None` for bytes that this release does not know.
@@ -163,9 +164,9 @@ impl VisitResponse {
     pub fn encode(&self) -> Vec<u8> {
         if let Self::Rejected(Rejection { reason, action }) = self {
             let refused = Self::Refused(reason.clone()).encode();
-            return postcard::to_extend(action, refused).unwrap_or_default();
+            return append_postcard(refused, action);
         }
-        postcard::to_extend(self, Vec::new()).unwrap_or_default()
+        to_postcard(self)
     }
 
     /// `None` for bytes that this release does not know.

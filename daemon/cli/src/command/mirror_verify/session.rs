@@ -144,7 +144,7 @@ impl<'a> Session<'a> {
         } = source;
         let path = format!("/mirrors/{}/verify/{topic}/{partition}", self.mirror);
         let method = if request.is_change() { "POST" } else { "GET" };
-        let body = serde_json::to_vec(request).unwrap_or_default();
+        let body = admin_api::to_json(request).into_bytes();
         // The leader, or the node that passes the request on to it, may run release 0.3.0.
         let may_be_unknown = matches!(request, Request::Fingerprints(..));
         let (began, mut unavailable_since) = (Instant::now(), None);
