@@ -2,7 +2,8 @@
 //!
 //! What it is        the cursors and the send window of one bridge, with the mirror's rules for
 //!                   retention, the rate and the bytes in flight.
-//! What it is not    MQTT's codec, the connection, or the choice of messages (`mqtt_mapping::forward`).
+//! What it is not    MQTT's codec, the connection, or the choice of messages
+//!                   (`mqtt_mapping::forward`).
 //! Invariants        1. a stored cursor passes a message only if the broker has accepted it or its
 //!                      dead letter is durable. 2. retention keeps all from the stored cursor on.
 //!                   3. memory is bounded by the partitions, one read, and [`BRIDGE_QUEUE_BYTES`]

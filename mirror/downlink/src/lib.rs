@@ -155,7 +155,8 @@ pub enum DownlinkOutput {
         /// Its value.
         value: Vec<u8>,
     },
-    /// Make durable what [`mirror_state::progress::ProgressTable::first_found`] says; then `handle_found` with it.
+    /// Make durable what [`mirror_state::progress::ProgressTable::first_found`] says;
+    /// then `handle_found` with it.
     Find {
         /// Topic at the centre.
         topic: String,

@@ -129,12 +129,15 @@ const LICENCES: [&str; 11] = [
     "Zlib",
 ];
 
-/// Crates whose source is in folders. Each folder imports only those before it.
+/// Crates whose source is in folders. Each folder imports only those before it. The first three of
+/// `daemon/mqtt` are those of its storage crate.
 const ORDERED_FOLDERS: [(&str, &[&str]); 3] = [
     ("daemon/mqtt/storage/src/", &["base", "log", "state"]),
     (
         "daemon/mqtt/src/",
-        &["routing", "intake", "client", "service"],
+        &[
+            "base", "log", "state", "routing", "intake", "client", "service",
+        ],
     ),
     (
         "daemon/mirror/src/",
