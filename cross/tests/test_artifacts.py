@@ -2,10 +2,12 @@
 
 import hashlib
 import json
+import re
 import subprocess
+import tarfile
 
 import pytest
-from artifacts import DIST, TARGETS, artifact, binary_of, run
+from artifacts import DIST, ROOT, TARGETS, artifact, binary_of, run
 from cyclonedx.schema import SchemaVersion
 from cyclonedx.validation.json import JsonStrictValidator
 
@@ -114,3 +116,12 @@ def test_the_image_runs_as_its_user(tmp_path):
         finally:
             broker.terminate()
         assert broker.wait(PATIENCE_SECONDS) == 0
+
+
+@every_target
+def test_the_tarball_has_the_files_that_the_yocto_recipe_installs(target):
+    [recipe] = (ROOT / "yocto").rglob("sluice-bin_*.bb")
+    wanted = set(re.findall(r'\$\{S\}/([^\s"]+)', recipe.read_text()))
+    with tarfile.open(artifact(target, ".tar.gz")) as tar:
+        present = {name.partition("/")[2] for name in tar.getnames()}
+    assert wanted and wanted <= present

@@ -1,13 +1,8 @@
 # nooelint: oelint.var.mandatoryvar.HOMEPAGE,oelint.var.suggestedvar.BUGTRACKER,oelint.var.bbclassextend
 # The project has no public address, and a broker is of no use as a native tool.
-SUMMARY = "Kafka-compatible event broker for edge gateways"
-DESCRIPTION = "Sluice accepts Kafka and MQTT clients, acknowledges a record only when it is on \
-               stable storage, and mirrors topics to a remote Kafka cluster."
-SECTION = "net"
-LICENSE = "Apache-2.0"
-LIC_FILES_CHKSUM = "file://LICENSE;md5=22a53954e4e0ec258dfce4391e905dac"
+require sluice.inc
 
-CVE_PRODUCT = "sluice"
+LIC_FILES_CHKSUM = "file://LICENSE;md5=22a53954e4e0ec258dfce4391e905dac"
 
 PV = "0.6.0+git"
 
@@ -18,7 +13,7 @@ SRCREV = "${AUTOREV}"
 
 require ${BPN}-crates.inc
 
-inherit cargo systemd useradd
+inherit cargo
 
 CARGO_BUILD_FLAGS += "--package sluice"
 
@@ -35,20 +30,11 @@ CFLAGS += "-ffile-prefix-map=${CARGO_HOME}=${TARGET_DBGSRC_DIR}/cargo_home"
 # Packaging splits off the debug symbols itself and rejects a stripped binary.
 export CARGO_PROFILE_RELEASE_STRIP = "false"
 
-SYSTEMD_SERVICE:${PN} = "sluice.service"
+SLUICE_UNIT_FILE = "${S}/systemd/sluice.service"
+SLUICE_CONFIG_FILE = "${S}/systemd/sluice.toml"
 
-USERADD_PACKAGES = "${PN}"
-USERADD_PARAM:${PN} = "--system --user-group --no-create-home --home-dir ${localstatedir}/lib/sluice --shell ${base_sbindir}/nologin sluice"
-
-do_install:append() {
-    install -D -m 0644 ${S}/systemd/sluice.service ${D}${systemd_system_unitdir}/sluice.service
-    sed -i 's|/usr/bin/sluice|${bindir}/sluice|' ${D}${systemd_system_unitdir}/sluice.service
-
-    install -d ${D}${sysconfdir}/sluice/conf.d
-    install -m 0644 ${S}/systemd/sluice.toml ${D}${sysconfdir}/sluice/sluice.toml
-    install -m 0640 -g sluice /dev/null ${D}${sysconfdir}/sluice/mqtt.passwords
+# nooelint: oelint.task.noanonpython
+python () {
+    if bb.utils.filter('LAYERSERIES_CORENAMES', 'kirkstone scarthgap', d):
+        raise bb.parse.SkipRecipe('it needs Rust 1.89, which this release lacks; use sluice-bin')
 }
-
-CONFFILES:${PN} += "${sysconfdir}/sluice/sluice.toml ${sysconfdir}/sluice/mqtt.passwords"
-
-RRECOMMENDS:${PN} += "ca-certificates"
