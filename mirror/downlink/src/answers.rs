@@ -125,16 +125,23 @@ impl Downlink {
                     .or_insert(one);
             }
         }
+        // The first partition with records gets a batch whatever its size (KIP-74).
+        let mut may_be_cut_short = response.throttle_time_ms > 0;
         for key in keys {
             self.with_inlet(*key, |downlink, inlet| {
-                if inlet.phase != Phase::Flowing {
-                    return;
-                }
                 let (topic_id, index) = (inlet.cursor.identity.topic_id, inlet.key.partition);
                 let by_id = partitions.get(&(topic_id, String::new(), index));
                 let found =
                     by_id.or_else(|| partitions.get(&(Uuid::ZERO, inlet.topic.clone(), index)));
+                let records = found.and_then(|found| found.records.as_ref());
+                may_be_cut_short |= records.is_some_and(|records| records.byte_count() > 0);
+                if inlet.phase != Phase::Flowing {
+                    return;
+                }
                 if found.is_none() && is_incremental {
+                    if !may_be_cut_short && response.error_code.is_none() {
+                        downlink.handle_empty_fetch(now, inlet);
+                    }
                     inlet.last_success_ms = Some(now.wall_ms);
                     return inlet.succeed();
                 }
@@ -150,9 +157,13 @@ impl Downlink {
                 }
                 // A throttled response may not even say where the log ends.
                 let is_withheld = outcome == FetchOutcome::Withheld;
-                match found.filter(|found| !is_withheld || found.high_watermark >= 0) {
-                    Some(found) => downlink.take_fetched(now, answer, inlet, found),
-                    None => inlet.retry_later(now, &mut downlink.random, WITHHELD.to_owned()),
+                let Some(found) = found.filter(|found| !is_withheld || found.high_watermark >= 0)
+                else {
+                    return inlet.retry_later(now, &mut downlink.random, WITHHELD.to_owned());
+                };
+                downlink.take_fetched(now, answer, inlet, found);
+                if !may_be_cut_short {
+                    downlink.handle_empty_fetch(now, inlet);
                 }
             });
         }

@@ -150,6 +150,7 @@ impl Comparison {
 impl Inlet {
     /// The centre may no longer have the log that was read.
     pub(super) fn doubt_centre(&mut self) {
+        self.empty_tail = None;
         self.is_check_due = true;
         if matches!(self.check, Check::None) && !planted!(DownlinkTrustsOffset) {
             self.check = Check::Anchor;

@@ -134,9 +134,11 @@ impl Downlink {
             } else if self.link.metadata.topic(&inlet.topic).is_some() {
                 // The topic has fewer partitions now, so there is nothing to fetch.
                 inlet.fault = None;
+                self.handle_absent(inlet);
             }
             return;
         };
+        inlet.is_absent = false;
         if inlet.phase == Phase::Unplaced || inlet.cursor.identity != identity {
             if inlet.is_known && inlet.cursor.identity.cluster_id != identity.cluster_id {
                 let text = format!(

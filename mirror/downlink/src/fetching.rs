@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use mirror_client::{Address, ConnectionId};
-use mirror_policy::limits::{DOWNLINK_FETCH_BYTES, VERIFY_FETCH_BYTES};
+use mirror_policy::limits::{DOWNLINK_FETCH_BYTES, FETCH_WAIT, VERIFY_FETCH_BYTES};
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 
@@ -146,6 +146,7 @@ impl Downlink {
         let is_first = inlets.any(|inlet| inlet.is_check_due && inlet.centre_end.is_none());
         let wait = match is_first || checks.any(|inlet| inlet.is_check_due) {
             true => WAIT_MIN,
+            false if self.has_tail_in_doubt(&keys) => wait.min(FETCH_WAIT),
             false => wait,
         };
         let bytes = match is_cautious {

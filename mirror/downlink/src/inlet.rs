@@ -19,6 +19,7 @@ use mirror_state::progress::{Cursor, Identity};
 
 use super::InletStart;
 use super::divergence::Check;
+use super::exhausted::EmptyTail;
 use super::records::{Fetched, Taken};
 
 /// What a partition waits for.
@@ -100,6 +101,9 @@ pub(super) struct Inlet {
     held_from: i64,
     /// Committed end at the centre for a reader of committed records, as far as it was said.
     pub(super) centre_end: Option<i64>,
+    pub(super) empty_tail: Option<EmptyTail>,
+    /// The centre's topic was found to lack this partition.
+    pub(super) is_absent: bool,
     /// When it began to read another cluster than before, in ms since 1970.
     pub(super) moved_at_ms: Option<i64>,
     pub(super) last_success_ms: Option<i64>,
@@ -163,6 +167,8 @@ impl Inlet {
             local_start: start.log_start_offset,
             local_end: start.high_watermark,
             centre_end: None,
+            empty_tail: None,
+            is_absent: false,
             moved_at_ms: None,
             last_success_ms: None,
             fault: None,

@@ -35,6 +35,7 @@ use crate::question::Question;
 mod answers;
 mod divergence;
 mod drive;
+mod exhausted;
 mod fetching;
 mod inlet;
 mod invariants;
@@ -145,6 +146,12 @@ pub enum DownlinkOutput {
         topic_id: kafka_lite::primitive::Uuid,
         /// Deleted offsets; or, if empty, where the centre may have lost unread records.
         offsets: std::ops::Range<i64>,
+    },
+    /// The centre has no more records of a partition, although no fetch has reached an end: it
+    /// lacks the partition, or compaction has removed the last records.
+    Exhausted {
+        /// Which partition.
+        lane: SourceKey,
     },
     /// Make a state record durable; then `handle_written`.
     Write {

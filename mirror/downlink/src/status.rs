@@ -109,7 +109,11 @@ impl Downlink {
                 .or(self.link.last_fault.as_ref())
                 .cloned(),
             counters,
-            lanes: self.inlets.values().map(inlet_status).collect(),
+            lanes: self
+                .inlets
+                .values()
+                .map(|inlet| inlet_status(inlet, self.records_end(inlet)))
+                .collect(),
         }
     }
 
@@ -124,14 +128,14 @@ impl Downlink {
     }
 }
 
-fn inlet_status(inlet: &Inlet) -> InletStatus {
+fn inlet_status(inlet: &Inlet, centre_end: Option<i64>) -> InletStatus {
     let cursor = &inlet.cursor;
     InletStatus {
         key: inlet.key,
         topic: inlet.topic.clone(),
         local_topic: inlet.local.clone(),
         next_offset: Some(cursor.next_offset).filter(|_| inlet.has_start()),
-        centre_end: inlet.centre_end,
+        centre_end,
         last_success_ms: inlet.last_success_ms,
         records: cursor.records,
         missing_records: cursor.missing_records,

@@ -41,6 +41,8 @@ pub(crate) struct Partition {
     aborted: Vec<(AbortedTransaction, i64)>,
     /// Offset and value of every record that must arrive.
     pub(crate) wanted: Vec<(i64, u64)>,
+    /// No fetch returns the batches at these offsets.
+    pub(crate) hidden: std::ops::Range<i64>,
 }
 
 pub(crate) struct Centre {
@@ -56,6 +58,8 @@ pub(crate) struct Centre {
     pub(crate) listed: u64,
     /// Topics that no pattern matches.
     pub(crate) other_topics: usize,
+    /// What each response to a fetch states.
+    pub(crate) throttle_time_ms: i32,
     next_value: u64,
 }
 
@@ -69,6 +73,7 @@ impl Centre {
             batches_max: 3,
             listed: 0,
             other_topics: 0,
+            throttle_time_ms: 0,
             next_value: 0,
         }
     }
@@ -215,6 +220,7 @@ impl Centre {
                 });
                 let response = FetchResponse {
                     responses: answers.collect(),
+                    throttle_time_ms: self.throttle_time_ms,
                     ..FetchResponse::default()
                 };
                 encode_response(id, version, &response)
@@ -347,6 +353,7 @@ impl Partition {
             return;
         }
         let batches = self.batches.iter();
+        let batches = batches.filter(|(base, ..)| !self.hidden.contains(base));
         let wanted = batches.filter(|(_, end, _)| *end > offset && *end <= stable);
         let mut bytes: Vec<u8> = Vec::new();
         // The first one comes whole; the end is cut, as Kafka does it.

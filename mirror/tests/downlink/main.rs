@@ -12,6 +12,7 @@
 
 mod centre;
 mod cost;
+mod exhausted;
 mod latest;
 mod long_fetch;
 mod restore;
@@ -86,6 +87,8 @@ struct World {
     failing_appends: u64,
     crashes: u64,
     connections: Vec<ConnectionId>,
+    /// The partition of each [`DownlinkOutput::Exhausted`].
+    exhausted: Vec<i32>,
 }
 
 impl World {
@@ -107,6 +110,7 @@ impl World {
             failing_appends: 0,
             crashes: 0,
             connections: Vec::new(),
+            exhausted: Vec::new(),
         };
         world.input(Downlink::handle_timeout);
         world
@@ -159,6 +163,10 @@ impl World {
                 DownlinkOutput::DeadLetter { .. } => panic!("nothing is refused for good"),
                 DownlinkOutput::Write { lane, key, value } => Task::Write(lane, key, value),
                 DownlinkOutput::Missed { .. } => continue,
+                DownlinkOutput::Exhausted { lane } => {
+                    self.exhausted.push(lane.partition);
+                    continue;
+                }
                 DownlinkOutput::Find { key, found, .. } => Task::Find(key, found),
             };
             self.tasks.push(task);

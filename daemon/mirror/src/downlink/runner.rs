@@ -202,6 +202,11 @@ impl DownlinkRunner {
                     node::losses::record(self.shard(), loss);
                 }
             }
+            DownlinkOutput::Exhausted { lane } => {
+                if let Some(source) = self.sources.active(lane) {
+                    self.commands.release_desired(&source);
+                }
+            }
             DownlinkOutput::Find { topic, key, found } => {
                 task::spawn(Rc::clone(self).find(topic, key, found));
             }

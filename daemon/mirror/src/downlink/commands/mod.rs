@@ -271,6 +271,21 @@ impl Commands {
         }
     }
 
+    /// The centre has no more records of this partition, so its desired values are up to date.
+    /// Commands do not rely on that: records that come after all would count as new ones.
+    pub(crate) fn release_desired(&self, source: &Source) {
+        let shard = self.shard();
+        let settings = shard.settings();
+        if settings
+            .mqtt_publish_rules
+            .retains(source.partition.topic())
+            && lineage(shard, source.key).may_have_predecessor
+        {
+            self.uplink
+                .spawn(store_caught_up(Rc::clone(shard), source.key));
+        }
+    }
+
     /// The batch as it is to be appended at `position`, or why it has to wait.
     pub(crate) async fn mark(
         &self,
@@ -314,8 +329,8 @@ impl Commands {
         helper.compute(work_bytes, rewrite).await
     }
 
-    /// Desired values are never held for the owner. Bridges skip the marked ones. If the site may
-    /// have had them, as at a new centre, subscribers wait until the downlink has caught up.
+    /// Desired values are never held for the owner. If the site may have had them, as at a new
+    /// centre, subscribers and bridges wait until the downlink has caught up.
     async fn mark_desired(
         &self,
         source: &Source,
