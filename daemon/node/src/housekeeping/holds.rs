@@ -45,6 +45,9 @@ pub(crate) fn compaction_end(shard: &Shard, partition: &Partition) -> Option<i64
 
 /// First offset whose tombstone must stay, or else a destination would keep the deleted key.
 pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i64> {
+    if may_delete_elsewhere(shard, partition) {
+        return Some(0);
+    }
     let held = partition.readers().into_iter().filter_map(|one| {
         if one.reader.kind == ReaderKind::Transform {
             return has_space(shard, partition).then_some(one.hold_from);
@@ -54,6 +57,19 @@ pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i6
         (one.when_full.is_some() && super::is_follower(partition)).then(stored)
     });
     held.chain(hold_from(shard, partition)).min()
+}
+
+/// Whether a tombstone may be all that hides a desired value of another partition.
+fn may_delete_elsewhere(shard: &Shard, partition: &Partition) -> bool {
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic(partition.topic()) else {
+        return false;
+    };
+    let settings = shard.settings();
+    let mut names = catalog.topics().map(|other| &*other.name);
+    let rules = &settings.mqtt_publish_rules;
+    !topic.is_internal()
+        && rules.may_delete_elsewhere(&topic.name, topic.partitions.len(), &mut names)
 }
 
 fn has_space(shard: &Shard, partition: &Partition) -> bool {

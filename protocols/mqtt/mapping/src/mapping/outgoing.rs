@@ -134,6 +134,23 @@ impl Outgoing {
         self.rule(kafka_topic).is_some_and(OutgoingRule::retains)
     }
 
+    /// Whether a tombstone of this Kafka topic may delete a desired value in another partition,
+    /// where compaction would leave that value. `topics` are all Kafka topics.
+    #[must_use]
+    pub fn may_delete_elsewhere(
+        &self,
+        kafka_topic: &str,
+        partition_count: usize,
+        topics: &mut dyn Iterator<Item = &str>,
+    ) -> bool {
+        let Some(rule) = self.rule(kafka_topic).filter(|rule| rule.retains()) else {
+            return false;
+        };
+        let filter = rule.filter(kafka_topic);
+        let mut others = topics.filter(|other| *other != kafka_topic && self.retains(other));
+        partition_count > 1 || others.any(|other| self.may_feed(other, &filter))
+    }
+
     /// Whether an MQTT topic belongs to the rule of a Kafka topic even while it has no record. That
     /// holds for keys of one level, so that `plant/{key}` does not take all topics of the plant.
     #[must_use]
@@ -408,6 +425,23 @@ mod tests {
         ] {
             let found = outgoing.may_feed(kafka_topic, filter);
             assert_eq!(found, expected, "{kafka_topic} {filter}");
+        }
+    }
+
+    #[test]
+    fn a_tombstone_deletes_elsewhere_only_if_partitions_share_desired_values() {
+        let rules = "old -> set/{key} retain=true; new -> set/{key} retain=true; \
+                     alone -> own/{key} retain=true; commands -> own/{key}";
+        let rules = Outgoing::parse(rules).unwrap();
+        for (topic, partition_count, expected) in [
+            ("alone", 1, false),
+            ("alone", 2, true),
+            ("new", 1, true),
+            ("commands", 2, false),
+        ] {
+            let mut topics = ["old", "new", "alone", "commands"].into_iter();
+            let found = rules.may_delete_elsewhere(topic, partition_count, &mut topics);
+            assert_eq!(found, expected, "{topic} with {partition_count}");
         }
     }
 
