@@ -1,23 +1,28 @@
 """With `retain=true`, devices get the last value of each key, and never a replay."""
 
+import random
 import shutil
 
 import pytest
+from confluent_kafka import Producer
 
 from support import Broker, cluster_mqtt, wait_until
 from support.cluster import Cluster
-from support.device_commands import back_up, held_count, mirror_table, restore
-from support.producers import deliver, produce, publish
+from support.desired_state import (
+    COMPACT,
+    SETTINGS,
+    TOPIC,
+    downlink,
+    shuffled_table,
+    write,
+    write_table,
+)
+from support.device_commands import back_up, held_count, restore
+from support.kafka import Connection
+from support.producers import deliver, publish
 from support.rules import change, findings, receive, session
 
-TOPIC = "settings"
-SETTINGS = {"mqtt.publish.rules": f"{TOPIC} -> set/{{key}} retain=true"}
 LAG_MS = "7654321"
-COMPACT = ("-c", "cleanup.policy=compact")
-
-
-def write(broker, key, *values, partition=0):
-    produce(broker, TOPIC, values, partition, key.encode())
 
 
 def subscriber(broker, topic_filter="set/#"):
@@ -39,10 +44,6 @@ def wait_for_value(gateway, value):
     wait_until(
         lambda: ("set/boiler", value) in values_of(subscriber(gateway)), f"the value {value}"
     )
-
-
-def downlink(centre):
-    return mirror_table(centre.bootstrap, topics=[], **{"downlink.topics": [TOPIC]})
 
 
 @pytest.fixture
@@ -262,3 +263,81 @@ def test_a_removed_rule_replays_nothing(broker):
     write(broker, "boiler", "60", "45")
     change(broker, {"mqtt.publish.rules": "other -> x"}, "restart")
     assert values_of(session(broker, "sleeper")) == []
+
+
+def test_a_tombstone_outlasts_compaction_if_its_value_may_be_in_another_partition(tmp_path):
+    def tombstone_count(topic, partition):
+        with Connection(broker.bootstrap) as connection:
+            return sum(record.value is None for record in connection.read(topic, partition))
+
+    def has_compacted_control():
+        write(broker, "pump", "on", partition=1)
+        deliver(broker, "control", [b"on"], key=b"pump")
+        return tombstone_count("control", 0) == 0
+
+    rules = SETTINGS["mqtt.publish.rules"] + "; control -> other/{key} retain=true"
+    configs = ["delete.retention.ms=1", "segment.ms=500", "min.cleanable.dirty.ratio=0.01"]
+    flags = [*COMPACT, *(word for config in configs for word in ("-c", config))]
+    with Broker(tmp_path, {"mqtt.publish.rules": rules}) as broker:
+        for topic in (TOPIC, "control"):
+            broker.cli("topic", "create", topic, *flags)
+        write(broker, "fan", "full")
+        broker.cli("topic", "alter", TOPIC, "--partitions", 2)
+        write(broker, "fan", None, partition=1)
+        deliver(broker, "control", [b"full", None], key=b"fan")
+        wait_until(has_compacted_control, "the end of a tombstone in a single partition")
+        broker.stop()
+        broker.start()
+        assert values_of(subscriber(broker)) == [("set/pump", "on")]
+
+
+def test_a_new_card_waits_for_the_partition_with_the_tombstone(tmp_path, centre):
+    centre.cli("topic", "alter", TOPIC, "--partitions", 2)
+    # The first fetches of this partition bring nothing that the gateway stores.
+    settings = {"transactional.id": "aborter", "log_level": 0}
+    producer = Producer({"bootstrap.servers": centre.bootstrap} | settings)
+    producer.init_transactions()
+    producer.begin_transaction()
+    for _ in range(200):
+        producer.produce(TOPIC, bytes(100_000), b"aborted", partition=1)
+    producer.flush()
+    producer.abort_transaction()
+    write(centre, "boiler", None, partition=1)
+    write(centre, "pump", "on", partition=1)
+    centre.stop()
+    with Broker(tmp_path / "gateway", SETTINGS, downlink(centre)) as gateway:
+        device = subscriber(gateway)
+        centre.start()
+        while (message := device.message(60))[0] != "set/pump":
+            assert message[:2] == ("set/boiler", b"")
+
+
+@pytest.mark.default
+def test_a_partition_that_the_centre_lacks_withholds_nothing(tmp_path, centre):
+    with Broker(tmp_path / "gateway", SETTINGS) as gateway:
+        gateway.cli("topic", "create", TOPIC, "--partitions", 3, *COMPACT)
+        write(gateway, "pump", "on", partition=2)
+        gateway.stop()
+        gateway.tables = downlink(centre)
+        gateway.start()
+        wait_for_value(gateway, "45")
+        assert not findings(gateway, f"table {TOPIC}")
+
+
+@pytest.mark.parametrize(
+    ("count", "value_bytes", "batch_count", "codec"),
+    [
+        pytest.param(600, 30_000, 20, 0, marks=pytest.mark.default),
+        (50_000, 100, 5000, 1),
+        (200, 100_000, 5, 0),
+    ],
+)
+def test_a_shuffled_table_that_exceeds_the_cache_arrives_whole(
+    broker, count, value_bytes, batch_count, codec
+):
+    table = shuffled_table(count, value_bytes, random.Random(1))
+    write_table(broker, table, batch_count, 2, codec)
+    expected = sorted((f"set/{key}", value) for key, value in table.items())
+    assert receive(subscriber(broker), count) == expected
+    for topic, value in expected[:: count // 10]:
+        assert receive(subscriber(broker, topic), 1) == [(topic, value)]

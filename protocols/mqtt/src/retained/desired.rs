@@ -3,7 +3,7 @@
 //! The index holds only positions. It is built from the logs, so it stores nothing.
 //!
 //! Invariant: in one partition the higher offset wins. Between partitions, as after a topic has got
-//! more of them, the later timestamp does.
+//! more of them, the later timestamp does, and at the same time a deletion.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -24,8 +24,21 @@ pub struct DesiredValue {
     pub offset: i64,
     /// Its timestamp.
     pub timestamp_ms: i64,
-    /// It has no value, or an empty one.
-    pub is_cleared: bool,
+    /// The size of its message; 0 if it has no value, or an empty one.
+    pub size_bytes: u32,
+}
+
+impl DesiredValue {
+    /// Whether it has no value, or an empty one.
+    #[must_use]
+    pub fn is_cleared(&self) -> bool {
+        self.size_bytes == 0
+    }
+
+    fn replaces(&self, known: &Self) -> bool {
+        let rank = |value: &Self| (value.timestamp_ms, value.is_cleared());
+        self.partition == known.partition || rank(self) >= rank(known)
+    }
 }
 
 /// One step of a search, in the order of topics.
@@ -75,9 +88,9 @@ impl Desired {
         bytes_max: usize,
     ) -> Result<(), IndexFull> {
         if let Some(known) = self.values.get_mut(topic) {
-            if known.partition == value.partition || known.timestamp_ms <= value.timestamp_ms {
-                self.cleared_count += usize::from(value.is_cleared);
-                self.cleared_count -= usize::from(known.is_cleared);
+            if value.replaces(known) {
+                self.cleared_count += usize::from(value.is_cleared());
+                self.cleared_count -= usize::from(known.is_cleared());
                 *known = value;
             }
             return Ok(());
@@ -89,7 +102,7 @@ impl Desired {
             return Err(IndexFull);
         }
         self.bytes += entry_bytes(topic);
-        self.cleared_count += usize::from(value.is_cleared);
+        self.cleared_count += usize::from(value.is_cleared());
         self.values.insert(topic.into(), value);
         Ok(())
     }
@@ -97,10 +110,16 @@ impl Desired {
     /// It visits every entry, so it waits until a hundredth of them are cleared.
     fn remove_cleared(&mut self) {
         if self.cleared_count * 100 >= self.values.len() {
-            self.values.retain(|_, value| !value.is_cleared);
+            self.values.retain(|_, value| !value.is_cleared());
             self.bytes = self.values.keys().map(|topic| entry_bytes(topic)).sum();
             self.cleared_count = 0;
         }
+    }
+
+    /// The last record of a topic.
+    #[must_use]
+    pub fn get(&self, topic: &str) -> Option<DesiredValue> {
+        self.values.get(topic).copied()
     }
 
     /// Whether a later record has replaced this one.
@@ -157,7 +176,7 @@ mod tests {
             },
             offset,
             timestamp_ms,
-            is_cleared: false,
+            size_bytes: 1,
         }
     }
 
@@ -199,12 +218,23 @@ mod tests {
     }
 
     #[test]
+    fn a_deletion_of_the_same_time_wins_in_either_order_of_reading() {
+        let tombstone = DesiredValue {
+            size_bytes: 0,
+            ..value(0, 0, 5)
+        };
+        for records in [[tombstone, value(1, 0, 5)], [value(1, 0, 5), tombstone]] {
+            assert_eq!(index_of(&records).get("a"), Some(tombstone));
+        }
+    }
+
+    #[test]
     fn a_full_index_takes_updates_and_reuses_the_space_of_cleared_topics() {
         let bytes_max = entry_bytes("a");
         let mut index = index_of(&[value(0, 0, 0)]);
         index.apply("b", value(0, 1, 0), bytes_max).unwrap_err();
         let tombstone = DesiredValue {
-            is_cleared: true,
+            size_bytes: 0,
             ..value(0, 2, 0)
         };
         index.apply("a", tombstone, bytes_max).unwrap();

@@ -345,8 +345,14 @@ pub async fn read_all(
         done: Notify::default(),
     });
     log.reads.add(&read);
+    let request = Request {
+        place,
+        from,
+        bytes_max,
+        selection: None,
+    };
     // Boxed, so that its state takes no memory in the thousands of subscribers that share it.
-    let found = Box::pin(fetch_all(shard, place, from, bytes_max)).await;
+    let found = Box::pin(fetch_all(shard, request)).await;
     // What is empty or unreadable now may be different when the next one comes.
     let is_kept = found.as_ref().is_ok_and(|found| found.end > from);
     if !is_kept {
@@ -381,17 +387,22 @@ impl SharedRead {
     }
 }
 
-async fn fetch_all(
-    shard: &Rc<Shard>,
+/// What one read is for.
+struct Request {
     place: Location,
     from: i64,
     bytes_max: usize,
-) -> Result<Rc<Reserved>, Unreadable> {
+    /// If set, only the records at these rising offsets are made into messages.
+    selection: Option<Arc<[i64]>>,
+}
+
+async fn fetch_all(shard: &Rc<Shard>, request: Request) -> Result<Rc<Reserved>, Unreadable> {
+    let place = request.place;
     let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
     let memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     // Counted twice, since a batch of MQTT messages may be larger than a usual first batch.
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
-    let fetched = fetch(shard, place, from, bytes_max).await?;
+    let fetched = fetch(shard, place, request.from, request.bytes_max).await?;
     rules::settled(shard).await;
     let gone = Gone::of(&fetched);
     (LogState::of(shard).report_gone)(shard, name_of(place), &gone);
@@ -403,7 +414,7 @@ async fn fetch_all(
     let work_bytes = batch_headers(&fetched.pieces)
         .map(|header| header.estimated_record_bytes() - header.size_bytes)
         .sum();
-    let decode = move || decode_all(fetched, &history, &topic.name, place, from, bytes_max);
+    let decode = move || decode_all(fetched, &history, &topic.name, &request);
     let read = shard.helper().compute(work_bytes, decode).await;
     log.reads.count.set(log.reads.count.get() + 1);
     Ok(Rc::new(Reserved {
@@ -412,14 +423,14 @@ async fn fetch_all(
     }))
 }
 
-fn decode_all(
-    fetched: Fetched,
-    history: &History,
-    name: &str,
-    place: Location,
-    from: i64,
-    bytes_max: usize,
-) -> Messages {
+fn decode_all(fetched: Fetched, history: &History, name: &str, request: &Request) -> Messages {
+    let Request {
+        place,
+        from,
+        bytes_max,
+        ..
+    } = *request;
+    let selection = request.selection.as_deref();
     let gone = Gone::of(&fetched);
     let decoder = rules::decoder(history, name, name_of(place));
     let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
@@ -429,6 +440,9 @@ fn decode_all(
     // The log may start within the first batch.
     let first_offset = from.max(fetched.log_start_offset);
     let decode = |batch: &BatchHeader, record: &Record<'_>| {
+        if selection.is_some_and(|offsets| offsets.binary_search(&record.offset).is_err()) {
+            return;
+        }
         if decoded_bytes >= decoded_bytes_max {
             rest.get_or_insert(record.offset);
             return;
@@ -490,6 +504,30 @@ pub async fn read_one(
     }
     let found = found.range(offset..offset + 1).first();
     Ok(found.map(|(_, message)| Arc::clone(message)))
+}
+
+/// The next messages at these rising offsets, from the offset `from` on. The read is not shared.
+pub(crate) async fn read_selected(
+    shard: &Rc<Shard>,
+    place: Location,
+    offsets: &Arc<[i64]>,
+    from: i64,
+) -> Result<Rc<Reserved>, Unreadable> {
+    let bytes_max = match offsets.last() == Some(&from) {
+        true => MQTT_SPARSE_READ_BYTES,
+        false => MQTT_FETCH_BYTES,
+    };
+    let request = Request {
+        place,
+        from,
+        bytes_max,
+        selection: Some(Arc::clone(offsets)),
+    };
+    let found = Box::pin(fetch_all(shard, request)).await?;
+    match found.is_downloading() {
+        true => Err(Unreadable),
+        false => Ok(found),
+    }
 }
 
 /// As [`read_all`], but waits a few seconds for the bucket.

@@ -34,7 +34,7 @@ impl StoredState {
         Self {
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
-            desired: DesiredIndex::new(),
+            desired: DesiredIndex::new(shard.process().memory_bytes),
             packer: RefCell::default(),
             session_events,
         }

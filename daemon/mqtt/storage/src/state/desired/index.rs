@@ -3,9 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use kafka_lite::catalog::{Topic, TopicId};
-use mqtt::retained::{Desired, DesiredValue};
+use mqtt::retained::{Desired, DesiredCache, DesiredValue};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::{Shard, ShardId};
@@ -15,17 +16,24 @@ use super::topics;
 use crate::base::partitions::{locate, name_of};
 use crate::base::refusals;
 use crate::log::fetch::{Unreadable, end_offset};
-use crate::log::{messages, rules};
+use crate::log::messages::{self, Deliverable};
+use crate::log::rules;
 use crate::state::StoredState;
 
-const INDEX_SHARD: ShardId = 0;
+pub(super) const INDEX_SHARD: ShardId = 0;
 
 /// The index may take the process's memory divided by this.
 const MEMORY_DIVISOR: u64 = 7;
 
+/// The same for the cache of its messages.
+const CACHE_MEMORY_DIVISOR: u64 = 10;
+
 /// Empty on all shards but [`INDEX_SHARD`].
 pub(crate) struct DesiredIndex {
     pub(super) core: RefCell<Desired>,
+    pub(super) cache: RefCell<DesiredCache<Arc<Deliverable>>>,
+    /// One pass at a time fills the cache, so that subscribers at the same topics share it.
+    pub(super) pass_turn: Rc<MemoryBudget>,
     /// The topics whose last values are not known now.
     pub(super) unavailable: RefCell<BTreeSet<TopicId>>,
     /// The end of each readable partition at the last update.
@@ -61,9 +69,13 @@ pub(super) async fn query<T: Send + 'static>(
 }
 
 impl DesiredIndex {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(memory_bytes: u64) -> Self {
+        let cache_bytes = memory_bytes.div_euclid(CACHE_MEMORY_DIVISOR);
+        let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
         Self {
             core: RefCell::default(),
+            cache: RefCell::new(DesiredCache::new(cache_bytes)),
+            pass_turn: MemoryBudget::new("turn", 1),
             unavailable: RefCell::default(),
             ends: RefCell::default(),
             generation: Cell::new(0),
@@ -83,6 +95,7 @@ impl DesiredIndex {
             .any(|name| shard.catalog().topic_by_id(&name.topic_id).is_none());
         if self.rules_version.replace(version) != version || has_deleted_topic {
             self.core.take();
+            self.cache.borrow_mut().clear();
         }
         self.ends.take();
         let mut unavailable = BTreeSet::new();
@@ -98,19 +111,19 @@ impl DesiredIndex {
     }
 
     async fn read_topic(&self, shard: &Rc<Shard>, topic: &Topic) -> Result<(), Unreadable> {
-        let mut result = Ok(());
+        // The downlink may start or catch up while the ends are being read.
+        let was_outdated = super::may_be_outdated(shard, topic);
+        let mut has_records = false;
         for place in (0..).map_while(|partition| locate(shard, topic, partition)) {
-            // The downlink may start or catch up while the end is being read.
-            let was_outdated = super::may_be_outdated(shard, topic, place.index);
             let end = end_offset(shard, place).await?;
             self.ends.borrow_mut().insert(name_of(place), end);
-            // A partition that the centre lacks never catches up.
-            if end > 0 && (was_outdated || super::may_be_outdated(shard, topic, place.index)) {
-                result = Err(Unreadable);
-            }
+            has_records |= end > 0;
             self.read_partition(shard, place, end).await?;
         }
-        result
+        match has_records && (was_outdated || super::may_be_outdated(shard, topic)) {
+            true => Err(Unreadable),
+            false => Ok(()),
+        }
     }
 
     async fn read_partition(
@@ -136,14 +149,19 @@ impl DesiredIndex {
             let mut core = self.core.borrow_mut();
             for (offset, message) in read.range(from..read.end) {
                 let stored = &message.stored;
+                if !stored.is_desired() {
+                    continue;
+                }
                 let topic = &stored.message.topic;
                 let value = DesiredValue {
                     partition,
                     offset: *offset,
                     timestamp_ms: stored.timestamp_ms,
-                    is_cleared: stored.message.payload.is_empty() && message.tail.is_none(),
+                    size_bytes: size_bytes(message),
                 };
-                if stored.is_desired() && core.apply(topic, value, bytes_max).is_err() {
+                if core.apply(topic, value, bytes_max).is_ok() {
+                    self.cache.borrow_mut().offer(topic, value, message);
+                } else {
                     refusals::DESIRED
                         .reached(format_args!("limit {bytes_max} bytes; topic {topic:?}"));
                 }
@@ -152,5 +170,14 @@ impl DesiredIndex {
             core.advance(partition, from);
         }
         Ok(())
+    }
+}
+
+/// See [`DesiredValue::size_bytes`].
+fn size_bytes(message: &Deliverable) -> u32 {
+    let tail_bytes = message.tail.map_or(0, |tail| tail.bytes);
+    match message.stored.message.payload.is_empty() && tail_bytes == 0 {
+        true => 0,
+        false => u32::try_from(message.stored.size_bytes() + tail_bytes).unwrap_or(u32::MAX),
     }
 }

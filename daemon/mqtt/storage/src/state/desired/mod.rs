@@ -1,10 +1,11 @@
 //! Desired state: the Kafka topics whose publish rule has `retain=true`.
 //!
 //! Invariants:
-//! 1. A subscriber gets a record only while it is the last of its MQTT topic.
+//! 1. A subscriber or a bridge gets a record only while it is the last of its MQTT topic.
 //! 2. A new or restored copy of the centre's topic is withheld until the downlink has caught up.
 
 mod index;
+mod values;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,10 +20,10 @@ use node::shard::Shard;
 
 pub(crate) use self::index::DesiredIndex;
 use self::index::query;
+use self::values::Following;
 use crate::base::limits::{MQTT_RETAINED_PAGE_BYTES, MQTT_RETAINED_PER_STEP};
-use crate::base::partitions::locate;
 use crate::base::refusals;
-use crate::log::messages::{self, Deliverable, Read};
+use crate::log::messages::{Deliverable, Read};
 use crate::log::rules;
 use crate::state::retained::LoadedPage;
 
@@ -66,25 +67,48 @@ pub fn sources(shard: &Shard, filter: &str) -> Vec<Arc<Topic>> {
     topics
 }
 
-/// Whether devices may have had later values than this copy of the centre's partition has.
-fn may_be_outdated(shard: &Shard, topic: &Topic, partition: i32) -> bool {
+/// Whether devices may have had later values than this copy of the centre's topic has. Any
+/// partition may have yet to get the record that replaces a value of another.
+fn may_be_outdated(shard: &Shard, topic: &Topic) -> bool {
     let settings = shard.settings();
+    let catalog = shard.catalog();
     let mut downlinks = settings.mirrors.iter().flat_map(|mirror| &mirror.brought);
-    let key = entry_key(PartitionName {
-        topic_id: topic.topic_id,
-        partition,
-    });
-    let lineage = Lineage::decode(shard.catalog().entry(SPACE, &key));
-    // A member of a cluster gets the present records from the others.
-    let is_copy =
-        !shard.is_clustered() && lineage.is_copy(shard.node_id(), shard.process().directory_id);
-    (is_copy || lineage.may_have_predecessor)
-        && downlinks.any(|downlink| downlink.centre_of(&topic.name).is_some())
+    let is_outdated = |partition| {
+        let key = entry_key(PartitionName {
+            topic_id: topic.topic_id,
+            partition,
+        });
+        let lineage = Lineage::decode(catalog.entry(SPACE, &key));
+        // A member of a cluster gets the present records from the others.
+        let is_copy =
+            !shard.is_clustered() && lineage.is_copy(shard.node_id(), shard.process().directory_id);
+        is_copy || lineage.may_have_predecessor
+    };
+    downlinks.any(|downlink| downlink.centre_of(&topic.name).is_some())
+        && (0..).take(topic.partitions.len()).any(is_outdated)
 }
 
 /// It rises when withheld values have become available.
 pub async fn generation(shard: &Rc<Shard>) -> u64 {
     query(shard, |index| index.generation.get()).await
+}
+
+/// For each record of an MQTT topic, whether a later one has replaced it; `None` while that is not
+/// known.
+pub async fn are_replaced(
+    shard: &Rc<Shard>,
+    records: Vec<(Arc<str>, Cursor)>,
+) -> Option<Vec<bool>> {
+    let compare = move |index: &DesiredIndex| {
+        let core = index.core.borrow();
+        let unavailable = index.unavailable.borrow();
+        let is_replaced = |(topic, record): &(Arc<str>, Cursor)| {
+            let is_known = !unavailable.contains(&record.name.topic_id);
+            is_known.then(|| core.is_replaced(topic, *record))
+        };
+        records.iter().map(is_replaced).collect()
+    };
+    query(shard, compare).await
 }
 
 /// The messages of a partition that no later value has replaced; `None` while that is not known.
@@ -93,20 +117,44 @@ pub async fn latest(
     name: PartitionName,
     mut messages: Vec<Read>,
 ) -> Option<Vec<Read>> {
-    let select = move |index: &DesiredIndex| {
-        let core = index.core.borrow();
-        messages.retain(|(offset, message)| {
-            let stored = &message.stored;
-            let record = Cursor {
-                name,
-                offset: *offset,
-            };
-            !stored.is_desired() || !core.is_replaced(&stored.message.topic, record)
-        });
-        let is_available = !index.unavailable.borrow().contains(&name.topic_id);
-        is_available.then_some(messages)
+    let mut records = Vec::new();
+    for (offset, message) in &messages {
+        if message.stored.is_desired() {
+            let offset = *offset;
+            records.push((
+                Arc::clone(&message.stored.message.topic),
+                Cursor { name, offset },
+            ));
+        }
+    }
+    let mut verdicts = are_replaced(shard, records).await?.into_iter();
+    messages.retain(|(_, message)| !message.stored.is_desired() || verdicts.next() == Some(false));
+    Some(messages)
+}
+
+/// The last desired value of an MQTT topic, which is empty if it was cleared.
+pub async fn current(shard: &Rc<Shard>, topic: &str) -> Option<Arc<Deliverable>> {
+    if sources(shard, topic).is_empty() {
+        return None;
+    }
+    let topic = Arc::<str>::from(topic);
+    let find = move |index: &DesiredIndex| {
+        let value = index.core.borrow().get(&topic)?;
+        Some((topic, value))
     };
-    query(shard, select).await
+    let found = query(shard, find).await?;
+    values::read(shard, vec![found], None).await.pop()
+}
+
+/// A test for the MQTT topics that belong to the rules, on which a client can retain nothing.
+pub fn ownership(shard: &Shard) -> impl Fn(&str) -> bool + use<> {
+    let history = rules::history(shard);
+    let sources = topics(shard);
+    move |topic| {
+        let outgoing = &history.rules().outgoing;
+        let mut sources = sources.iter();
+        sources.any(|source| outgoing.owns(&source.name, topic))
+    }
 }
 
 /// Adds up to `count` desired values to a page of clients' retained messages that begins at `from`.
@@ -123,13 +171,13 @@ pub async fn complete_page(
     if sources.is_empty() {
         return None;
     }
-    let filter = Arc::clone(filter);
+    let searched = Arc::clone(filter);
     let from = Arc::clone(from);
     let search = move |index: &DesiredIndex| {
         let found = index
             .core
             .borrow()
-            .page(&filter, &from, MQTT_RETAINED_PER_STEP, count);
+            .page(&searched, &from, MQTT_RETAINED_PER_STEP, count);
         let withheld = Withheld {
             generation: index.generation.get(),
             ends: index.ends.borrow().clone(),
@@ -137,8 +185,9 @@ pub async fn complete_page(
         (found, index.unavailable.borrow().clone(), withheld)
     };
     let (found, unavailable, withheld) = query(shard, search).await;
-    remove_owned(shard, &sources, &found, page);
+    remove_owned(shard, &found, page);
     let mut next = page.next.take().into_iter().chain(found.next).min();
+    let mut wanted = Vec::new();
     let mut read_bytes = 0;
     for (topic, value) in found.values {
         if next.as_ref().is_some_and(|next| topic >= *next) {
@@ -148,18 +197,24 @@ pub async fn complete_page(
             next = Some(topic);
             break;
         }
-        if !value.is_cleared
+        if !value.is_cleared()
             && earlier.is_none_or(|earlier| earlier.includes(value))
             && !unavailable.contains(&value.partition.topic_id)
-            && let Some(message) = read(shard, &topic, value).await
         {
-            read_bytes +=
-                message.stored.content_bytes() + message.tail.map_or(0, |tail| tail.bytes);
-            let position = page
-                .messages
-                .partition_point(|other| other.stored.message.topic < topic);
-            page.messages.insert(position, message);
+            read_bytes += value.size_bytes as usize;
+            wanted.push((topic, value));
         }
+    }
+    let following = next.clone().map(|from| Following {
+        filter: Arc::clone(filter),
+        from,
+    });
+    for message in values::read(shard, wanted, following).await {
+        let topic = &message.stored.message.topic;
+        let position = page
+            .messages
+            .partition_point(|other| other.stored.message.topic < *topic);
+        page.messages.insert(position, message);
     }
     if let Some(next) = &next {
         page.messages
@@ -173,40 +228,20 @@ pub async fn complete_page(
 }
 
 /// Removes what clients have retained on the topics of the rules.
-fn remove_owned(shard: &Shard, sources: &[Arc<Topic>], found: &DesiredPage, page: &mut LoadedPage) {
-    let history = rules::history(shard);
-    let outgoing = &history.rules().outgoing;
+fn remove_owned(shard: &Shard, found: &DesiredPage, page: &mut LoadedPage) {
+    let is_of_rule = ownership(shard);
     page.messages.retain(|message| {
         let topic = &message.stored.message.topic;
         let is_owned = found
             .values
             .binary_search_by_key(&topic, |(name, _)| name)
             .is_ok()
-            || sources
-                .iter()
-                .any(|source| outgoing.owns(&source.name, topic));
+            || is_of_rule(topic);
         if is_owned {
             refusals::RETAINED_OWNED.reached(format_args!("topic {topic:?}"));
         }
         !is_owned
     });
-}
-
-/// If compaction has just removed the record, the subscriber gets its successor from the log.
-async fn read(shard: &Rc<Shard>, topic: &str, value: DesiredValue) -> Option<Arc<Deliverable>> {
-    shard.yield_if_due().await;
-    let name = value.partition;
-    let place = locate(
-        shard,
-        shard.catalog().topic_by_id(&name.topic_id)?,
-        name.partition,
-    )?;
-    let read = messages::read_one(shard, place, value.offset).await;
-    if read.is_err() {
-        refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: failed to read it"));
-    }
-    read.ok()?
-        .filter(|message| *message.stored.message.topic == *topic)
 }
 
 /// Reports the topics that are not compacted or are withheld, as far as this shard has them.
@@ -225,7 +260,7 @@ pub fn report_health(shard: &Shard, facts: &mut health::tables::Tables) {
         if !partition.config().cleanup_policy.is_compact {
             facts.add(&topic.name, health::tables::Problem::NotCompacted);
         }
-        if partition.high_watermark() > 0 && may_be_outdated(shard, topic, partition.index()) {
+        if partition.high_watermark() > 0 && may_be_outdated(shard, topic) {
             facts.add(&topic.name, health::tables::Problem::Withheld);
         }
     }
