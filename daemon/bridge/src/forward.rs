@@ -33,7 +33,7 @@ use super::history::{self, ECHOES, LETTERS, LetterCounts, ROUTES, partition_key}
 use super::reads::{self, Query, Selector};
 use super::sources::{Followed, NO_END, Sources};
 use super::state::{self, Holds, Stored, log_key};
-use super::{letters, resend};
+use super::{desired, letters, resend};
 use crate::limits::{
     MQTT_CURSOR_SAVE_INTERVAL, MQTT_FORWARD_CURSORS_AT_ONCE, MQTT_FORWARD_RETRY_PAUSE,
     MQTT_FORWARD_SWEEP_INTERVAL, MQTT_FORWARD_WATCH_PAUSE, MQTT_WATCH_WAIT,
@@ -171,6 +171,23 @@ impl Forward {
         }
     }
 
+    /// Leaves out the queued desired values that have been replaced since they were read.
+    pub(super) async fn skip_replaced(&self, control: &Control) {
+        let queued = self.core().queued_desired();
+        if queued.is_empty() {
+            return;
+        }
+        let config = Arc::clone(&self.config);
+        let asked = control.ask_async(self.shard, move |shard| async move {
+            desired::replaced(&shard, &config.forward.selection.prefix, queued).await
+        });
+        // Without a response they are sent, and their successors follow.
+        if let Ok(Some(replaced)) = asked.await {
+            self.core().handle_replaced(&replaced);
+            self.readable.notify_one();
+        }
+    }
+
     /// What a fallback to MQTT 3.1.1 has cost.
     pub(super) fn fallback_fault(&self) -> Option<String> {
         let count = self.core().status().counts.without_properties;
@@ -234,6 +251,8 @@ impl Forward {
         let mut stored = adopted.stored;
         if adopted.has_new_topics {
             self.core().request_resend();
+            // Also for a broker that retains nothing.
+            self.core().request_desired();
         }
         let resend = retained_key.and_then(|key| {
             Some((
@@ -318,6 +337,7 @@ impl Forward {
             version = Some(sources.catalog.version());
             let mut all = sources.all(&self.config.forward.selection.filters);
             self.note_created(&mut known, &all);
+            self.core().set_desired_rules(sources.desired_rules());
             all.extend(retries.iter().filter_map(|key| {
                 let topic = sources.catalog.topic_by_id(&key.topic_id.0)?;
                 Some((*key, (Arc::clone(&topic.name), NO_END)))
@@ -443,7 +463,9 @@ impl Forward {
         if first_end <= next.1 {
             return Ok(bridge::Chunk::default());
         }
-        let chunk = reads::read(Rc::clone(&shard), &permit, selector, next, end).await?;
+        let mut chunk = reads::read(Rc::clone(&shard), &permit, selector, next, end).await?;
+        let prefix = &self.config.forward.selection.prefix;
+        desired::keep_current(&shard, prefix, next.0, &mut chunk).await?;
         if chunk.end_offset >= first_end {
             self.core().retry_reads();
         }
@@ -534,11 +556,12 @@ impl Forward {
             if let Ok(chunk) = &mut read {
                 let (key, prefix) = (partition_key(next.0), &self.config.forward.selection.prefix);
                 chunk.messages.retain(|(one, _)| {
-                    !routes.is_sent(
-                        &key,
-                        one.offset,
-                        one.topic.get(prefix.len()..).unwrap_or_default(),
-                    )
+                    one.is_desired
+                        || !routes.is_sent(
+                            &key,
+                            one.offset,
+                            one.topic.get(prefix.len()..).unwrap_or_default(),
+                        )
                 });
             }
             match &read {
@@ -588,6 +611,7 @@ impl Forward {
             if self.core().needs_clock(&self.now()) {
                 self.refresh_clock(control).await;
             }
+            self.skip_replaced(control).await;
             self.core().handle_tick(&self.now());
             self.sendable.notify_one();
             self.core().retry_reads();
@@ -596,7 +620,7 @@ impl Forward {
     }
 
     /// Sets the cursor of a resend: the stored one at first, and a new one when that is requested.
-    /// Returns whether there is a new one.
+    /// Returns whether one was requested, which moves the cursors of desired state too.
     async fn open_resend(
         &self,
         control: &Control,
@@ -624,7 +648,7 @@ impl Forward {
             }
         }
         self.readable.notify_one();
-        is_requested && found.is_some()
+        is_requested
     }
 
     async fn keep_saving(&self, control: &Control, mut resend: Option<(SourceKey, StoredCursor)>) {

@@ -20,7 +20,7 @@ use config::mqtt_bridge::{BridgeConfig, Protocol};
 use crc32c::crc32c;
 use mqtt::filter::{matches, overlap};
 use mqtt::message::Message;
-use mqtt_server::bridging::{Deliverable, retained};
+use mqtt_server::bridging::{Deliverable, desired, retained};
 use node::shard::Shard;
 
 use super::BridgeTask;
@@ -284,8 +284,11 @@ pub(super) fn precedes_resend(config: &BridgeConfig, terms: &Terms) -> bool {
         && selection.filters.iter().any(is_subscribed)
 }
 
-/// The retained message of a topic.
+/// The retained message of a topic, or its desired value.
 pub(super) async fn retained_of(shard: &Rc<Shard>, topic: &str) -> Option<Arc<Deliverable>> {
+    if let Some(value) = Box::pin(desired::current(shard, topic)).await {
+        return Some(value);
+    }
     retained::wait_until_loaded(shard).await;
     retained::read(
         shard,

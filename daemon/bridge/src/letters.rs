@@ -189,19 +189,20 @@ pub(super) async fn read(
                 bytes < BRIDGE_CHUNK_BYTES
             })?;
     }
-    // It must not replace a newer retained message at the broker.
-    for (message, _) in chunk.messages.iter_mut().filter(|(one, _)| one.is_retained) {
-        let current = retained_of(
-            shard,
-            message
-                .topic
-                .get(selection.prefix.len()..)
-                .unwrap_or_default(),
-        )
-        .await;
-        message.is_retained = current.map_or(message.payload.is_empty(), |one| {
-            has_payload(&one, &message.payload)
-        });
+    for (mut message, refusal) in std::mem::take(&mut chunk.messages) {
+        if message.is_retained {
+            let topic = message.topic.get(selection.prefix.len()..);
+            let current = retained_of(shard, topic.unwrap_or_default()).await;
+            // It must not replace a newer retained message at the broker.
+            message.is_retained = match &current {
+                Some(current) => has_payload(current, &message.payload),
+                None => message.payload.is_empty(),
+            };
+            if !message.is_retained && current.is_some_and(|value| value.stored.is_desired()) {
+                continue;
+            }
+        }
+        chunk.messages.push((message, refusal));
     }
     Ok(chunk)
 }
@@ -231,6 +232,8 @@ fn message_of(bridge: &BridgeConfig, record: &Record<'_>) -> Option<Message> {
         topic: [&selection.prefix, topic].concat().into(),
         payload: record.value.unwrap_or_default().to_vec().into(),
         is_retained: (details.retain || text(RETAIN).is_some()) && !selection.clears_retain,
+        // Its offset is not that of the value, so a retry compares the payloads.
+        is_desired: false,
         expires_at: None,
         stored_at: details.stored_at,
         properties: details.into_properties().boxed(),

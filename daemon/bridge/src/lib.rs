@@ -15,6 +15,7 @@ mod client;
 mod codec;
 mod commands;
 mod connect_rate;
+mod desired;
 mod forward;
 mod history;
 mod inbound;

@@ -327,6 +327,7 @@ impl BridgeTask {
         if let Some(forward) = &self.forward {
             forward.handle_connected(terms);
             forward.refresh_clock(control).await;
+            forward.skip_replaced(control).await;
         }
         self.handle_accepted();
         let (bridge, address, protocol) = (

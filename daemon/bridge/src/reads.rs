@@ -235,6 +235,7 @@ impl Selector {
             Selected::Forward(topic, refusal) => {
                 let expiry_seconds = stored.expiry_left(clock).ok().flatten();
                 let message = Message {
+                    is_desired: stored.is_desired(),
                     properties: stored.message.properties,
                     expires_at: expiry_seconds
                         .map(|left| self.started.elapsed() + Duration::from_secs(left.into())),

@@ -12,7 +12,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::wall_clock::ClockTag;
 use mirror::SourceKey;
 use mqtt::record::StoredMessage;
-use mqtt_server::bridging::retained;
+use mqtt_server::bridging::{desired, retained};
 use node::shard::Shard;
 use node::site::exit::Permit;
 use tracing::warn;
@@ -59,13 +59,14 @@ pub(super) async fn read(
         last_offsets.insert(Arc::clone(&message.topic), message.offset);
     }
     let (prefix_bytes, mut withheld) = (bridge.forward.selection.prefix.len(), 0_u64);
+    let is_of_rule = desired::ownership(shard);
     for (message, defect) in std::mem::take(&mut chunk.messages) {
         if last_offsets.get(&message.topic) != Some(&message.offset) {
             continue;
         }
         let topic = message.topic.get(prefix_bytes..).unwrap_or_default();
         let current = retained::list_retained(shard, topic, "", 1).await.pop();
-        if current.is_none_or(|current| current.offset != message.offset) {
+        if current.is_none_or(|current| current.offset != message.offset) || is_of_rule(topic) {
             continue;
         }
         match permit.allows_retained(topic, &message.payload) {

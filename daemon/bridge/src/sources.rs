@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bridge::{Forwarder, StoredCursor};
+use bridge::{DesiredRules, Forwarder, StoredCursor};
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
@@ -89,6 +89,18 @@ impl Sources {
             .history
             .was_fed_after(&key.topic_id.0, &filters, version);
         is_owed.then_some(0)
+    }
+
+    /// The rules of the topics with desired state.
+    pub(super) fn desired_rules(&self) -> DesiredRules {
+        let outgoing = &self.history.rules().outgoing;
+        let mut rules = DesiredRules::new();
+        for topic in self.catalog.topics() {
+            if let Some(rule) = outgoing.rule(&topic.name).filter(|rule| rule.retains()) {
+                rules.insert(topic.topic_id, rule.clone());
+            }
+        }
+        rules
     }
 
     /// Every partition, with its topic's name and its [`Sources::end`].

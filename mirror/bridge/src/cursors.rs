@@ -53,6 +53,7 @@ pub struct Save {
 #[derive(Debug)]
 struct Source {
     topic: Arc<str>,
+    log_start_offset: i64,
     stable_offset: i64,
     /// First offset that was not examined.
     read_offset: i64,
@@ -168,6 +169,7 @@ impl Cursors {
         marks.begin(now, bounds.leader_epoch);
         let source = Source {
             topic,
+            log_start_offset: bounds.log_start_offset,
             stable_offset: cursor,
             read_offset: cursor,
             backlog_end: bounds.stable_offset,
@@ -234,6 +236,7 @@ impl Cursors {
         };
         let end = source.deferred.retry_end.unwrap_or(i64::MAX);
         let start = bounds.log_start_offset.min(end);
+        source.log_start_offset = source.log_start_offset.max(bounds.log_start_offset);
         source.stable_offset = source.stable_offset.max(bounds.stable_offset.min(end));
         source.marks.leader_epoch = source.marks.leader_epoch.max(bounds.leader_epoch);
         let missing = source.deferred.first_or(source.read_offset)..start;
@@ -293,6 +296,19 @@ impl Cursors {
     pub(super) fn pass_deferred(&mut self, key: SourceKey, topic: TopicKey, offset: i64) {
         if let Some(source) = self.sources.get_mut(&key) {
             source.deferred.pass(topic, offset);
+            self.unsaved.insert(key);
+        }
+    }
+
+    /// Defers all of a topic that the cursor has passed, until [`Cursors::resume`].
+    pub(super) fn defer_passed(&mut self, key: SourceKey, topic: TopicKey) {
+        let Some(source) = self.sources.get_mut(&key) else {
+            return;
+        };
+        source.deferred.advance(source.cursor);
+        source.deferred.add_passed(topic, source.log_start_offset);
+        if source.deferred.is_left_out(topic) {
+            source.stored_offset = source.stored_offset.min(source.log_start_offset);
             self.unsaved.insert(key);
         }
     }
@@ -380,6 +396,12 @@ impl Cursors {
         self.sources
             .values()
             .any(|one| one.deferred.contains(topic))
+    }
+
+    /// Whether a cursor has yet to go back for a deferred topic.
+    pub(super) fn has_left_out(&self, topic: TopicKey) -> bool {
+        let mut sources = self.sources.values();
+        sources.any(|source| source.deferred.is_left_out(topic))
     }
 
     pub(super) fn is_rereading(&self) -> bool {

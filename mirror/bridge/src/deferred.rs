@@ -19,6 +19,9 @@ pub(super) type TopicKey = u64;
 /// Stands for the denied topics beyond the limit. Sending them repeats all other messages too.
 pub(super) const ANY_TOPIC: TopicKey = 0;
 
+/// Stands for the current desired values. To older releases it is a topic without messages.
+pub(super) const DESIRED_VALUES: TopicKey = TopicKey::MAX;
+
 /// FNV-1a, because it is stored.
 pub(super) fn topic_key(topic: &[u8]) -> TopicKey {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
@@ -65,6 +68,18 @@ impl Deferred {
             false => span.start.min(offset),
         };
         span.end = span.end.max(offset + 1);
+    }
+
+    /// Everything of a topic that the cursor has passed from `start` on counts as left out.
+    pub(super) fn add_passed(&mut self, topic: TopicKey, start: i64) {
+        let span = Span {
+            start,
+            end: self.front,
+            is_resumed: false,
+        };
+        if span.start < span.end {
+            self.topics.insert(topic, span);
+        }
     }
 
     /// The first message that was left out of a topic, at `offset`, needs no more sending.

@@ -9,13 +9,14 @@
 //!                   3. memory is bounded by the partitions, one read, and [`BRIDGE_QUEUE_BYTES`]
 //!                      for the queue and twice that for paced topics.
 //! Reading order     here, then `cursors`, `window`, `refusal`, `denials`, `deferred`,
-//!                   `throttles`, `resend`. The other direction is [`inbound`].
+//!                   `throttles`, `resend`, `desired`. The other direction is [`inbound`].
 #![forbid(unsafe_code)]
 
 pub mod connect_rate;
 mod cursors;
 mod deferred;
 mod denials;
+mod desired;
 pub mod echo;
 pub mod history;
 pub mod inbound;
@@ -42,8 +43,9 @@ use mqtt_mapping::forward::Selection;
 
 use self::cursors::Cursors;
 pub use self::cursors::{Hold, LogBounds, Save};
-use self::deferred::{TopicKey, topic_key};
+use self::deferred::{DESIRED_VALUES, TopicKey, topic_key};
 use self::denials::Denials;
+pub use self::desired::{DesiredRules, RecordId};
 pub use self::message::Message;
 use self::refusal::Refusals;
 use self::resend::Resend;
@@ -192,6 +194,7 @@ pub struct Forwarder {
     denials: Denials,
     throttles: Throttles,
     resend: Resend,
+    desired: desired::Desired,
     live: live::Live,
     /// Deferred topics were due at this time. Nothing is read until the queue is empty.
     release_at: Option<Now>,
@@ -216,6 +219,7 @@ impl Forwarder {
             denials: Denials::default(),
             throttles: Throttles::default(),
             resend: Resend::default(),
+            desired: desired::Desired::default(),
             live: live::Live::default(),
             release_at: None,
             selection,
@@ -248,6 +252,7 @@ impl Forwarder {
         self.cursors.add(now, (key, topic), stored, bounds);
         self.live.start_at(key, bounds.stable_offset);
         self.handle_source_moved(key, bounds);
+        self.open_desired(key);
     }
 
     /// A partition has grown or lost its beginning.
@@ -275,7 +280,8 @@ impl Forwarder {
     /// The partition and offset to read next, one read at a time.
     pub fn poll_read(&mut self) -> Option<(SourceKey, i64)> {
         if let Some(now) = self.release_at.take_if(|_| self.queue.is_empty()) {
-            let topics = [self.denials.release(&now), self.release_throttles()].concat();
+            let mut topics = [self.denials.release(&now), self.release_throttles()].concat();
+            topics.extend(self.is_desired_due(&now).then_some(DESIRED_VALUES));
             self.cursors.resume(&topics);
         }
         let may_read = self.has_space() && self.release_at.is_none();
@@ -298,7 +304,8 @@ impl Forwarder {
         }
         self.denials
             .retain(|topic| self.cursors.has_deferred(topic));
-        self.release_at = (needs_copies || self.denials.is_any_due(now)).then_some(*now);
+        let is_due = needs_copies || self.denials.is_any_due(now) || self.is_desired_due(now);
+        self.release_at = is_due.then_some(*now);
     }
 
     /// The messages that are read and that the broker has not accepted.
@@ -349,8 +356,10 @@ impl Forwarder {
                 defect,
             }));
         entries.retain(|entry| {
-            self.cursors
-                .is_unsent(key, entry.topic_key, entry.message.offset)
+            let is_unsent = self
+                .cursors
+                .is_unsent(key, entry.topic_key, entry.message.offset);
+            (is_unsent || self.is_desired_again(entry))
                 && self.admit_live(entry)
                 && self.resend.admit(entry)
         });

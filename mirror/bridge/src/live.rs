@@ -3,7 +3,7 @@
 //! Freshness is decided by offsets, so it depends on no wall clock.
 //!
 //! Invariants        1. a live-only message leaves only on the connection during which it was
-//!                      stored. The resend of retained messages is the exception.
+//!                      stored. Desired values and resent retained messages are the exceptions.
 //!                   2. it waits less than twice [`MARK_INTERVAL`], however long the backlog is.
 
 use std::collections::BTreeMap;
@@ -77,7 +77,7 @@ impl Forwarder {
 
     /// Whether a message is live-only and no longer fresh.
     pub(super) fn is_stale(&self, entry: &Entry) -> bool {
-        if !self.is_live_only(entry) || self.is_resend(entry.source) {
+        if !self.is_live_only(entry) || self.is_resend(entry.source) || entry.message.is_desired {
             return false;
         }
         let marks = self.live.marks.get(&entry.source);
@@ -92,7 +92,7 @@ impl Forwarder {
         if is_stale && is_new {
             self.count_dropped(entry.message.is_retained);
         }
-        !is_stale && (is_new || !self.is_live_only(entry))
+        !is_stale && (is_new || entry.message.is_desired || !self.is_live_only(entry))
     }
 
     pub(super) fn drop_live(&mut self, number: u64) {

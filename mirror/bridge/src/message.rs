@@ -28,6 +28,8 @@ pub struct Message {
     pub payload: Bytes,
     /// The retain flag.
     pub is_retained: bool,
+    /// Its publish rule has `retain=true`, so a later record may replace it.
+    pub is_desired: bool,
     /// Its MQTT 5 properties. The expiry in them is replaced when it is sent.
     pub properties: Option<Box<MessageProperties>>,
     /// The monotonic time at which it expires.

@@ -25,7 +25,7 @@ pub(super) struct Resend {
     supplied: Option<BTreeSet<TopicKey>>,
     /// Until when the resent bytes delay another resend.
     spent_until: Duration,
-    start_at: Duration,
+    pub(super) start_at: Duration,
     /// When the broker ends the session of the lost connection, if it has announced that.
     session_expires_at: Option<Duration>,
 }
@@ -45,21 +45,23 @@ impl Resend {
         true
     }
 
-    pub(super) fn handle_sent(&mut self, now: &Now, source: SourceKey, bytes: usize) {
-        if self.source == Some(source) {
-            let pause = BRIDGE_RESEND_BYTE_TIME * u32::try_from(bytes).unwrap_or(u32::MAX);
-            let latest = now.monotonic + BRIDGE_RESEND_PAUSE_MAX;
-            self.spent_until = (self.spent_until.max(now.monotonic) + pause).min(latest);
-        }
+    /// A retained message or a desired value was sent again.
+    pub(super) fn handle_sent(&mut self, now: &Now, bytes: usize) {
+        let pause = BRIDGE_RESEND_BYTE_TIME * u32::try_from(bytes).unwrap_or(u32::MAX);
+        let latest = now.monotonic + BRIDGE_RESEND_PAUSE_MAX;
+        self.spent_until = (self.spent_until.max(now.monotonic) + pause).min(latest);
     }
 }
 
 impl Forwarder {
-    /// The broker may lack the retained messages.
+    /// The broker may lack the retained messages and the desired values.
     pub fn request_resend(&mut self) {
         self.resend.is_requested = !self.selection.clears_retain;
         self.resend.start_at = self.resend.spent_until;
         self.watch_supplied_topics();
+        if self.resend.is_requested {
+            self.request_desired();
+        }
     }
 
     /// The broker has kept the session, so a missing one will show that it has lost its state.

@@ -13,6 +13,7 @@ use super::{Chunk, ForwardOptions, Forwarder, LogBounds, Message, Publish, Store
 use crate::limits::BRIDGE_QUEUE_BYTES;
 
 mod denials;
+mod desired;
 mod live;
 mod properties;
 mod resend;

@@ -191,7 +191,11 @@ impl Forwarder {
             self.set_state(number, State::Sent);
             self.denials.handle_sent(topic?, &message);
             let source = self.entry(number)?.source;
-            (self.resend).handle_sent(now, source, message.content_bytes());
+            let is_desired_again =
+                message.is_desired && !self.cursors.is_new(source, message.offset);
+            if is_desired_again || self.is_resend(source) {
+                self.resend.handle_sent(now, message.content_bytes());
+            }
             return Some(self.window.send(now, number, message));
         }
         None
@@ -213,6 +217,7 @@ impl Forwarder {
     /// The broker has accepted a connection.
     pub fn handle_connected(&mut self, limits: BrokerLimits) {
         self.window.limits = limits;
+        self.desired.is_connected = true;
         self.start_live();
         if limits.takes_properties {
             self.counts.without_properties = 0;
@@ -318,6 +323,7 @@ impl Forwarder {
             self.window.timeout = (self.window.timeout * 2).min(ANSWER_TIMEOUT);
         }
         self.live.handle_lost();
+        self.desired.is_connected = false;
         let sent = std::mem::take(&mut self.window.sent);
         for one in &sent {
             self.window.pace.handle_lost(one.passage);

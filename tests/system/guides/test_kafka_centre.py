@@ -97,6 +97,36 @@ def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine
     gateway.follow("from-an-mqtt-connector", "Undo it")
 
 
+def test_a_connector_is_replaced_for_devices_that_stay_on_their_broker(machine):
+    require("mosquitto")
+    centre = machine("kafka.example.com")
+    centre.run("""
+        sluice start --data-dir data --mqtt-listen off --kafka-listen 0.0.0.0:9092 \
+          --advertise kafka.example.com:9092 > sluice.log 2>&1 &
+    """)
+    centre.wait_for("sluice topic create settings -c cleanup.policy=compact && echo made", "made")
+    centre.run(r"""
+        printf 'm-17 {"interval":%d}\n' 10 60 | kcat -P -b localhost -t settings -K ' '
+    """)
+    # This machine is mqtt.example.com too.
+    broker = centre
+    start = "mosquitto -c mosquitto.conf > log 2>&1 & echo $! > pid"
+    broker.run(r"printf 'listener 1883\nallow_anonymous true\nuser root\n' > mosquitto.conf")
+    broker.run(start)
+    gateway = machine("gw1")
+    gateway.run("systemctl start sluice")
+    gateway.follow("from-an-mqtt-connector", "Set it up")
+    gateway.follow("from-an-mqtt-connector", "If the devices stay on their broker")
+    setting = "mosquitto_sub -t config/m-17 -C 1 -W 1 --retained-only"
+    broker.wait_for(setting, '"interval":60')
+    broker.run('kill "$(cat pid)"; while [ -e "/proc/$(cat pid)/exe" ]; do sleep 0.1; done')
+    broker.run(start)
+    broker.wait_for(setting, '"interval":60')
+    broker.run("""mosquitto_pub -q 1 -t plant/south/energy -m '{"device":{"id":"m-18"}}'""")
+    centre.wait_for(r"sluice consume meters -e -f '%k\n'", "m-18")
+    gateway.follow("from-an-mqtt-connector", "Undo it")
+
+
 def test_a_new_target_keeps_the_times_where_kafka_would_replace_them(machine):
     centre = start_plain_kafka(machine, "log.message.timestamp.type=LogAppendTime")
     take_the_tour(machine("gw1"))

@@ -11,6 +11,11 @@ pub use crate::log::commands::{awaits_time, withhold_restored};
 pub use crate::log::messages::{Deliverable, Tail};
 pub use crate::state::owner::owner_of;
 
+/// The index of desired state.
+pub mod desired {
+    pub use crate::state::desired::{are_replaced, current, ownership};
+}
+
 /// The index of retained messages.
 pub mod retained {
     pub use crate::state::retained::{

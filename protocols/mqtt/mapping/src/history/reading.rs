@@ -164,10 +164,7 @@ impl Decoder<'_> {
         if let Some(properties) = &mut stored.message.properties {
             properties.expiry_seconds = None;
         }
-        // A bridge forwards every record, so it would replay the values that the site has had.
-        if !(self.is_for_bridge && stored.provenance == Provenance::Repeated) {
-            stored.provenance = Provenance::Desired;
-        }
+        stored.provenance = Provenance::Desired;
         Ok(stored)
     }
 
