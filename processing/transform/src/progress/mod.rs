@@ -384,11 +384,7 @@ impl Registry {
         changes
     }
 
-    #[expect(
-        clippy::expect_used,
-        clippy::missing_panics_doc,
-        reason = "it cannot fail"
-    )]
+    #[expect(clippy::expect_used, reason = "it cannot fail")]
     fn changes_to(&self, next: &IdEntries) -> Vec<EntryChange> {
         let ids: BTreeSet<&u64> = self.ids.keys().chain(next.keys()).collect_by_insert();
         let changed = (ids.into_iter()).filter(|id| self.ids.get(id) != next.get(id));

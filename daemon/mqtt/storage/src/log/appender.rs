@@ -133,6 +133,9 @@ pub fn append_observed(
 
 impl<T> Appender<T> {
     /// The batch of the records that `fill` adds.
+    ///
+    /// # Errors
+    /// The error of `fill`, or the batch is too large.
     pub fn encode(
         &self,
         fill: impl FnOnce(&mut BatchBuilder) -> Result<(), BuildError>,

@@ -42,6 +42,9 @@ pub fn awaits_time(
 }
 
 /// The seconds of expiry that a message has left. One that must not be delivered is counted.
+///
+/// # Errors
+/// The message must not be delivered.
 pub fn admit(
     shard: &Rc<Shard>,
     position: (PartitionName, i64),

@@ -48,6 +48,9 @@ pub struct Fetched {
 pub struct Unreadable;
 
 /// Reads about `bytes_max` of what is committed from `offset` on. The first batch comes whole.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn fetch(
     shard: &Rc<Shard>,
     place: Location,
@@ -86,6 +89,9 @@ async fn fetch_with(
 
 /// Visits the records from `offset` to the present high watermark, until `visit` returns true.
 /// Those of transactions are left out. Returns the lowest high watermark that it has read.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn scan(
     shard: &Rc<Shard>,
     place: Location,
@@ -113,12 +119,18 @@ pub async fn scan(
 }
 
 /// The last stable offset.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     let fetched = fetch(shard, place, i64::MAX, 0).await?;
     Ok(fetched.high_watermark)
 }
 
 /// The end of the committed records. A stored cursor above it would skip messages after a crash.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     if shard.is_clustered() {
         return start_offset(shard, place).await;
@@ -132,6 +144,9 @@ pub async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result<i64, U
 }
 
 /// The same after a brief wait for the commit of everything that is appended now.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     if shard.is_clustered() {
         let start = leader_reads::ask(shard, place, Query::Start).await?;
@@ -258,6 +273,9 @@ async fn fetch_here(
 }
 
 /// Reads what is committed in a partition of this shard.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn read(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,

@@ -287,6 +287,9 @@ impl Watch {
 }
 
 /// Fences a partition for the current home, if this is a cluster.
+///
+/// # Errors
+/// The partition has not confirmed the fence.
 pub async fn fence_if_clustered(shard: &Rc<Shard>, place: Location) -> Result<(), Unreadable> {
     match role::term(shard) {
         Some(term) => fence(shard, place, term).await.map(drop),

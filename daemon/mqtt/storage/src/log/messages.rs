@@ -278,6 +278,9 @@ impl SharedReads {
 
 /// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
 /// `None` while they are being downloaded.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn read_wanted(
     shard: &Rc<Shard>,
     place: Location,
@@ -327,6 +330,9 @@ pub async fn read_wanted(
 }
 
 /// All messages of about `bytes_max` from an offset on, or a cached read that holds the offset.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn read_all(
     shard: &Rc<Shard>,
     place: Location,
@@ -493,6 +499,9 @@ fn share_names(stored: &mut StoredMessage, previous: Option<&Read>) {
 }
 
 /// The message at an offset; `None` when the log has none there any more.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn read_one(
     shard: &Rc<Shard>,
     place: Location,
@@ -531,6 +540,9 @@ pub(crate) async fn read_selected(
 }
 
 /// As [`read_all`], but waits a few seconds for the bucket.
+///
+/// # Errors
+/// The partition cannot be read now.
 pub async fn read_downloaded(
     shard: &Rc<Shard>,
     place: Location,

@@ -61,6 +61,9 @@ pub struct Sessions {
 /// The modules that have records in `__mqtt_sessions`, or depend on the sessions.
 pub trait SessionEvents {
     /// Takes a record that was loaded or committed; `None` is a tombstone.
+    ///
+    /// # Errors
+    /// The record cannot be decoded.
     fn load(
         &self,
         shard: &Rc<Shard>,
@@ -241,7 +244,8 @@ pub fn is_corrupt(shard: &Shard) -> bool {
 
 /// Opens the session of a client, on its owner shard.
 ///
-/// Errors: there are too many sessions, or a log cannot be read or written.
+/// # Errors
+/// There are too many sessions, or a log cannot be read or written.
 pub async fn open(
     shard: &Rc<Shard>,
     (client_id, user): (&Arc<str>, Option<&str>),
@@ -333,6 +337,9 @@ pub fn return_intents(shard: &Rc<Shard>, client_id: &Arc<str>, intents: Intents)
 }
 
 /// Appends the records of a change at once; the future does the rest.
+///
+/// # Errors
+/// The change was not committed.
 pub fn commit(
     shard: &Rc<Shard>,
     change: Change,
@@ -360,6 +367,9 @@ pub fn commit(
 
 /// As [`commit`], but succeeds early if the disk stalls. A change that frees QoS 2 identifiers
 /// always waits: after a crash, their next messages would count as duplicates.
+///
+/// # Errors
+/// The change was not committed.
 pub fn commit_unless_stalled(
     shard: &Rc<Shard>,
     change: Change,

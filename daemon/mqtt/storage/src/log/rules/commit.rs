@@ -9,6 +9,9 @@ use node::controller;
 use node::shard::Shard;
 
 /// Stores what `edit` makes of the history, if it returns true and `old` is still the stored one.
+///
+/// # Errors
+/// The change was not stored.
 pub async fn commit(
     shard: &Rc<Shard>,
     old: &Arc<History>,

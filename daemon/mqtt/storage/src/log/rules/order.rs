@@ -120,6 +120,9 @@ impl Gate {
     }
 
     /// The part of `pending` that may be sent now, or the partition that comes first.
+    ///
+    /// # Errors
+    /// Another partition comes first.
     pub fn admit(
         &self,
         shard: &Shard,
