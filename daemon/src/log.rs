@@ -81,7 +81,10 @@ fn with_moved_targets(filter: &str) -> String {
         let mut moved = MOVED_TARGETS.iter();
         moved.find_map(|(old, new)| Some(format!("{new}{}", path.strip_prefix(old)?)))
     };
-    let moved: Vec<String> = filter.split(',').filter_map(translate).collect();
+    let mut moved: Vec<String> = filter.split(',').filter_map(translate).collect();
+    // A module may have moved again in a later release.
+    let moved_again: Vec<String> = moved.iter().filter_map(|path| translate(path)).collect();
+    moved.extend(moved_again);
     moved
         .iter()
         .fold(filter.to_owned(), |all, one| format!("{all},{one}"))
@@ -175,6 +178,11 @@ mod tests {
             with_moved_targets("daemon::mqtt_bridge=debug,daemon::shard_state=off"),
             "daemon::mqtt_bridge=debug,daemon::shard_state=off,\
              daemon_bridge=debug,daemon_node::shard_state=off"
+        );
+        assert_eq!(
+            with_moved_targets("daemon::mirror_service::runner=warn"),
+            "daemon::mirror_service::runner=warn,daemon_mirror::runner=warn,\
+             daemon_mirror::forward::runner=warn"
         );
     }
 }
