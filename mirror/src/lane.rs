@@ -23,8 +23,6 @@
 //!
 //! # Invariants
 //!
-//! `lane/invariants.rs` asserts all four:
-//!
 //! 1. `batches` and `progress.in_flight` have the same length and order.
 //! 2. Batches are sent in their order, and each only when its intent is durable.
 //! 3. Nothing is resent until every sent batch has a response, or its connection is lost.

@@ -1,16 +1,17 @@
 //! [`Mirror`], the state machine that forwards one shard's partitions to one centre.
 //!
 //! The daemon passes in events through the `handle_*` methods. After each, it performs what
-//! [`Mirror::poll_output`] returns, and sets a timer to [`Mirror::poll_timeout`].
+//! [`Mirror::poll_output`] and the other `poll_*` methods return, and sets a timer to
+//! [`Mirror::poll_timeout`].
 //!
 //! A *source* is a local partition. A *lane* sends one source to one partition of the centre, its
 //! *target*. A source has one lane, or one for each target if records are partitioned by key. The
 //! *link* is the Kafka client that all lanes share.
 //!
-//! This file has the state and most inputs. A batch then passes these files below `mirror/`:
+//! This file has the state and most inputs. A batch then passes these submodules:
 //!
 //! 1. `place.rs` finds the lane's target, and gets a producer id.
-//! 2. `drive.rs` asks the daemon to read the log, once enough records or time have accumulated.
+//! 2. `drive.rs` asks the daemon to read the log, once `linger` has passed.
 //! 3. `build.rs` has the batch built, and adds its *intent* to the lane's progress: the offsets and
 //!    sequence numbers from which the same batch can be built again. `drive.rs` has that stored.
 //! 4. `send.rs` sends the batches whose intents are durable, by priority and within the rate.
@@ -20,10 +21,10 @@
 //!
 //! # Invariants
 //!
-//! [`Mirror::check_invariants`] asserts both:
+//! [`Mirror::check_invariants`] asserts these:
 //!
 //! 1. After each input, every lane that it concerns has advanced until it waits for something.
-//! 2. The number of pending outputs is bounded by the number of lanes and connections.
+//! 2. A lane has at most one read, one write and one dead letter under way.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

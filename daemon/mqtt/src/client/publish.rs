@@ -12,7 +12,8 @@
 //! A *token* identifies a publish that needs an acknowledgement, so QoS 0 has none. If a step has
 //! to wait, for example for a new topic, `take` returns [`Taken::MustWait`] and the connection
 //! repeats the call later. While the disk *stalls* (it is full, or a flush takes too long), such a
-//! message is postponed instead, or with QoS 0 delivered without being stored.
+//! message is postponed instead, or with QoS 0 delivered without being stored. QoS 0 never waits
+//! for memory: without any, it is not stored.
 //!
 //! Invariants:
 //! 1. Messages of one connection to one partition keep their order.

@@ -1,19 +1,20 @@
 //! Appends one batch to a partition, on the shard that owns it.
 //!
-//! Every writer arrives here through [`crate::append`], with an [`AppendRequest`] and an
-//! *observer*, which gets the result. The steps are:
+//! Every batch except a transaction marker arrives here through [`crate::append`], with an
+//! [`AppendRequest`] and an *observer*, which gets the result under its index, `place`.
 //!
 //! 1. `Partition::append` refuses the batch unless this replica leads. On flash, small batches of
 //!    MQTT and HTTP clients may first be joined into one (`join.rs`).
 //! 2. `append_in_turn` queues the batch (`queue.rs`) if others wait, if it needs the compute
-//!    thread, or if the log has no *room*, which means disk space and buffer memory for it.
-//! 3. `append_now` checks the CRC, the topic's rules and the producer's sequence.
+//!    thread, or if the log has no *room*, which means disk space and buffer memory for it. On a
+//!    full disk, it may refuse the batch instead.
+//! 3. `append_now` checks the CRC, the topic's rules and the producer's sequence. A duplicate gets
+//!    its original offset, and is not appended.
 //! 4. `append_checked` gives it to Raft. The observer gets the offset after the commit.
 //!
 //! # Invariants
 //!
-//! 1. A partition checks and appends in the order of arrival. While one batch waits, all later ones
-//!    wait too.
+//! 1. From step 2 on, batches keep their order. While one waits, all later ones wait too.
 //! 2. Raft gets a batch only when the log can take it, so both always agree on the next index.
 
 use std::cell::Cell;

@@ -17,8 +17,9 @@
 //! the disk stalls. [`pacing`] has the backpressure and the timeouts.
 //!
 //! Invariants:
-//! 1. Outputs are performed in order. One that has to wait delays all later outputs and frames.
-//! 2. The core is not borrowed while another module is called.
+//! 1. Outputs are performed in order. One that has to wait delays all later outputs and frames,
+//!    apart from those two exceptions.
+//! 2. The core is not borrowed while a module that could use it is called.
 
 mod outcomes;
 mod overtaking;
