@@ -7,11 +7,13 @@
 //! Invariants        1. no byte behind the packet is looked at. 2. the body is decoded exactly.
 //! Source            MQTT 5.0 §2.1.
 
+use bytes::Bytes;
 use mqtt_proto::{PollHeader, v3, v5};
 use thiserror::Error;
 
 use crate::packet::{Incoming, Version};
 use crate::reason::ReasonCode;
+use crate::view::payload_range;
 
 /// The first byte of a PUBACK.
 const PUBACK: u8 = 0x40;
@@ -190,8 +192,31 @@ pub fn decode(version: Version, frame: &[u8]) -> Result<Incoming, FramingError> 
     };
     match version {
         Version::V31 | Version::V311 => Incoming::from_v3(decode_as::<v3::Header>(first, frame)?),
-        Version::V5 => Incoming::from_v5(decode_as::<v5::Header>(first, frame)?),
+        Version::V5 => {
+            let packet = decode_as::<v5::Header>(first, frame)
+                .or_else(|error| decode_with_any_payload(first, frame).ok_or(error))?;
+            Incoming::from_v5(packet)
+        }
     }
+}
+
+/// `mqtt-proto` refuses a payload that is wrongly marked as UTF-8. That check is optional
+/// [MQTT 5.0 §3.3.2.3.2], and Mosquitto delivers such a message. So the packet is decoded with a
+/// blank payload, and then gets its own.
+fn decode_with_any_payload(first: u8, frame: &[u8]) -> Option<v5::Packet> {
+    let range = payload_range(frame)?;
+    let payload = Bytes::copy_from_slice(frame.get(range.clone())?);
+    let mut blank = frame.to_vec();
+    blank.get_mut(range)?.fill(0);
+    let mut packet = decode_as::<v5::Header>(first, &blank).ok()?;
+    if let v5::Packet::Publish(publish) = &mut packet {
+        publish.payload = payload;
+    } else if let v5::Packet::Connect(connect) = &mut packet {
+        connect.last_will.as_mut()?.payload = payload;
+    } else {
+        return None;
+    }
+    Some(packet)
 }
 
 fn decode_as<H>(first: u8, frame: &[u8]) -> Result<H::Packet, FramingError>

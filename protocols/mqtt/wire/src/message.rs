@@ -102,3 +102,8 @@ impl MessageProperties {
         (self != Self::default()).then(|| Box::new(self))
     }
 }
+
+/// A publisher's Message Expiry Interval of 0 means that it has set none, as with Mosquitto.
+pub(crate) fn effective_expiry(seconds: Option<u32>) -> Option<u32> {
+    seconds.filter(|seconds| *seconds > 0)
+}

@@ -15,7 +15,7 @@ use crate::filter::{
 };
 use crate::framing::FramingError;
 use crate::limits::{FILTERS_PER_PACKET_MAX, PROPERTY_BYTES_MAX, USER_PROPERTIES_MAX};
-use crate::message::{Message, MessageProperties, Qos};
+use crate::message::{Message, MessageProperties, Qos, effective_expiry};
 use crate::reason::ReasonCode;
 
 /// Protocol version of a connection.
@@ -313,7 +313,7 @@ fn will_from_v5(will: v5::LastWill) -> Result<Will, FramingError> {
     check_name(&will.topic_name)?;
     let message_properties = MessageProperties {
         payload_is_utf8: properties.payload_is_utf8,
-        expiry_seconds: properties.message_expiry_interval,
+        expiry_seconds: effective_expiry(properties.message_expiry_interval),
         content_type: properties.content_type,
         response_topic: properties.response_topic.map(|topic| (*topic).into()),
         correlation_data: properties.correlation_data,
@@ -365,7 +365,7 @@ impl Publish {
         }
         let message_properties = MessageProperties {
             payload_is_utf8: properties.payload_is_utf8,
-            expiry_seconds: properties.message_expiry_interval,
+            expiry_seconds: effective_expiry(properties.message_expiry_interval),
             content_type: properties.content_type,
             response_topic: properties.response_topic.map(|topic| (*topic).into()),
             correlation_data: properties.correlation_data,

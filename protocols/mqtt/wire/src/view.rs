@@ -8,14 +8,15 @@
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::filter::is_topic_name;
-use crate::framing::header_bytes;
+use crate::framing::{CONNECT, header_bytes};
 use crate::limits::{PROPERTY_BYTES_MAX, USER_PROPERTIES_MAX};
-use crate::message::{Message, MessageProperties, Qos};
+use crate::message::{Message, MessageProperties, Qos, effective_expiry};
 use crate::packet::{Publish, Version};
 
 /// A borrowed [`Message`].
@@ -141,7 +142,7 @@ impl<'a> MessageView<'a> {
         }
         SingleProperties {
             payload_is_utf8: all.payload_is_utf8,
-            expiry_seconds: all.expiry_seconds,
+            expiry_seconds: effective_expiry(all.expiry_seconds),
             content_type: all.content_type.as_deref(),
             response_topic: all.response_topic.as_deref(),
             correlation_data: all.correlation_data.as_deref(),
@@ -169,10 +170,7 @@ impl<'a> PublishView<'a> {
             (properties, rest) = rest.split_at_checked(length)?;
             let mut count = 0;
             let single = read_properties(properties, &mut |_, _| count += 1)?;
-            if count > USER_PROPERTIES_MAX
-                || !single.response_topic.is_none_or(is_topic_name)
-                || (single.payload_is_utf8 == Some(true) && std::str::from_utf8(rest).is_err())
-            {
+            if count > USER_PROPERTIES_MAX || !single.response_topic.is_none_or(is_topic_name) {
                 return None;
             }
             topic_alias = single.topic_alias;
@@ -236,7 +234,35 @@ fn read_properties<'a>(
             _ => return None,
         }
     }
+    found.expiry_seconds = effective_expiry(found.expiry_seconds);
     Some(found)
+}
+
+/// The payload of an MQTT 5 PUBLISH, or that of the will in a CONNECT, as a range of its frame.
+pub(crate) fn payload_range(frame: &[u8]) -> Option<Range<usize>> {
+    let first = *frame.first()?;
+    let rest = &mut frame.get(header_bytes(frame)..)?;
+    // The topic of a PUBLISH, or the protocol name.
+    take_binary(rest)?;
+    if first != CONNECT {
+        let has_packet_id = first & 0x06 != 0;
+        rest.split_off(..2 * usize::from(has_packet_id))?;
+        skip_properties(rest)?;
+        return Some(frame.len() - rest.len()..frame.len());
+    }
+    let _level_flags_and_keep_alive: [u8; 4] = take(rest)?;
+    skip_properties(rest)?;
+    let _client_id = take_binary(rest)?;
+    skip_properties(rest)?;
+    let _will_topic = take_binary(rest)?;
+    let payload = take_binary(rest)?;
+    let end = frame.len() - rest.len();
+    Some(end - payload.len()..end)
+}
+
+fn skip_properties(rest: &mut &[u8]) -> Option<()> {
+    let length = take_length(rest)?;
+    rest.split_off(..length).map(drop)
 }
 
 fn set_once<T>(slot: &mut Option<T>, value: T) -> Option<()> {

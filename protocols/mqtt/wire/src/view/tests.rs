@@ -39,3 +39,21 @@ fn every_change_of_one_byte_is_judged_as_the_full_decoder_judges_it() {
         }
     }
 }
+
+#[test]
+fn a_payload_that_is_wrongly_marked_as_text_is_taken_as_it_is() {
+    let publish = frame(0x32, &[b"\0\x01a\0\x07\x02\x01\x01", b"21 \xb0C"]);
+    let Ok(Incoming::Publish(publish)) = decode(Version::V5, &publish) else {
+        panic!("the PUBLISH is refused");
+    };
+    let head = b"\0\x04MQTT\x05\x86\0\0\0\0\x01c";
+    let connect = frame(0x10, &[head, b"\x02\x01\x01\0\x01a\0\x0521 \xb0C\0\x01u"]);
+    let Ok(Incoming::Connect(connect)) = decode(Version::V5, &connect) else {
+        panic!("the CONNECT is refused");
+    };
+    assert_eq!(connect.user_name.as_deref(), Some("u"));
+    for message in [publish.message, connect.will.unwrap().message] {
+        assert_eq!(&*message.payload, b"21 \xb0C");
+        assert_eq!(message.properties.unwrap().payload_is_utf8, Some(true));
+    }
+}
