@@ -45,6 +45,17 @@ class MemoryCgroup:
         name = "memory.max_usage_in_bytes" if self.is_version_1 else "memory.peak"
         return int((self.path / name).read_text())
 
+    def count_sockets(self):
+        """Version 1 counts socket buffers apart from its limit, and only if they have their own."""
+        if self.is_version_1:
+            (self.path / "memory.kmem.tcp.limit_in_bytes").write_text(str(1 << 40))
+
+    def socket_peak_bytes(self):
+        """The most socket buffers that the limit has not covered, after `count_sockets`."""
+        if not self.is_version_1:
+            return 0
+        return int((self.path / "memory.kmem.tcp.max_usage_in_bytes").read_text())
+
     def processes(self):
         return [int(line) for line in (self.path / "cgroup.procs").read_text().split()]
 

@@ -299,7 +299,7 @@ pub(super) async fn retained_of(shard: &Rc<Shard>, topic: &str) -> Option<Arc<De
 
 /// Of a large payload only the size and the beginning are compared.
 pub(super) fn has_payload(retained: &Deliverable, payload: &[u8]) -> bool {
-    let (head, tail) = (&retained.stored.message.payload, retained.tail.as_ref());
+    let (head, tail) = (&retained.stored.message.payload, retained.tail());
     payload.starts_with(head) && payload.len() == head.len() + tail.map_or(0, |tail| tail.bytes)
 }
 
@@ -333,7 +333,7 @@ pub(super) async fn store(
                 let known = retained_of(shard, &message.topic).await;
                 // A large one cannot be compared whole.
                 let is_known = known
-                    .is_some_and(|one| one.tail.is_none() && has_payload(&one, &message.payload));
+                    .is_some_and(|one| one.tail().is_none() && has_payload(&one, &message.payload));
                 own.is_some_and(|one| {
                     !is_bridged(&one) && (is_any_own_old || has_payload(&one, &message.payload))
                 }) || is_known && news.iter().all(|one| one.topic != message.topic)

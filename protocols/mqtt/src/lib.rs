@@ -58,11 +58,13 @@ pub mod session;
 pub mod share;
 #[cfg(test)]
 mod simulation;
+pub mod socket_queue;
 pub mod spares;
 pub mod store;
 pub mod subscriptions;
 pub mod sys;
 pub mod will;
+pub mod window_size;
 
 pub use mqtt_activity as activity;
 pub use mqtt_mapping::{commands, forward, history, mapping, packed, record, renaming};

@@ -64,7 +64,8 @@ pub const SESSION_REWRITTEN_BYTES_MAX: usize = 1024;
 /// Subscriptions of a session above which a change of a few is stored without the rest.
 pub const SESSION_REWRITTEN_SUBSCRIPTIONS_MAX: usize = 64;
 
-/// Subscriptions that are added or removed in that way before the session is stored whole again.
+/// Subscriptions that may always be added or removed in that way before the session is stored whole
+/// again. A large session allows more.
 pub const SESSION_EDITED_SUBSCRIPTIONS_MAX: usize = 32;
 
 /// Start offsets that one client keeps for subscriptions made while its cursors lag, 40 bytes each.
@@ -140,7 +141,33 @@ pub const RECEIVE_MAXIMUM: u16 = 1024;
 /// acknowledges only after 1,000 messages or 10 seconds. The next one waits in the log.
 pub const SEND_WINDOW_MAX: usize = 2048;
 
-/// The part of that window which each subscriber has. The rest is shared by those of a shard.
+/// The window of a new connection, which is Mosquitto's.
+pub const SEND_WINDOW_START: usize = 20;
+
+/// The window of a very slow client.
+pub const SEND_WINDOW_MIN: usize = 4;
+
+/// Time in ms for which a message may wait at a client behind earlier ones. Beyond it the window
+/// shrinks.
+pub const SEND_WINDOW_QUEUE_MS: u64 = 2_000;
+
+/// An acknowledgement raises the window to at most this multiple of the messages in flight.
+pub const SEND_WINDOW_GROWTH: u64 = 8;
+
+/// Time in ms without an acknowledgement after which a full window doubles: at least, and for a
+/// client whose acknowledgements are far apart.
+pub const SEND_WINDOW_SILENCE_MS: (u64, u64) = (750, 5_000);
+
+/// Time in ms between further doublings. The largest window is reached after 4 seconds.
+pub const SEND_WINDOW_DOUBLING_MS: u64 = 500;
+
+/// Bytes that each client may have in its socket. With the kernel's overhead they take a page.
+pub const SOCKET_OWN_BYTES: usize = 3 * 1024;
+
+/// Bytes in a socket that TCP has not sent yet. More would only delay the responses after them.
+pub const SOCKET_UNSENT_BYTES_MAX: usize = 256 * 1024;
+
+/// The part of the largest window which each subscriber has. Those of a shard share the rest.
 pub const SEND_WINDOW_OWN: usize = 32;
 
 /// Incomplete QoS 2 deliveries to an MQTT 3 client, which cannot state its limit. While Mosquitto

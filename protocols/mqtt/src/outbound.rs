@@ -178,6 +178,23 @@ impl Outbound {
         !self.again.is_empty()
     }
 
+    /// Whether this is one of them.
+    #[must_use]
+    pub fn is_resend(&self, place: (PartitionName, i64)) -> bool {
+        self.again.contains_key(&place)
+    }
+
+    /// Their partitions and offsets, ascending.
+    pub fn resends(&self) -> impl Iterator<Item = (PartitionName, i64)> {
+        self.again.keys().copied()
+    }
+
+    /// The unacknowledged messages of this connection, the oldest first.
+    #[must_use]
+    pub fn in_flight(&self) -> &VecDeque<InFlight> {
+        &self.in_flight
+    }
+
     /// Whether another message may be sent.
     #[must_use]
     pub fn has_room(&self) -> bool {
@@ -234,6 +251,26 @@ impl Outbound {
         }
         // Also if it is unacknowledged: it may be first in the window, and yet not hold the cursor.
         self.handle_delivered(name, offset);
+    }
+
+    /// The connection has ended. If the live or shared message `key` is unacknowledged, the next
+    /// one repeats it from this record. `cursor` is how far its partition was read for this client.
+    pub fn handle_orphan(
+        &mut self,
+        key: (PartitionName, i64),
+        (name, offset): (PartitionName, i64),
+        cursor: Option<i64>,
+    ) {
+        let mut all = self.in_flight.iter_mut();
+        let Some(sent) = all.find(|sent| (sent.name, sent.offset) == key) else {
+            return;
+        };
+        sent.name = name;
+        sent.offset = offset;
+        if let Some(cursor) = cursor.filter(|cursor| *cursor > offset) {
+            let end = self.sent.entry(name).or_default();
+            *end = cursor.max(*end);
+        }
     }
 
     /// If an earlier message keeps the cursor below this one, it repeats only while unacknowledged.
@@ -456,6 +493,20 @@ mod tests {
             assert!(!resumed.was_delivered(NAME, 4));
             outbound.handle_acknowledged(packet_id);
         }
+    }
+
+    #[test]
+    fn an_orphan_repeats_without_the_messages_after_it() {
+        let mut outbound = Outbound::new(10, []);
+        outbound.handle_delivery(PartitionName::LIVE, 77);
+        outbound.handle_orphan((PartitionName::LIVE, 77), (NAME, 5), Some(7));
+        outbound.handle_orphan((PartitionName::LIVE, 78), (NAME, 8), Some(9));
+        let mut session = Session::default();
+        session.set_window(outbound.window());
+        let resumed = Outbound::resume(ReceiveLimits::stated(10), &session);
+        assert_eq!(Vec::from_iter(resumed.resends()), [(NAME, 5)]);
+        let delivered = [5, 6, 7].map(|offset| resumed.was_delivered(NAME, offset));
+        assert_eq!(delivered, [false, true, false]);
     }
 
     #[test]

@@ -358,7 +358,10 @@ impl Session {
     /// Whether it has subscriptions, or deliveries to complete.
     #[must_use]
     pub fn has_deliveries(&self) -> bool {
-        !self.subscriptions.is_empty() || self.exact != ExactDeliveries::default()
+        !self.subscriptions.is_empty()
+            || !self.in_flight.is_empty()
+            || !self.retained.is_empty()
+            || self.exact != ExactDeliveries::default()
     }
 
     /// Replaces the state of its deliveries.

@@ -6,6 +6,7 @@
 //! Source: MQTT 5.0 §3.3.4, §3.8.4.
 
 use std::cell::OnceCell;
+use std::ops::Range;
 
 use crate::filter::{matches, overlap};
 use crate::limits::{BEGINS_MAX, REPLACED_FILTERS_MAX, UNINDEXED_SUBSCRIPTIONS_MAX};
@@ -13,6 +14,7 @@ use crate::live::CutId;
 use crate::message::Qos;
 use crate::routing::FilterIndex;
 use crate::session::{Begin, PartitionName, Session, Subscription, subscriptions_before};
+use crate::sys::is_in_tree;
 
 /// How a message is delivered under all subscriptions that match it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,17 +30,25 @@ pub struct Match {
 /// Subscriptions in the order in which they were made.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    list: Vec<Subscription>,
-    /// The first so many are active. The partitions of the others have no cursor yet, so they match
-    /// no record and are not stored: the next connection would read those from the beginning.
+    /// A removed one leaves a hole until half are holes, so that the others keep their positions.
+    list: Vec<Option<Subscription>>,
+    hole_count: usize,
+    /// How many are in `$SYS`.
+    sys_count: usize,
+    /// Those below this position are active. The partitions of the others have no cursor yet, so
+    /// they match no record and are not stored: the next connection would read those from the
+    /// beginning.
     active: usize,
-    /// The cuts of the following ones, as far as they have one.
+    /// The cuts of the following positions, as far as they have one.
     cuts: Vec<CutId>,
+    /// Below this position nothing has changed since the last snapshot.
+    unchanged_end: usize,
+    /// Their `earlier` is a position, and becomes a count in a session.
     begins: Vec<Begin>,
     /// Filters that were removed since the last one was added. A client that subscribes to `a/+`
     /// and then drops `a/x` has always wanted `a/x`, so these topics need no start of `a/+`.
     replaced: Vec<String>,
-    /// Positions in a long `list`; built when a message needs it.
+    /// Positions in a long `list`; built when it is needed.
     index: OnceCell<Box<FilterIndex<usize>>>,
 }
 
@@ -46,34 +56,46 @@ impl Subscriptions {
     /// The subscriptions of a session.
     #[must_use]
     pub fn resume(session: &Session) -> Self {
+        let all = session.subscriptions.iter();
         Self {
-            list: session.subscriptions.clone(),
+            sys_count: all.filter(|it| is_in_tree(&it.filter)).count(),
+            list: session.subscriptions.iter().cloned().map(Some).collect(),
             active: session.subscriptions.len(),
-            cuts: Vec::new(),
             begins: session.begins.clone(),
-            replaced: Vec::new(),
-            index: OnceCell::new(),
+            ..Self::default()
         }
     }
 
-    /// All of them, active or not.
+    /// The length of [`Subscriptions::all`].
     #[must_use]
-    pub fn all(&self) -> &[Subscription] {
-        &self.list
+    pub fn count(&self) -> usize {
+        self.list.len() - self.hole_count
+    }
+
+    /// Whether any is in `$SYS`.
+    #[must_use]
+    pub fn has_sys_filter(&self) -> bool {
+        self.sys_count > 0
+    }
+
+    /// All of them, active or not.
+    pub fn all(&self) -> impl Iterator<Item = &Subscription> {
+        self.list.iter().flatten()
     }
 
     /// Those whose partitions have cursors.
-    #[must_use]
-    pub fn active(&self) -> &[Subscription] {
-        self.list.get(..self.active).unwrap_or_default()
+    pub fn active(&self) -> impl Iterator<Item = &Subscription> {
+        self.between(0..self.active)
     }
 
     /// Those that have started by a cut, and are not active yet.
-    #[must_use]
-    pub fn inactive(&self, cut: CutId) -> &[Subscription] {
-        self.list
-            .get(self.active..self.count_by(cut))
-            .unwrap_or_default()
+    pub fn inactive(&self, cut: CutId) -> impl Iterator<Item = &Subscription> {
+        self.between(self.active..self.count_by(cut))
+    }
+
+    fn between(&self, positions: Range<usize>) -> impl Iterator<Item = &Subscription> {
+        let slots = self.list.get(positions).unwrap_or_default();
+        slots.iter().flatten()
     }
 
     /// The cuts of the subscriptions that are not active yet, ascending.
@@ -96,19 +118,34 @@ impl Subscriptions {
     /// The subscription to a filter.
     #[must_use]
     pub fn get(&self, filter: &str) -> Option<&Subscription> {
-        self.list.iter().find(|one| one.filter == filter)
+        self.at(self.position(filter)?)
+    }
+
+    fn at(&self, position: usize) -> Option<&Subscription> {
+        self.list.get(position)?.as_ref()
+    }
+
+    fn position(&self, filter: &str) -> Option<usize> {
+        if self.list.len() > UNINDEXED_SUBSCRIPTIONS_MAX {
+            return self.index().values(filter).first().copied();
+        }
+        let mut slots = self.list.iter();
+        slots.position(|slot| slot.as_ref().is_some_and(|it| it.filter == filter))
     }
 
     /// Adds a subscription or replaces that of the same filter; false if there are too many.
     pub fn put(&mut self, subscription: Subscription, count_max: usize) -> bool {
-        let mut known = self.list.iter_mut();
-        if let Some(earlier) = known.find(|one| one.filter == subscription.filter) {
-            *earlier = subscription;
-        } else if self.list.len() < count_max {
+        if let Some(position) = self.position(&subscription.filter)
+            && let Some(earlier) = self.list.get_mut(position)
+        {
+            *earlier = Some(subscription);
+            self.unchanged_end = self.unchanged_end.min(position);
+        } else if self.count() < count_max {
             if let Some(index) = self.index.get_mut() {
                 index.insert(&subscription.filter.as_str().into(), self.list.len());
             }
-            self.list.push(subscription);
+            self.sys_count += usize::from(is_in_tree(&subscription.filter));
+            self.list.push(Some(subscription));
             self.replaced = Vec::new();
         } else {
             return false;
@@ -118,26 +155,59 @@ impl Subscriptions {
 
     /// Removes the subscription to a filter; false if there is none.
     pub fn remove(&mut self, filter: &str) -> bool {
-        let Some(index) = self.list.iter().position(|one| one.filter == filter) else {
+        let Some(position) = self.position(filter) else {
             return false;
         };
-        let removed = self.list.remove(index);
-        let mut newer = self.list.iter().skip(index);
-        if self.replaced.len() < REPLACED_FILTERS_MAX
-            && newer.any(|other| overlap(&other.filter, filter))
-        {
-            self.replaced.push(removed.filter);
+        if self.replaced.len() < REPLACED_FILTERS_MAX && self.has_replacement(filter, position) {
+            self.replaced.push(filter.to_owned());
         }
-        self.index.take();
-        if (self.active..self.active + self.cuts.len()).contains(&index) {
-            self.cuts.remove(index - self.active);
+        if let Some(slot) = self.list.get_mut(position) {
+            *slot = None;
+            self.hole_count += 1;
+            self.unchanged_end = self.unchanged_end.min(position);
+            self.sys_count -= usize::from(is_in_tree(filter));
         }
-        let without = |count: usize| count - usize::from(index < count);
-        self.active = without(self.active);
-        for begin in &mut self.begins {
-            begin.earlier = without(begin.earlier);
+        if let Some(index) = self.index.get_mut() {
+            index.remove(filter, position);
+        }
+        if self.hole_count > self.count() {
+            self.close_holes();
         }
         true
+    }
+
+    /// Whether a newer filter overlaps this one, and does not cover all waiting messages.
+    fn has_replacement(&self, filter: &str, position: usize) -> bool {
+        let starts = self.begins.iter().map(|begin| begin.earlier);
+        let first = starts.fold(self.active, usize::min).max(position + 1);
+        self.between(first..self.list.len())
+            .any(|newer| overlap(&newer.filter, filter))
+    }
+
+    fn close_holes(&mut self) {
+        self.begins = self.counted_begins();
+        let mut slots = self.list.iter().skip(self.active);
+        self.cuts
+            .retain(|_| slots.next().is_some_and(Option::is_some));
+        self.active = self.active().count();
+        self.list.retain(Option::is_some);
+        self.hole_count = 0;
+        self.unchanged_end = 0;
+        self.index.take();
+    }
+
+    /// The starts as they are without the holes.
+    fn counted_begins(&self) -> Vec<Begin> {
+        if self.hole_count == 0 || self.begins.is_empty() {
+            return self.begins.clone();
+        }
+        let holes = (0..self.list.len()).filter(|position| self.at(*position).is_none());
+        let holes = Vec::from_iter(holes);
+        let counted = self.begins.iter().map(|begin| Begin {
+            earlier: begin.earlier - holes.partition_point(|hole| *hole < begin.earlier),
+            ..*begin
+        });
+        counted.collect()
     }
 
     /// The new filters start at `end` in a partition whose cursor is at `oldest`. False if that
@@ -197,11 +267,11 @@ impl Subscriptions {
             }
         };
         if self.list.len() <= UNINDEXED_SUBSCRIPTIONS_MAX {
-            self.list.iter().take(count).for_each(add);
+            self.between(0..count).for_each(add);
         } else {
             self.index().visit(topic, &mut |positions| {
                 let begun = positions.iter().filter(|position| **position < count);
-                begun.filter_map(|at| self.list.get(*at)).for_each(&mut add);
+                begun.filter_map(|at| self.at(*at)).for_each(&mut add);
             });
         }
         found
@@ -210,31 +280,47 @@ impl Subscriptions {
     fn index(&self) -> &FilterIndex<usize> {
         self.index.get_or_init(|| {
             let mut index = FilterIndex::default();
-            for (position, one) in self.list.iter().enumerate() {
-                index.insert(&one.filter.as_str().into(), position);
+            for (position, slot) in self.list.iter().enumerate() {
+                if let Some(subscription) = slot {
+                    index.insert(&subscription.filter.as_str().into(), position);
+                }
             }
             Box::new(index)
         })
     }
 
-    /// Writes the subscriptions into a session whose cursors are set.
-    pub fn snapshot(&mut self, session: &mut Session) {
-        let (active, new) = self.list.split_at(self.active);
+    /// The next snapshot has to have all subscriptions.
+    pub fn forget_snapshot(&mut self) {
+        self.unchanged_end = 0;
+    }
+
+    /// Writes the subscriptions into a session whose cursors are set. It leaves out the first ones
+    /// as far as they are those of the last snapshot, and returns their number.
+    pub fn snapshot(&mut self, session: &mut Session) -> usize {
+        let start = std::mem::replace(&mut self.unchanged_end, self.active);
+        let new = self.between(self.active..self.list.len());
         // A shared subscription has cursors of its own.
-        let new = new.iter().filter(|one| one.is_shared());
-        session.subscriptions = active.iter().chain(new).cloned().collect();
+        let new = new.filter(|one| one.is_shared());
+        session.subscriptions = self
+            .between(start..self.active)
+            .chain(new)
+            .cloned()
+            .collect();
         self.begins.retain(|begin| {
             let mut cursors = session.cursors.iter();
             cursors.any(|cursor| cursor.name == begin.name && cursor.offset < begin.offset)
         });
-        session.begins.clone_from(&self.begins);
+        session.begins = self.counted_begins();
+        self.between(0..start).count()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Subscription, Subscriptions, UNINDEXED_SUBSCRIPTIONS_MAX, matches};
+    use crate::session::{Cursor, Session};
     use crate::simulation::{Random, partition, random_filter, random_topic};
+    use crate::store::SessionStore;
 
     #[test]
     fn a_long_list_matches_like_a_short_one() {
@@ -255,7 +341,7 @@ mod tests {
             subscriptions.handle_cut(0);
             subscriptions.activate(0);
             let topic = random_topic(&mut random);
-            let all = subscriptions.all().iter();
+            let all = subscriptions.all();
             let matching = all.filter(|one| matches(&one.filter, &topic));
             let mut expected: Vec<u32> = matching.filter_map(|one| one.identifier).collect();
             let found = subscriptions.matching(&topic, false, (partition(0), 0));
@@ -264,6 +350,79 @@ mod tests {
             expected.sort_unstable();
             assert_eq!(found, expected, "{topic}");
         }
-        assert!(subscriptions.all().len() > UNINDEXED_SUBSCRIPTIONS_MAX);
+        assert!(subscriptions.count() > UNINDEXED_SUBSCRIPTIONS_MAX);
+    }
+
+    #[test]
+    fn the_stored_session_follows_snapshots_of_the_changes() {
+        let mut random = Random(test_seeds::single(1));
+        let mut subscriptions = Subscriptions::default();
+        let mut store = SessionStore::default();
+        let mut reloaded = SessionStore::default();
+        for identifier in 0..2000 {
+            let subscription = Subscription {
+                filter: random_filter(&mut random),
+                qos: 1,
+                no_local: false,
+                retain_as_published: false,
+                identifier: Some(identifier),
+            };
+            if random.one_in(3) || (1000..1500).contains(&identifier) {
+                subscriptions.remove(&subscription.filter);
+            } else {
+                subscriptions.put(subscription, usize::MAX);
+            }
+            subscriptions.handle_cut(0);
+            subscriptions.activate(0);
+            let mut session = Session {
+                expiry_seconds: 60,
+                ..Session::default()
+            };
+            let kept_count = subscriptions.snapshot(&mut session);
+            for (key, value) in store.save_rest("c", kept_count, session).unwrap().records {
+                reloaded.load(&key, value.as_deref()).unwrap();
+            }
+            for store in [&store, &reloaded] {
+                let stored = store.session("c").unwrap().subscriptions.iter();
+                assert!(stored.eq(subscriptions.all()));
+            }
+        }
+    }
+
+    #[test]
+    fn filters_keep_their_starts_while_others_are_removed() {
+        let name = partition(0);
+        let mut subscriptions = Subscriptions::default();
+        for number in 0..300 {
+            let subscription = Subscription {
+                filter: format!("tag/{number}"),
+                qos: 1,
+                no_local: false,
+                retain_as_published: false,
+                identifier: None,
+            };
+            assert!(subscriptions.put(subscription, usize::MAX));
+            subscriptions.handle_cut(number);
+            // The last ten stay inactive, and the others start at the offset of their number.
+            if number < 290 {
+                assert!(subscriptions.begin_at(name, -1, i64::try_from(number).unwrap()));
+                subscriptions.activate(number);
+            }
+        }
+        for number in (0..300_u64).filter(|number| !number.is_multiple_of(5)) {
+            assert!(subscriptions.remove(&format!("tag/{number}")));
+            let mut session = Session::default();
+            session.cursors.push(Cursor { name, offset: -1 });
+            subscriptions.forget_snapshot();
+            subscriptions.snapshot(&mut session);
+            for version in [&subscriptions, &Subscriptions::resume(&session)] {
+                let found = [199, 200].map(|at| version.matching("tag/200", false, (name, at)));
+                assert_eq!(found.map(|it| it.is_some()), [false, true]);
+            }
+            let found =
+                [294, 295].map(|cut| subscriptions.matching_announced("tag/295", false, cut));
+            assert_eq!(found.map(|it| it.is_some()), [false, true]);
+        }
+        assert_eq!(subscriptions.count(), 60);
     }
 }

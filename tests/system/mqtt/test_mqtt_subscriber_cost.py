@@ -2,11 +2,13 @@
 
 import re
 import time
+from pathlib import Path
 
 import pytest
 
 from support import Broker, wait_until
 from support.kafka import Connection
+from support.mqtt5_client import Client5
 from support.mqtt_client import PUBACK, Client, publish_packet
 from support.producers import publish
 from support.rules import Gateway, change, receive, session
@@ -100,3 +102,41 @@ def test_a_device_that_slept_through_a_restart_needs_no_scan_for_its_command(tmp
         assert session(broker, "valve").message()[1] == b"open"
         # A scan takes 60.
         assert reads() < 25
+
+
+def cpu_seconds_for_tags(directory, count, per_packet, options):
+    """A client subscribes to tags that have retained values, and unsubscribes in reverse."""
+    tags = [f"plant/line-{number % 10}/tag-{number}" for number in range(count)]
+    packets = [tags[first : first + per_packet] for first in range(0, count, per_packet)]
+    directory.mkdir()
+    with Broker(directory) as broker:
+        tasks = Path(f"/proc/{broker.process.pid}/task")
+
+        def cpu_seconds():
+            return sum(int(it.read_text().split()[0]) for it in tasks.glob("*/schedstat")) / 1e9
+
+        sensor = Client(broker.mqtt_port)
+        for first in range(0, count, 50):
+            for number, tag in enumerate(tags[first : first + 50], 1):
+                sensor.publish(tag, "1", 1, number, retain=True)
+            for number in range(1, 51):
+                sensor.expect(PUBACK, number)
+        historian = Client5(broker.mqtt_port, "historian", **options)
+        before = cpu_seconds()
+        for filters in packets:
+            assert historian.subscribe(1, *((tag, 0) for tag in filters)) == [0] * per_packet
+            assert [historian.message().topic for _ in filters] == filters
+        for filters in reversed(packets):
+            assert historian.unsubscribe(1, *filters) == [0] * per_packet
+        return cpu_seconds() - before
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize(
+    ("per_packet", "options"), [(1, {}), (1000, {}), (100, {"clean": False, "session_expiry": 60})]
+)
+def test_the_cost_of_a_clients_subscriptions_is_linear(tmp_path, per_packet, options):
+    few = cpu_seconds_for_tags(tmp_path / "few", 1000, per_packet, options)
+    many = cpu_seconds_for_tags(tmp_path / "many", 10_000, per_packet, options)
+    print(f"{few:.3f} s of CPU for 1,000 subscriptions, and {many:.3f} s for 10,000")
+    assert many < 20 * few

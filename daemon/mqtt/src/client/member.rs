@@ -15,6 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::encode::Delivery;
+use mqtt::live::Ticket;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::session::PartitionName;
@@ -25,7 +26,8 @@ use runtime::task;
 use crate::base::limits::MQTT_ACKNOWLEDGEMENT_DELAY;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::client::deliver::{Deliveries, send, wait_for_room};
+use crate::client::deliver::{Deliveries, Orphan, send, wait_for_room};
+use crate::client::sender;
 use crate::routing::shares::{self, Given, Joining};
 use crate::state::owner::{Holder, owner_of};
 
@@ -40,13 +42,21 @@ pub(crate) struct Memberships {
     /// By the filter of the group; those that were left too, as their messages may be in flight.
     all: RefCell<BTreeMap<Arc<str>, Rc<Membership>>>,
     /// Messages that are not acknowledged, by packet identifier.
-    in_flight: RefCell<BTreeMap<u16, InFlight>>,
+    in_flight: RefCell<BTreeMap<u16, Sent>>,
     next_number: Cell<i64>,
 }
 
 struct InFlight {
     group: Arc<str>,
     place: (PartitionName, i64),
+}
+
+struct Sent {
+    group: Arc<str>,
+    place: (PartitionName, i64),
+    /// Its offset in the send window.
+    number: i64,
+    ticket: Option<Arc<Ticket>>,
 }
 
 /// One shared subscription.
@@ -86,6 +96,21 @@ impl Memberships {
     pub(crate) fn place_of(&self, packet_id: u16) -> Option<(PartitionName, i64)> {
         let place = self.in_flight.borrow().get(&packet_id)?.place;
         place.0.is_partition().then_some(place)
+    }
+
+    /// Takes the unacknowledged messages of a group that has ended.
+    fn take_orphans(&self, group: &str) -> Vec<Orphan> {
+        let mut orphans = Vec::new();
+        self.in_flight.borrow_mut().retain(|_, sent| {
+            let is_orphan = *sent.group == *group;
+            orphans.extend(is_orphan.then(|| Orphan {
+                key: (PartitionName::SHARED, sent.number),
+                place: sent.place,
+                ticket: sent.ticket.take(),
+            }));
+            !is_orphan
+        });
+        orphans
     }
 
     fn number(&self) -> i64 {
@@ -219,7 +244,9 @@ pub(crate) async fn unsubscribe(shard: &Rc<Shard>, deliveries: &Deliveries, grou
     let known = deliveries.memberships.all.borrow().get(group).cloned();
     if let Some(membership) = known.filter(|known| !known.has_left.replace(true)) {
         membership.room.notify();
-        leave(shard, &membership, false).await;
+        if leave(shard, &membership, false).await {
+            deliveries.add_orphans(deliveries.memberships.take_orphans(group));
+        }
     }
 }
 
@@ -239,18 +266,19 @@ pub(crate) async fn end(shard: &Rc<Shard>, deliveries: &Deliveries, is_kept: boo
     }
 }
 
-async fn leave(shard: &Rc<Shard>, membership: &Membership, is_lost: bool) {
+/// Returns whether the group has ended.
+async fn leave(shard: &Rc<Shard>, membership: &Membership, is_lost: bool) -> bool {
     send_acknowledgements(shard);
     let leaving = membership.joining.clone();
     let owner = owner_of(shard, &leaving.group);
     let left = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
         task::spawn(async move {
-            shares::leave(&there, &leaving, is_lost).await;
-            answer.send(&there, ());
+            let has_ended = shares::leave(&there, &leaving, is_lost).await;
+            answer.send(&there, has_ended);
         });
     });
-    left.await;
+    left.await
 }
 
 /// Asks for messages and sends them, until the client leaves the group or the connection ends.
@@ -309,7 +337,7 @@ fn hand_on(
     if deliveries.owed.is_pending() || !deliveries.has_room(connection, needs_window) {
         return give_back(shard, membership, place);
     }
-    if !deliveries.may_copy(shard, &given.message) {
+    if !sender::may_wait(shard, &given.message) {
         let name = Arc::clone(group);
         shard.send(owner_of(shard, group), move |there| {
             shares::fall_back(there, &name)
@@ -323,21 +351,19 @@ fn hand_on(
         ..Delivery::default()
     };
     let number = deliveries.memberships.number();
-    if let Some(packet_id) = deliveries.begin(&mut delivery, qos, (PartitionName::SHARED, number)) {
-        let group = Arc::clone(group);
+    if let Some(packet_id) =
+        deliveries.begin(shard, &mut delivery, qos, (PartitionName::SHARED, number))
+    {
+        let sent = Sent {
+            group: Arc::clone(group),
+            place,
+            number,
+            ticket: given.ticket,
+        };
         let in_flight = &deliveries.memberships.in_flight;
-        in_flight
-            .borrow_mut()
-            .insert(packet_id, InFlight { group, place });
+        in_flight.borrow_mut().insert(packet_id, sent);
     } else {
         acknowledge(shard, group, membership.joining.holder, place);
     }
-    send(
-        shard,
-        connection,
-        deliveries,
-        Arc::clone(&given.message),
-        delivery,
-    );
-    connection.count_copy(shard, &given.message);
+    send(shard, connection, deliveries, given.message, delivery);
 }

@@ -298,20 +298,35 @@ async fn save(
         user: connection.session.user().map(|user| String::from(&**user)),
         ..Session::default()
     };
-    if let Some(deliveries) = connection.deliveries_if_any() {
-        deliveries.snapshot(&mut session);
+    let forget_snapshot = || {
+        if let Some(deliveries) = connection.deliveries_if_any() {
+            deliveries.subscriptions.borrow_mut().forget_snapshot();
+        }
+    };
+    let is_forgotten = connection.session.is_disconnected(shard);
+    if is_forgotten || ended_at_ms.is_some() {
+        forget_snapshot();
     }
-    if connection.session.is_disconnected(shard) {
+    let kept_count = connection
+        .deliveries_if_any()
+        .map_or(0, |deliveries| deliveries.snapshot(&mut session));
+    if is_forgotten {
         offline::record_backlog(shard, &connection.client_id(), &session, Cause::Forgotten);
         session.expiry_seconds = 0;
     }
-    save_session(shard, &connection.client_id(), session, urgency).await
+    let is_saved = save_session(shard, &connection.client_id(), kept_count, session, urgency).await;
+    if !is_saved {
+        forget_snapshot();
+    }
+    is_saved
 }
 
-/// Has the owner keep a session, or forget one that does not outlive its connection.
+/// Has the owner keep a session, or forget one that does not outlive its connection. The session
+/// lacks its first `kept_count` subscriptions, which the owner has.
 async fn save_session(
     shard: &Rc<Shard>,
     client_id: &Arc<str>,
+    kept_count: usize,
     mut session: Session,
     urgency: Urgency,
 ) -> bool {
@@ -324,12 +339,14 @@ async fn save_session(
             if store.shared_window_count() > stored_max {
                 session.release_shared_window();
             }
-            let change = store.save(&client_id, session);
+            let change = store.save_rest(&client_id, kept_count, session)?;
             drop(store);
             // Boxed, because the task would otherwise have space for six copies of it.
-            Box::pin(sessions::commit_unless_stalled(&there, change, urgency))
+            Some(Box::pin(sessions::commit_unless_stalled(
+                &there, change, urgency,
+            )))
         });
-        async move { committed?.await.ok() }
+        async move { committed.flatten()?.await.ok() }
     });
     saved.await.is_some()
 }
@@ -386,7 +403,8 @@ impl Closed for Ended<'_> {
                 session.expiry_seconds = 0;
             }
             // If it cannot be stored, the session has no end until its client comes again.
-            let _saved: bool = save_session(shard, &self.client_id, session, Urgency::Prompt).await;
+            let _saved: bool =
+                save_session(shard, &self.client_id, 0, session, Urgency::Prompt).await;
         }
     }
 

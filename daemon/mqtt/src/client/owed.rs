@@ -330,7 +330,8 @@ impl Transfer<'_> {
         if owed.first(self.cut) != Some((Arc::clone(&filter), missing.clone())) {
             return;
         }
-        let Some(subscription) = deliveries.subscription(&filter) else {
+        let subscription = deliveries.subscription(&filter);
+        let Some(subscription) = subscription.or_else(|| missing.begun_delivery(&filter)) else {
             return owed.backlog.borrow_mut().handle_unsubscribed(&filter);
         };
         if let Some(withheld) = withheld {
@@ -431,6 +432,6 @@ fn begin(
         ..Delivery::default()
     };
     let qos = subscription.quality().min(stored.message.qos);
-    let packet_id = deliveries.begin(&mut delivery, qos, (PartitionName::RETAINED, 0));
+    let packet_id = deliveries.begin(shard, &mut delivery, qos, (PartitionName::RETAINED, 0));
     Some((delivery, packet_id))
 }

@@ -349,7 +349,7 @@ impl<'a> Intake<'a> {
             let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
             task::spawn(async move {
                 let memory = stall::unless_stalled(&shard, budget.reserve(bytes)).await;
-                if !connection.is_closed() {
+                if connection.takes_publishes() {
                     *connection.granted.borrow_mut() = memory;
                     connection.go_on(&shard);
                 }
@@ -384,7 +384,7 @@ fn admission(
         let message = message.to_message();
         connection.carry_out_later(shard, async move |shard, connection| {
             let admission = retained::admit_unless_stalled(&shard, &message).await;
-            if !connection.is_closed() {
+            if connection.takes_publishes() {
                 *connection.admission.borrow_mut() = admission.map(Box::new);
             }
         });
@@ -427,6 +427,9 @@ fn route(
     if rules::is_changing(shard) {
         connection.carry_out_later(shard, async |shard, connection| {
             connection.unless_closed(rules::settled(&shard)).await;
+            if connection.has_given_way() {
+                rules::settled(&shard).await;
+            }
         });
         return Err(Obstacle::Wait);
     }

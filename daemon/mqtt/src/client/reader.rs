@@ -70,7 +70,7 @@ pub fn serve(
 
 /// Gives back what the connection held.
 async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
-    connection.finish_held().await;
+    connection.finish_held(shard).await;
     connection.handle_lost(shard);
     if stall::is_disk_full(shard) {
         batcher::withdraw_closed(shard);
@@ -79,6 +79,7 @@ async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     if connection.expiry_seconds.get() > 0 && !BaseState::of(shard).stopping.get() {
         offline::handle_disconnected(shard, connection.client_id());
     }
+    connection.finish_leftovers(shard).await;
     connection.finish_sending().await;
 }
 

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
-use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Granted;
 use node::shard::{CallAnswer, Shard};
@@ -112,7 +111,7 @@ fn carry_out(shard: &Rc<Shard>, granted: Granted<Holder, CallAnswer<()>>) {
     let Some(holder) = granted.evict else { return };
     shard.send(holder.shard, move |there| {
         if let Some(connection) = ClientState::of(there).connection(holder.connection) {
-            connection.end(there, ReasonCode::SessionTakenOver);
+            connection.handle_takeover(there);
         }
     });
 }

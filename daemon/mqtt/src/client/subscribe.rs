@@ -380,7 +380,7 @@ fn make_cut(
     mut filters: Vec<Arc<str>>,
     retained_filters: &[Arc<str>],
 ) -> (Cut, Option<StateAtCut>) {
-    let is_first = !filters.is_empty() && deliveries.with_filters(|all| all.len() == filters.len());
+    let is_first = !filters.is_empty() && deliveries.has_only_new_filters(filters.len());
     let has_retained = !retained_filters.is_empty();
     filters.extend_from_slice(retained_filters);
     filters.sort_unstable();
@@ -431,6 +431,9 @@ pub(crate) fn unsubscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pa
     let Unsubscribe {
         packet_id, filters, ..
     } = packet;
+    if connection.expiry_seconds.get() > 0 {
+        deliveries.add_live_orphans();
+    }
     let reasons =
         Vec::from_iter(
             filters

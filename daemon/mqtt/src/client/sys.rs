@@ -106,11 +106,7 @@ fn release_later_messages(deliveries: &Deliveries) {
 }
 
 fn has_filter(deliveries: &Deliveries) -> bool {
-    let subscriptions = deliveries.subscriptions.borrow();
-    subscriptions
-        .all()
-        .iter()
-        .any(|one| is_in_tree(&one.filter))
+    deliveries.subscriptions.borrow().has_sys_filter()
 }
 
 async fn run(
@@ -192,7 +188,7 @@ fn message(topic: &str, payload: &str) -> Arc<Deliverable> {
         timestamp_ms: 0,
         provenance: Provenance::Local,
     };
-    Arc::new(Deliverable { stored, tail: None })
+    Arc::new(Deliverable::from(stored))
 }
 
 async fn collect(shard: &Rc<Shard>) -> Statistics {

@@ -77,7 +77,8 @@ async fn with_connection<T: Send + 'static>(
 pub async fn describe(shard: &Rc<Shard>, client_id: Arc<str>) -> ClientDetails {
     let connected = with_connection(shard, &client_id, |there, connection| {
         let deliveries = connection.deliveries_if_any();
-        let subscriptions = deliveries.map(|found| found.subscriptions.borrow().all().to_vec());
+        let subscriptions =
+            deliveries.map(|found| found.subscriptions.borrow().all().cloned().collect());
         ClientDetails {
             status: Some(connection.status(now_ms(there))),
             has_offline_session: false,

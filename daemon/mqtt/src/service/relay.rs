@@ -32,7 +32,7 @@ use tracing::debug;
 
 use crate::base::limits::{
     MQTT_HOME_WAIT, MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_READ_BUFFER_IDLE_BYTES,
-    MQTT_RELAY_CHECK_INTERVAL,
+    MQTT_RELAY_CHECK_INTERVAL, MQTT_RELAY_UNSENT_BYTES,
 };
 use crate::base::{BaseState, refusals, role};
 use crate::client::reader::{self, Framing};
@@ -144,6 +144,7 @@ async fn relay(shard: &Shard, client: Stream, tunnel: Tunnel, revocable: Option<
         }
     };
     let (to_client, to_home) = (client.descriptor(), tunnel.stream.descriptor());
+    socket::limit_unsent(to_client, MQTT_RELAY_UNSENT_BYTES);
     let (mut client_reader, mut client_writer) = client.split();
     let (mut home_reader, mut home_writer) = tunnel.stream.split();
     let upstream = async {

@@ -64,6 +64,13 @@ pub struct ShardBudgets {
     /// Reads for MQTT subscribers, under way or kept for others. Used up: the next read waits, for
     /// the disk and never for a client.
     pub mqtt_reads: Rc<MemoryBudget>,
+    /// Messages that were read for MQTT subscribers which cannot take them yet. Used up: they are
+    /// read again.
+    pub mqtt_read_ahead: Rc<MemoryBudget>,
+    /// Payloads that wait for the sockets of MQTT subscribers. Used up: they come from the log.
+    pub mqtt_unsent: Rc<MemoryBudget>,
+    /// What the kernel holds in the sockets of MQTT clients. Used up: writes are smaller.
+    pub mqtt_sockets: Rc<MemoryBudget>,
     /// Requests, not bytes, that search logs or delete records. Used up: the next waits.
     pub requests_at_disk: Rc<MemoryBudget>,
     /// The same for requests about tiered topics, which may wait for the bucket.
@@ -108,6 +115,9 @@ impl ShardBudgets {
                 "mqtt_reads",
                 small_answers_bytes.max(MQTT_READS_BYTES_MIN),
             ),
+            mqtt_read_ahead: MemoryBudget::new("mqtt_read_ahead", plan.mqtt_bytes >> 2),
+            mqtt_unsent: MemoryBudget::new("mqtt_unsent", plan.mqtt_bytes >> 2),
+            mqtt_sockets: MemoryBudget::new("mqtt_sockets", plan.mqtt_bytes >> 1),
             requests_at_bucket: MemoryBudget::new("requests_at_bucket", 8 * REQUESTS_AT_DISK_MAX),
             requests_at_disk: MemoryBudget::new("requests_at_disk", REQUESTS_AT_DISK_MAX),
             incremental_fetches: MemoryBudget::new(
@@ -185,6 +195,9 @@ impl ShardBudgets {
             &self.incremental_fetches,
             &self.mqtt_sources,
             &self.mqtt_reads,
+            &self.mqtt_read_ahead,
+            &self.mqtt_unsent,
+            &self.mqtt_sockets,
             &self.waiting_appends,
             &self.peer_calls,
         ];

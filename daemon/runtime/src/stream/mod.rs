@@ -279,6 +279,18 @@ impl Writer {
         }
     }
 
+    /// Waits without a buffer until the socket takes a write and has fewer than `unsent_bytes` that
+    /// TCP has not sent, or until it has ended.
+    ///
+    /// # Errors
+    /// An error of the socket.
+    pub async fn wait_until_drained(&self, unsent_bytes: usize) -> io::Result<()> {
+        socket::limit_unsent(self.descriptor, unsent_bytes);
+        let result = socket::writable(&self.half).await;
+        socket::limit_unsent(self.descriptor, 0);
+        result
+    }
+
     /// Writes all bytes.
     ///
     /// # Errors

@@ -4,6 +4,8 @@ use std::io::{self, IoSlice};
 use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
+use monoio::io::OwnedWriteHalf;
+use monoio::net::TcpStream;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{SendAncillaryBuffer, SendFlags, Shutdown, sendmsg, shutdown, sockopt};
 
@@ -110,13 +112,49 @@ pub fn peer_end(descriptor: RawFd) -> Option<PeerEnd> {
 ///
 /// The caller owns the socket.
 pub fn unacknowledged_bytes(descriptor: RawFd) -> Option<u32> {
+    queued_bytes(descriptor, libc::TIOCOUTQ)
+}
+
+/// Those of the [`unacknowledged_bytes`] that TCP has not sent yet.
+///
+/// The caller owns the socket.
+pub fn unsent_bytes(descriptor: RawFd) -> Option<u32> {
+    const SIOCOUTQNSD: libc::Ioctl = 0x894b;
+    queued_bytes(descriptor, SIOCOUTQNSD)
+}
+
+fn queued_bytes(descriptor: RawFd, request: libc::Ioctl) -> Option<u32> {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: the request writes one int, and `bytes` is one that lives during the call.
-    let failed = unsafe { libc::ioctl(descriptor, libc::TIOCOUTQ, &raw mut bytes) } != 0;
+    // SAFETY: both requests write one int, and `bytes` is one that lives during the call.
+    let failed = unsafe { libc::ioctl(descriptor, request, &raw mut bytes) } != 0;
     match failed {
         true => None,
         false => u32::try_from(bytes).ok(),
     }
+}
+
+/// Makes the socket count as full while it has so many [`unsent_bytes`] (`TCP_NOTSENT_LOWAT`). One
+/// write can exceed that by 64 KiB. 0 restores the system's default.
+///
+/// The caller owns the socket. After an error it only takes more.
+pub fn limit_unsent(descriptor: RawFd, bytes: usize) {
+    const LENGTH: libc::socklen_t = libc::c_int::BITS >> 3;
+    let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
+    let value = (&raw const bytes).cast();
+    let option = libc::TCP_NOTSENT_LOWAT;
+    // SAFETY: the kernel reads one int, and `bytes` is one that lives during the call.
+    let _ignored =
+        unsafe { libc::setsockopt(descriptor, libc::IPPROTO_TCP, option, value, LENGTH) };
+}
+
+/// Waits until the socket takes a write, or has ended.
+///
+/// # Errors
+/// What the system says.
+pub(crate) async fn writable(half: &OwnedWriteHalf<TcpStream>) -> io::Result<()> {
+    // SAFETY: monoio's halves share their stream in this way, and a poll reads only its descriptor.
+    let stream = unsafe { &*half.0.get() };
+    stream.writable(false).await
 }
 
 /// Has the socket drop what was not sent when it is closed, instead of keeping it for the peer.
@@ -168,7 +206,7 @@ pub fn probe(descriptor: RawFd, is_wanted: bool) {
 }
 
 /// Takes a socket out of the runtime, before any operation was started on it.
-pub fn release(stream: monoio::net::TcpStream) -> std::net::TcpStream {
+pub fn release(stream: TcpStream) -> std::net::TcpStream {
     let descriptor = stream.into_raw_fd();
     // SAFETY: the runtime has just given the open descriptor up, so that it has no other owner.
     unsafe { std::net::TcpStream::from_raw_fd(descriptor) }

@@ -76,6 +76,12 @@ impl Claims {
         tickets.map(|it| it.ids().start).collect_by_insert()
     }
 
+    /// The claimed batch of a message.
+    pub(super) fn ticket_of(&self, id: MessageId) -> Option<&Arc<Ticket>> {
+        let mut tickets = self.open.iter().chain(self.stored.values());
+        tickets.find(|ticket| ticket.ids().contains(&id))
+    }
+
     /// The claimed batches that have an unsent message.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = &Ticket> {
         let tickets = self

@@ -386,6 +386,12 @@ impl<M> LiveQueue<M> {
         })
     }
 
+    /// The batch of a message that was sent, until the subscriber's cursor passes it.
+    #[must_use]
+    pub fn ticket_of(&self, id: MessageId) -> Option<Arc<Ticket>> {
+        self.claims.ticket_of(id).cloned()
+    }
+
     /// The number of queued messages.
     #[must_use]
     pub fn count(&self) -> usize {

@@ -101,6 +101,30 @@ impl Ticket {
         }
         offsets.contains(&offset).then(|| self.ids().start + index)
     }
+
+    /// The offset of one of its messages, once that is known to be stored.
+    #[must_use]
+    pub fn offset_of(&self, id: MessageId) -> Option<i64> {
+        match self.fate(u32::try_from(id - self.ids().start).ok()?) {
+            Fate::StoredAt(offset) => Some(offset),
+            Fate::InFlight | Fate::Absent | Fate::Unknown => None,
+        }
+    }
+
+    fn fate(&self, index: u32) -> Fate {
+        match self.outcome() {
+            None => Fate::InFlight,
+            Some(Outcome::Absent) => Fate::Absent,
+            Some(Outcome::Unknown(_)) => Fate::Unknown,
+            Some(Outcome::Stored { offsets, withdrawn }) => {
+                let Err(gaps) = withdrawn.binary_search(&index) else {
+                    return Fate::Absent;
+                };
+                let gaps = i64::try_from(gaps).unwrap_or(0);
+                Fate::StoredAt(offsets.start + i64::from(index) - gaps)
+            }
+        }
+    }
 }
 
 /// What has become of one message.
@@ -144,17 +168,6 @@ impl<M> Announcement<M> {
     }
 
     pub(super) fn fate(&self) -> Fate {
-        match self.ticket.outcome() {
-            None => Fate::InFlight,
-            Some(Outcome::Absent) => Fate::Absent,
-            Some(Outcome::Unknown(_)) => Fate::Unknown,
-            Some(Outcome::Stored { offsets, withdrawn }) => {
-                let Err(gaps) = withdrawn.binary_search(&self.index) else {
-                    return Fate::Absent;
-                };
-                let gaps = i64::try_from(gaps).unwrap_or(0);
-                Fate::StoredAt(offsets.start + i64::from(self.index) - gaps)
-            }
-        }
+        self.ticket.fate(self.index)
     }
 }

@@ -7,19 +7,41 @@
 //! 1. Filters are served in the order of their subscription.
 //! 2. The saved position never passes a message that was not acknowledged.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kafka_lite::order::CollectByInsert;
 
 use super::Missing;
 use crate::live::CutId;
+use crate::session::Subscription;
+
+impl Missing {
+    /// Stands for the subscription of a filter that has none, if this is a message that was
+    /// unacknowledged at [`Backlog::handle_unsubscribed`].
+    #[must_use]
+    pub fn begun_delivery(&self, filter: &str) -> Option<Subscription> {
+        (*self.from == *filter).then(|| Subscription {
+            filter: filter.to_owned(),
+            qos: 1,
+            no_local: false,
+            retain_as_published: false,
+            identifier: None,
+        })
+    }
+}
+
+/// The place of a filter in the order of service: its cut, and a rising number.
+type Place = (CutId, u64);
 
 /// The backlog of one subscriber.
 #[derive(Debug, Default)]
 pub struct Backlog {
     /// Each filter at most once.
-    missing: VecDeque<(Arc<str>, Missing)>,
+    missing: BTreeMap<Place, (Arc<str>, Missing)>,
+    /// The keys of `missing`, by filter.
+    places: BTreeMap<Arc<str>, Place>,
+    last_number: u64,
     /// Filter and topic of unacknowledged messages, by packet identifier.
     in_flight: BTreeMap<u16, (Arc<str>, Arc<str>)>,
     /// By filter, the first topic whose value has to follow the session's waiting messages.
@@ -30,20 +52,18 @@ impl Backlog {
     /// The backlog of a stored session. Each filter yields nothing until it is looked up again.
     #[must_use]
     pub fn resume(saved: &[(String, String)]) -> Self {
-        let missing = saved.iter().map(|(filter, from)| {
+        let mut backlog = Self::default();
+        for (filter, from) in saved {
             let from = from.as_str().into();
-            (filter.as_str().into(), Missing { from, cut: 0 })
-        });
-        Self {
-            missing: missing.collect(),
-            ..Self::default()
+            backlog.set(&filter.as_str().into(), Some(Missing { from, cut: 0 }));
         }
+        backlog
     }
 
     /// What to store: filters, each with the first topic that the client may not have.
     #[must_use]
     pub fn snapshot(&self) -> Vec<(String, String)> {
-        let missing = self.missing.iter();
+        let missing = self.missing.values();
         let mut saved: BTreeMap<&str, &str> = missing
             .map(|(filter, one)| (&**filter, &*one.from))
             .collect_by_insert();
@@ -61,34 +81,46 @@ impl Backlog {
 
     /// Sets what is missing for a filter; `None` when nothing is.
     pub fn set(&mut self, filter: &Arc<str>, missing: Option<Missing>) {
-        self.missing.retain(|(other, _)| other != filter);
+        self.remove_missing(filter);
         self.deferred.remove(filter);
         if let Some(missing) = missing {
-            self.missing.push_back((Arc::clone(filter), missing));
+            self.last_number += 1;
+            let place = (missing.cut, self.last_number);
+            self.places.insert(Arc::clone(filter), place);
+            self.missing.insert(place, (Arc::clone(filter), missing));
+        }
+    }
+
+    fn remove_missing(&mut self, filter: &str) {
+        if let Some(place) = self.places.remove(filter) {
+            self.missing.remove(&place);
+        }
+        if self.missing.is_empty() {
+            // An emptied tree keeps its last node.
+            self.missing.clear();
+            self.places.clear();
         }
     }
 
     /// The filter to serve next.
     #[must_use]
     pub fn first(&self) -> Option<(Arc<str>, Missing)> {
-        self.missing.front().cloned()
+        self.missing.values().next().cloned()
     }
 
     /// Whether messages of a cut are missing.
     #[must_use]
     pub fn has_missing(&self, cut: CutId) -> bool {
-        self.missing.iter().any(|(_, missing)| missing.cut == cut)
+        let mut of_cut = self.missing.range((cut, 0)..=(cut, u64::MAX));
+        of_cut.next().is_some()
     }
 
     /// The messages of that filter before the topic `next` were sent or skipped; all with `None`.
     pub fn advance(&mut self, next: Option<Arc<str>>) {
-        if let Some((from, (_, missing))) = next.zip(self.missing.front_mut()) {
+        if let Some((from, (_, missing))) = next.zip(self.missing.values_mut().next()) {
             missing.from = from;
-            return;
-        }
-        self.missing.pop_front();
-        if self.missing.is_empty() {
-            self.missing.shrink_to_fit();
+        } else if let Some((filter, _)) = self.first() {
+            self.remove_missing(&filter);
         }
     }
 
@@ -116,10 +148,15 @@ impl Backlog {
         self.in_flight.remove(&packet_id);
     }
 
-    /// The client unsubscribed from a filter.
+    /// The client unsubscribed from a filter. Each of its unacknowledged messages is still owed
+    /// [MQTT-3.10.4-3], and from now on has its topic as its filter.
     pub fn handle_unsubscribed(&mut self, filter: &str) {
-        self.missing.retain(|(other, _)| **other != *filter);
+        self.remove_missing(filter);
         self.deferred.remove(filter);
-        self.in_flight.retain(|_, (other, _)| **other != *filter);
+        for (own_filter, topic) in self.in_flight.values_mut() {
+            if **own_filter == *filter {
+                *own_filter = Arc::clone(topic);
+            }
+        }
     }
 }

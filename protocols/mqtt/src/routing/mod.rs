@@ -27,7 +27,7 @@ mod spread;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -88,6 +88,24 @@ impl Progress {
         progress
     }
 
+    /// The same with the records at these offsets pending, whether a filter matches them or not.
+    #[must_use]
+    pub fn including(mut self, offsets: impl IntoIterator<Item = i64>) -> Self {
+        for offset in offsets {
+            // The subscriber itself matches what is skipped here.
+            let added = offset.min(self.scanned)..offset + 1;
+            self.scanned = self.scanned.max(added.end);
+            let index = self.matched.partition_point(|it| it.end < added.start);
+            match self.matched.get_mut(index) {
+                Some(range) if range.start <= added.end => {
+                    *range = range.start.min(added.start)..range.end.max(added.end);
+                }
+                Some(_) | None => self.matched.insert(index, added),
+            }
+        }
+        self
+    }
+
     /// The same without the records below `cursor`.
     #[must_use]
     pub fn skip_to(mut self, cursor: i64) -> Self {
@@ -132,7 +150,7 @@ pub struct Router {
 
 #[derive(Debug)]
 struct Subscriber {
-    filters: Vec<Arc<str>>,
+    filters: BTreeSet<Arc<str>>,
     partitions: Vec<PartitionName>,
     is_online: bool,
 }
@@ -146,7 +164,7 @@ impl Router {
     pub fn add(&mut self, is_online: bool) -> SubscriberId {
         self.last_id += 1;
         let subscriber = Subscriber {
-            filters: Vec::new(),
+            filters: BTreeSet::new(),
             partitions: Vec::new(),
             is_online,
         };
@@ -193,7 +211,7 @@ impl Router {
             if let Some(changes) = changes {
                 changes.push(FilterChange::Added(Arc::clone(&shared)));
             }
-            subscriber.filters.push(shared);
+            subscriber.filters.insert(shared);
             self.filter_bytes += subscription_bytes(filter);
         }
     }
@@ -201,9 +219,8 @@ impl Router {
     /// Removes a filter.
     pub fn unsubscribe(&mut self, id: SubscriberId, filter: &str) {
         if let Some(subscriber) = self.subscribers.get_mut(&id)
-            && let Some(position) = subscriber.filters.iter().position(|one| **one == *filter)
+            && let Some(filter) = subscriber.filters.take(filter)
         {
-            let filter = subscriber.filters.remove(position);
             self.remove_filter(id, filter);
         }
     }
@@ -243,10 +260,10 @@ impl Router {
         self.filter_bytes
     }
 
-    /// The filters of a subscriber, in the order in which they were added.
-    #[must_use]
-    pub fn filters(&self, id: SubscriberId) -> &[Arc<str>] {
-        self.subscribers.get(&id).map_or(&[], |one| &one.filters)
+    /// The filters of a subscriber, sorted.
+    pub fn filters(&self, id: SubscriberId) -> impl Iterator<Item = &Arc<str>> {
+        let subscriber = self.subscribers.get(&id);
+        subscriber.into_iter().flat_map(|it| &it.filters)
     }
 
     /// The partitions that a subscriber reads.

@@ -23,16 +23,16 @@ pub(super) struct Edit {
 }
 
 impl Edit {
-    /// The smallest edit that turns `old` into `new`.
-    fn between(old: &[Subscription], new: &[Subscription]) -> Self {
+    /// The smallest edit that turns `old` into `new`, which both follow `skipped_count` others.
+    fn between(skipped_count: usize, old: &[Subscription], new: &[Subscription]) -> Self {
         let is_equal = |(old, new): &(&Subscription, &Subscription)| old == new;
         let start = old.iter().zip(new).take_while(is_equal).count();
         let (old_rest, new_rest) = (old.split_at(start).1, new.split_at(start).1);
         let from_end = old_rest.iter().rev().zip(new_rest.iter().rev());
         let kept_count = from_end.take_while(is_equal).count();
         Self {
-            length: old.len(),
-            start,
+            length: skipped_count + old.len(),
+            start: skipped_count + start,
             removed_count: old_rest.len() - kept_count,
             inserted: new_rest.split_at(new_rest.len() - kept_count).0.to_vec(),
         }
@@ -51,27 +51,53 @@ impl Edit {
     }
 }
 
+/// Each window record repeats the earlier edits. That pays until they have cost as much as the
+/// whole list.
+fn are_worth_writing(edits: &[Edit], subscription_count: usize) -> bool {
+    let mut edited_count = 0;
+    let mut written_count = 0;
+    for edit in edits {
+        edited_count += edit.count();
+        written_count += edited_count;
+    }
+    subscription_count > SESSION_REWRITTEN_SUBSCRIPTIONS_MAX
+        && (edited_count <= SESSION_EDITED_SUBSCRIPTIONS_MAX || written_count < subscription_count)
+}
+
 impl Client {
+    /// Moves the first `kept_count` stored subscriptions in front of those of `next`. Returns the
+    /// edit from the stored list to that one; `None` if there are fewer.
+    pub(super) fn complete(&mut self, kept_count: usize, next: &mut Session) -> Option<Edit> {
+        let stored = self.session.as_mut().map(|it| &mut it.subscriptions);
+        let mut none = Vec::new();
+        let stored = stored.unwrap_or(&mut none);
+        let edit = Edit::between(kept_count, stored.get(kept_count..)?, &next.subscriptions);
+        if kept_count > 0 {
+            stored.truncate(kept_count);
+            stored.append(&mut next.subscriptions);
+            next.subscriptions = std::mem::take(stored);
+        }
+        Some(edit)
+    }
+
     /// Takes the subscriptions of `next` if a window record can hold their change; otherwise false.
-    pub(super) fn take_subscriptions(&mut self, next: &Session) -> bool {
+    pub(super) fn take_subscriptions(&mut self, edit: Edit, next: &mut Session) -> bool {
         let Some(stored) = &mut self.session else {
             return false;
         };
-        let edit = Edit::between(&stored.subscriptions, &next.subscriptions);
-        if edit.count() == 0 {
-            return self.edits.is_empty()
-                && (&stored.retained, &stored.begins) == (&next.retained, &next.begins);
-        }
-        let edited_count: usize = self.edits.iter().chain([&edit]).map(Edit::count).sum();
-        if next.subscriptions.len() <= SESSION_REWRITTEN_SUBSCRIPTIONS_MAX
-            || edited_count > SESSION_EDITED_SUBSCRIPTIONS_MAX
+        if edit.count() > 0 {
+            self.edits.push(edit);
+            if !are_worth_writing(&self.edits, next.subscriptions.len()) {
+                return false;
+            }
+            stored.retained.clone_from(&next.retained);
+            stored.begins.clone_from(&next.begins);
+        } else if !self.edits.is_empty()
+            || (&stored.retained, &stored.begins) != (&next.retained, &next.begins)
         {
             return false;
         }
-        edit.apply(&mut stored.subscriptions);
-        stored.retained.clone_from(&next.retained);
-        stored.begins.clone_from(&next.begins);
-        self.edits.push(edit);
+        stored.subscriptions = std::mem::take(&mut next.subscriptions);
         true
     }
 

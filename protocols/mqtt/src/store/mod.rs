@@ -308,26 +308,38 @@ impl SessionStore {
 
     /// Stores a session, or deletes it if its expiry is 0.
     pub fn save(&mut self, client_id: &str, session: Session) -> Change {
+        self.save_rest(client_id, 0, session).unwrap_or_default()
+    }
+
+    /// As [`SessionStore::save`], for a session that lacks its first `kept_count` subscriptions
+    /// because they are stored already. `None` if they are not; nothing has changed then.
+    pub fn save_rest(
+        &mut self,
+        client_id: &str,
+        kept_count: usize,
+        mut session: Session,
+    ) -> Option<Change> {
         if session.expiry_seconds == 0 {
-            return self.discard(client_id);
+            return Some(self.discard(client_id));
         }
-        if self.update(client_id, |client| client.take_progress(&session)) {
-            let (in_flight, exact) = (session.in_flight, session.exact);
-            return self.save_window(client_id, SendWindow { in_flight, exact });
-        }
-        let value = session.encode();
-        self.update(client_id, |client| client.set_session(Some(session)));
-        Change::of(SessionKey::Session(client_id.to_owned()), Some(value))
+        self.update(client_id, |client| {
+            let edit = client.complete(kept_count, &mut session)?;
+            if client.take_progress(edit, &mut session) {
+                let (in_flight, exact) = (session.in_flight, session.exact);
+                return Some(client.save_window(client_id, SendWindow { in_flight, exact }));
+            }
+            let value = session.encode();
+            client.set_session(Some(session));
+            Some(Change::of(
+                SessionKey::Session(client_id.to_owned()),
+                Some(value),
+            ))
+        })
     }
 
     /// Stores only the send window of a session, which is small however many subscriptions it has.
     pub fn save_window(&mut self, client_id: &str, window: SendWindow) -> Change {
-        let value = self.update(client_id, |client| {
-            let value = client.encode_with_edits(&client.with_moved_cursors(window.clone()));
-            client.set_window(Some(window));
-            value
-        });
-        Change::of(SessionKey::Window(client_id.to_owned()), Some(value))
+        self.update(client_id, |client| client.save_window(client_id, window))
     }
 
     /// Records the outcome of an append, or of a search in the log. An intent counts as
@@ -418,6 +430,12 @@ impl SessionStore {
 }
 
 impl Client {
+    fn save_window(&mut self, client_id: &str, window: SendWindow) -> Change {
+        let value = self.encode_with_edits(&self.with_moved_cursors(window.clone()));
+        self.set_window(Some(window));
+        Change::of(SessionKey::Window(client_id.to_owned()), Some(value))
+    }
+
     fn set_session(&mut self, session: Option<Session>) {
         (self.session, self.is_unstored) = (session, false);
         self.moved.clear();

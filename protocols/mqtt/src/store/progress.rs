@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use kafka_lite::order::CollectByInsert;
 
-use super::{Change, Client, SessionStore};
+use super::{Change, Client, Edit, SessionStore};
 use crate::gaps::{Gap, Gaps};
 use crate::limits::{SESSION_REWRITTEN_BYTES_MAX, SHARD_GAPS_MAX};
 use crate::session::{Cursor, PartitionName, SendWindow, Session, SessionKey, encode};
@@ -58,14 +58,14 @@ impl SessionStore {
 
 impl Client {
     /// Takes `next`, except for its window, if a window record can hold all its changes.
-    pub(super) fn take_progress(&mut self, next: &Session) -> bool {
+    pub(super) fn take_progress(&mut self, edit: Edit, next: &mut Session) -> bool {
         let is_taken = !self.is_unstored
             && next.list_bytes() > SESSION_REWRITTEN_BYTES_MAX
             && self
                 .session
                 .as_ref()
                 .is_some_and(|stored| has_only_advanced(stored, next))
-            && self.take_subscriptions(next);
+            && self.take_subscriptions(edit, next);
         let Some(stored) = self.session.as_mut().filter(|_| is_taken) else {
             return false;
         };

@@ -14,7 +14,8 @@
 //!    when the batcher reports the commit to [`outcomes`].
 //!
 //! [`overtaking`] lets some packets pass a waiting PUBLISH, and [`postponed`] keeps publishes while
-//! the disk stalls. [`pacing`] has the backpressure and the timeouts.
+//! the disk stalls. [`pacing`] has the backpressure and the timeouts, and [`takeover`] the end of a
+//! connection whose successor has arrived.
 //!
 //! Invariants:
 //! 1. Outputs are performed in order. One that has to wait delays all later outputs and frames,
@@ -27,6 +28,7 @@ mod pacing;
 mod postponed;
 mod quota;
 pub(crate) mod responses;
+mod takeover;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -50,6 +52,7 @@ use tracing::debug;
 
 use self::pacing::PacketMemory;
 use self::postponed::Postponed;
+use self::takeover::Takeover;
 use crate::base::limits::MQTT_READ_AHEAD_BYTES;
 use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
@@ -60,7 +63,7 @@ use crate::client::sender::Sender;
 use crate::client::{ClientState, open, subscribe};
 use crate::intake::publisher::Publishes;
 use crate::intake::{exact, unstorable};
-use crate::log::messages::Tail;
+use crate::log::messages::Deliverable;
 use crate::state::owner::Holder;
 use crate::state::retained::Admission;
 
@@ -111,6 +114,7 @@ pub(crate) struct MqttConnection {
     is_busy: Cell<bool>,
     again: Cell<bool>,
     room: Notify,
+    takeover: Cell<Takeover>,
     closing: Cell<Option<Closing>>,
     closed: Step,
 }
@@ -153,6 +157,7 @@ impl MqttConnection {
             is_busy: Cell::new(false),
             again: Cell::new(false),
             room: Notify::default(),
+            takeover: Cell::default(),
             closing: Cell::new(None),
             closed: Step::default(),
         })
@@ -196,6 +201,11 @@ impl MqttConnection {
     /// Whether neither side has closed the connection.
     pub(crate) fn is_alive(&self) -> bool {
         !self.is_closed() && !self.sender.has_peer_closed()
+    }
+
+    /// Whether a message may still be sent to the client.
+    pub(crate) fn takes_deliveries(&self) -> bool {
+        self.core.borrow().is_open() && !self.sender.is_shut_down() && !self.is_taken_over()
     }
 
     pub(crate) fn peer(&self) -> SocketAddr {
@@ -249,7 +259,7 @@ impl MqttConnection {
         if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
             refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer()));
         }
-        self.sender.send(shard, &answer) && taken.is_ok()
+        self.sender.send(shard, &answer, None) && taken.is_ok()
     }
 
     /// Takes as many frames as may be taken now.
@@ -316,7 +326,7 @@ impl MqttConnection {
                 *self.held.borrow_mut() = Some(one.to_output());
             }
         }
-        if self.core.borrow().awaits_confirmations() {
+        if self.core.borrow().awaits_confirmations() || self.window_due_ms().is_some() {
             self.watch_timeout(shard);
         }
         if self.is_closed() { bytes.len() } else { used }
@@ -520,7 +530,7 @@ impl MqttConnection {
         if let Some(websocket) = &self.websocket {
             let last = websocket.borrow_mut().close();
             // It is over anyway.
-            let _sent: bool = self.sender.send(shard, &last);
+            let _sent: bool = self.sender.send(shard, &last, None);
         }
         self.sender.shut_down();
         self.room.notify();
@@ -528,9 +538,10 @@ impl MqttConnection {
 
     /// The socket has ended, or is about to: gives back what the connection holds.
     pub(crate) fn handle_lost(self: &Rc<Self>, shard: &Rc<Shard>) {
+        if self.is_taken_over() {
+            return self.give_way(shard);
+        }
         self.core.borrow_mut().handle_lost();
-        self.waits.set(false);
-        self.held.take();
         loop {
             let output = self.core.borrow_mut().poll_output();
             match output {
@@ -539,6 +550,12 @@ impl MqttConnection {
                 None => break,
             }
         }
+        self.discard_input();
+    }
+
+    fn discard_input(&self) {
+        self.waits.set(false);
+        self.held.take();
         self.postponed.clear();
         self.pending.take();
         self.packet_memory.take();
@@ -550,6 +567,7 @@ impl MqttConnection {
     pub(crate) fn end(self: &Rc<Self>, shard: &Rc<Shard>, reason: ReasonCode) {
         self.core.borrow_mut().handle_end(reason);
         self.held.take();
+        self.postponed.clear();
         self.go_on(shard);
     }
 
@@ -570,9 +588,9 @@ impl MqttConnection {
     }
 
     /// The client has closed its side: what it sent before is still taken, whatever it waits for.
-    pub(crate) async fn finish_held(&self) {
+    pub(crate) async fn finish_held(&self, shard: &Shard) {
         let finished = async {
-            while !self.is_closed() && self.has_held() {
+            while !self.is_closed() && self.has_held() && !self.must_give_way(shard) {
                 self.room.wait().await;
             }
         };
@@ -594,6 +612,7 @@ impl MqttConnection {
             || core.waiting_publishes() > 0;
         self.held.borrow().is_some()
             || !self.postponed.is_empty()
+            || (self.has_open_requests() && self.expiry_seconds.get() > 0)
             || waits && !self.pending.borrow().is_empty()
     }
 
@@ -602,30 +621,24 @@ impl MqttConnection {
         self.flush_with(shard, None);
     }
 
-    /// As [`MqttConnection::flush`], then a streamed payload. The socket must not be blocked.
-    pub(crate) fn flush_with(&self, shard: &Rc<Shard>, tail: Option<Tail>) {
+    /// As [`MqttConnection::flush`], then the payload of a message. The socket must not be behind.
+    pub(crate) fn flush_with(&self, shard: &Rc<Shard>, message: Option<&Deliverable>) {
         let mut bytes = self.core.borrow_mut().poll_send();
         if bytes.is_empty() {
             return;
         }
         BaseState::of(shard).metrics.count_sent_packets(&bytes);
         if let Some(websocket) = &self.websocket {
-            bytes = websocket
-                .borrow()
-                .frame_head(&bytes, tail.map_or(0, |tail| tail.bytes));
+            let payload_bytes = message.map_or(0, Deliverable::payload_bytes);
+            bytes = websocket.borrow().frame_head(&bytes, payload_bytes);
         }
-        if tail.is_some() {
-            self.sender.start_writing(shard, bytes, tail);
-        } else if self.sender.send(shard, &bytes) {
-            self.core.borrow_mut().reuse_send_buffer(bytes);
-        } else {
-            if self.sender.is_behind() {
-                let (client_id, peer) = (self.client_id(), self.peer());
-                refusals::SEND_BACKLOG.reached(format_args!("client {client_id:?} at {peer}"));
-            }
-            self.core.borrow_mut().handle_lost();
-            self.sender.shut_down();
+        if self.sender.send(shard, &bytes, message) {
+            return self.core.borrow_mut().reuse_send_buffer(bytes);
         }
+        let (client_id, peer) = (self.client_id(), self.peer());
+        refusals::SEND_BACKLOG.reached(format_args!("client {client_id:?} at {peer}"));
+        self.core.borrow_mut().handle_lost();
+        self.sender.shut_down();
     }
 
     /// Waits until the task that writes has let the socket go.

@@ -41,7 +41,7 @@ impl MqttConnection {
         }
     }
 
-    fn first_frame<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
+    pub(super) fn first_frame<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         match self.core.borrow().poll_frame(bytes).ok()? {
             FrameStatus::Complete { end } => bytes.get(..end),
             FrameStatus::HeaderMissing | FrameStatus::BodyMissing { .. } => None,

@@ -10,7 +10,9 @@ use runtime::memory_budget::Reservation;
 use runtime::task;
 
 use super::MqttConnection;
-use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_READ_AHEAD_BYTES};
+use crate::base::limits::{
+    MQTT_LIVE_CHECK_INTERVAL, MQTT_READ_AHEAD_BYTES, MQTT_TAKEOVER_READ_BYTES,
+};
 use crate::base::stall::{self, Purpose};
 use crate::base::{now_ms, refusals};
 use crate::client::ClientState;
@@ -59,6 +61,9 @@ impl MqttConnection {
             self.core.borrow_mut().handle_progress(now_ms);
         }
         self.core.borrow_mut().handle_timeout(now_ms);
+        if let Some(deliveries) = self.deliveries_if_any() {
+            deliveries.handle_timeout(now_ms);
+        }
         if self.is_packet_overdue(shard, now_ms) {
             let (client_id, peer, bytes) = (self.client_id(), self.peer(), self.needed_bytes.get());
             refusals::PACKET_TIMEOUT.reached(format_args!(
@@ -95,9 +100,16 @@ impl MqttConnection {
     /// Asks for [`MqttConnection::handle_timeout`] when it is due.
     pub(crate) fn watch_timeout(&self, shard: &Rc<Shard>) {
         let due_ms = self.core.borrow().poll_timeout();
-        if let Some(due_ms) = due_ms.into_iter().chain(self.packet_due_ms()).min() {
+        let all = [due_ms, self.packet_due_ms(), self.window_due_ms()];
+        if let Some(due_ms) = all.into_iter().flatten().min() {
             ClientState::of(shard).timers.set(due_ms, self.id);
         }
+    }
+
+    /// When its send window grows, unless the client acknowledges something before.
+    pub(crate) fn window_due_ms(&self) -> Option<u64> {
+        let due_ms = self.deliveries.borrow().as_ref()?.poll_timeout();
+        due_ms.filter(|_| !self.is_closed())
     }
 
     fn packet_due_ms(&self) -> Option<u64> {
@@ -143,6 +155,10 @@ impl MqttConnection {
 
     fn is_full(&self) -> bool {
         let read_ahead = self.pending.borrow().len();
-        read_ahead >= MQTT_READ_AHEAD_BYTES.max(self.needed_bytes.get())
+        let bytes_max = match self.is_taken_over() {
+            true => MQTT_TAKEOVER_READ_BYTES,
+            false => MQTT_READ_AHEAD_BYTES,
+        };
+        read_ahead >= bytes_max.max(self.needed_bytes.get())
     }
 }

@@ -48,6 +48,38 @@ impl Postponed {
     pub(super) fn clear(&self) {
         self.queue.take();
     }
+
+    pub(super) fn count(&self) -> usize {
+        self.queue.borrow().len()
+    }
+
+    /// The session ends: drops the publishes that need it. The one at hand precedes all leftovers.
+    pub(super) fn prepare_for_leftovers(&self) {
+        let mut queue = self.queue.borrow_mut();
+        queue.retain(|publish| publish.exactly_once_id.is_none());
+        self.is_retrying.set(true);
+    }
+
+    /// Keeps a publish of a connection that gives way to its successor. False without memory.
+    pub(super) fn keep_leftover(
+        &self,
+        shard: &Shard,
+        token: Option<PublishToken>,
+        message: Message,
+    ) -> bool {
+        let bytes = size_of::<Publish>() + message.content_bytes();
+        let Some(memory) = stall::try_reserve(shard, Purpose::Postponed, bytes) else {
+            return false;
+        };
+        self.queue.borrow_mut().push_back(Publish {
+            token,
+            exactly_once_id: None,
+            message,
+            _memory: Some(memory),
+            granted: None,
+        });
+        true
+    }
 }
 
 impl MqttConnection {
@@ -122,8 +154,9 @@ impl MqttConnection {
 
     /// The oldest postponed publish, once the stall has ended.
     pub(super) fn poll_postponed(&self, shard: &Shard) -> Option<Output> {
-        let is_due =
-            !self.postponed.is_empty() && !stall::is_stalled(shard) && self.core.borrow().is_open();
+        let is_due = !self.postponed.is_empty()
+            && !stall::is_stalled(shard)
+            && (self.core.borrow().is_open() || self.has_given_way());
         self.postponed.is_retrying.set(is_due);
         if !is_due {
             return None;

@@ -3,7 +3,6 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::live::Interest;
 use mqtt::message::Qos;
 use mqtt::session::PartitionName;
@@ -15,10 +14,8 @@ use super::{Deliveries, outbox, pending};
 use crate::base::limits::MQTT_LIVE_CLOSING_WAIT;
 use crate::base::{role, stall};
 use crate::client::connection::MqttConnection;
-use crate::log::messages::Deliverable;
-use crate::routing::live::{
-    self, Announcement, LiveSubscriber, Receiver, interest_within, successors,
-};
+use crate::client::sender;
+use crate::routing::live::{Announcement, LiveSubscriber, Receiver, interest_within, successors};
 use crate::routing::router::Registration;
 
 impl Receiver for Deliveries {
@@ -81,30 +78,9 @@ impl Deliveries {
             message.ticket.last_cut,
         )
     }
-
-    /// Whether there is memory to send a message. A large payload that is not streamed from the
-    /// log is copied for each connection.
-    pub(crate) fn may_copy(&self, shard: &Shard, message: &Deliverable) -> bool {
-        let bytes = message.stored.message.payload.len();
-        bytes <= STREAMED_PAYLOAD_BYTES
-            || (!self.outbox.is_draining() && live::may_copy(shard, bytes))
-    }
 }
 
 impl MqttConnection {
-    /// Counts such a copy, which was just sent, until the socket has taken it.
-    pub(crate) fn count_copy(self: &Rc<Self>, shard: &Rc<Shard>, message: &Deliverable) {
-        let bytes = message.stored.message.payload.len();
-        if bytes > STREAMED_PAYLOAD_BYTES && self.sender.is_behind() {
-            let connection = Rc::clone(self);
-            live::count_until(
-                shard,
-                bytes,
-                async move { connection.sender.written().await },
-            );
-        }
-    }
-
     /// The size of the largest message that it takes live. If a persistent session cannot receive a
     /// message, the loss list needs the offset.
     pub(crate) fn live_bytes_max(&self) -> usize {
@@ -133,14 +109,16 @@ fn send_message(
         return true;
     };
     let options = (found, expiry_seconds);
-    if !deliveries.may_copy(shard, content) {
+    if !sender::may_wait(shard, content) {
+        // In a stall the log would not have it. The queue is in use now, so a task drops it.
+        if !stall::is_stalled(shard) {
+            let shard = Rc::clone(shard);
+            let deliveries = Rc::clone(deliveries);
+            task::spawn(async move { deliveries.live.fall_back(&shard) });
+        }
         return false;
     }
-    let sent = pending::send_matched(shard, connection, deliveries, (place, content), options);
-    if sent.is_ok() {
-        connection.count_copy(shard, content);
-    }
-    sent.is_ok()
+    pending::send_matched(shard, connection, deliveries, (place, content), options).is_ok()
 }
 
 /// Waits until the cursors of a closed connection have passed the messages that it got live. Its
@@ -153,7 +131,7 @@ pub(crate) async fn settle(
     let live = &deliveries.live;
     live.end();
     let Some(registration) = deliveries.registration() else {
-        return;
+        return deliveries.locate_orphans();
     };
     let is_passed = |name, end| {
         let sources = deliveries.sources.borrow();
@@ -169,6 +147,7 @@ pub(crate) async fn settle(
         stall::unless_stalled(shard, task::timeout(MQTT_LIVE_CLOSING_WAIT, settled)).await;
     }
     if connection.expiry_seconds.get() > 0 {
+        deliveries.locate_orphans();
         let window = deliveries.outbound.borrow().unacknowledged();
         let unacknowledged = Vec::from_iter(window.iter().map(|it| (it.name, it.offset)));
         successors::leave(shard, connection.client_id(), live, &unacknowledged);

@@ -10,6 +10,7 @@
 //! Reading order     [`super::subscribe`], [`sources`], [`pending`], [`super::owed`].
 
 mod live;
+mod orphans;
 mod outbox;
 mod pending;
 mod quota;
@@ -18,6 +19,7 @@ mod sources;
 mod window;
 
 pub(crate) use self::live::settle;
+pub(crate) use self::orphans::Orphan;
 pub(crate) use self::outbox::{coalesce, release, send};
 pub(crate) use self::saving::{Unsaved, schedule_save};
 pub(crate) use self::sources::{
@@ -45,6 +47,7 @@ use runtime::notify::Notify;
 
 use self::outbox::Outbox;
 use self::window::Window;
+use crate::base::now_ms;
 use crate::client::connection::MqttConnection;
 use crate::client::member::Memberships;
 use crate::client::owed::Owed;
@@ -70,6 +73,8 @@ pub(crate) struct Deliveries {
     /// What the scan has found while new filters have no start yet.
     found: RefCell<Vec<Found>>,
     outbound: Window,
+    /// By their name and offset in the window.
+    orphans: RefCell<BTreeMap<(PartitionName, i64), Orphan>>,
     outbox: Outbox,
     pub(crate) sys: OnceCell<Rc<SysFeed>>,
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
@@ -133,6 +138,7 @@ impl Deliveries {
             saved_change_count: Cell::new(0),
             response_turns: Turns::default(),
             found: RefCell::default(),
+            orphans: RefCell::default(),
             outbox: Outbox::default(),
             sys: OnceCell::new(),
             sources: RefCell::default(),
@@ -169,7 +175,7 @@ impl Deliveries {
             let subscriber: Rc<dyn Subscriber> = Rc::<MqttConnection>::clone(connection);
             let registration = Registration::new(shard, Some(subscriber));
             let subscriptions = self.subscriptions.borrow();
-            for one in subscriptions.all().iter().filter(|one| !one.is_shared()) {
+            for one in subscriptions.all().filter(|one| !one.is_shared()) {
                 registration.subscribe(&one.filter.as_str().into());
             }
             registration
@@ -179,7 +185,7 @@ impl Deliveries {
     /// How many subscriptions there are, and messages that were not acknowledged.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let unacknowledged = self.outbound.borrow().unacknowledged_count();
-        (self.subscriptions.borrow().all().len(), unacknowledged)
+        (self.subscriptions.borrow().count(), unacknowledged)
     }
 
     /// The records that wait in the log and have not been sent yet.
@@ -192,7 +198,7 @@ impl Deliveries {
     pub(crate) fn handle_acknowledged(&self, shard: &Rc<Shard>, packet_id: u16) {
         if self
             .outbound
-            .update(|window| window.handle_acknowledged(packet_id))
+            .complete(now_ms(shard), packet_id, Outbound::handle_acknowledged)
         {
             self.memberships.handle_acknowledged(shard, packet_id);
             self.owed
@@ -248,7 +254,7 @@ impl Deliveries {
     /// Whether a message may be sent now.
     pub(crate) fn has_room(&self, connection: &MqttConnection, needs_window: bool) -> bool {
         let has_window = self.has_window(needs_window);
-        let is_open = connection.core.borrow().is_open();
+        let is_open = connection.takes_deliveries();
         has_window && is_open && !self.ended.get() && !connection.sender.is_behind()
     }
 
@@ -260,17 +266,35 @@ impl Deliveries {
     /// Sets the QoS of a delivery. Above 0 it enters the window, and its identifier is returned.
     pub(crate) fn begin(
         &self,
+        shard: &Shard,
         delivery: &mut Delivery,
         qos: Qos,
-        (name, offset): (PartitionName, i64),
+        place: (PartitionName, i64),
     ) -> Option<u16> {
         (qos != Qos::AtMostOnce).then(|| {
-            let sent = self
-                .outbound
-                .update(|window| window.handle_send(name, offset, qos));
+            let sent = self.outbound.send(now_ms(shard), place, qos);
             (delivery.qos, delivery.packet_id, delivery.dup) = sent;
             delivery.packet_id
         })
+    }
+
+    /// When [`Deliveries::handle_timeout`] is due, in ms.
+    pub(crate) fn poll_timeout(&self) -> Option<u64> {
+        self.outbound.size.borrow().poll_timeout()
+    }
+
+    /// Lets a full window grow if the client has acknowledged nothing for a while.
+    pub(crate) fn handle_timeout(&self, now_ms: u64) {
+        if self.outbound.size.borrow_mut().handle_timeout(now_ms) {
+            self.give_room();
+        }
+    }
+
+    /// Whether it waits for no message of the log, and has no filters but so many new ones.
+    pub(crate) fn has_only_new_filters(&self, new_count: usize) -> bool {
+        let subscriptions = self.subscriptions.borrow();
+        let mut own = subscriptions.all().filter(|it| !it.is_shared());
+        own.nth(new_count).is_none() && !self.outbound.borrow().has_resends()
     }
 
     /// There may be room, or what was waited for is sent.
@@ -302,10 +326,10 @@ impl Deliveries {
         self.give_room();
     }
 
-    /// What is kept of the subscriber.
-    pub(crate) fn snapshot(&self, session: &mut Session) {
+    /// What is kept of the subscriber. Returns the count of [`Subscriptions::snapshot`].
+    pub(crate) fn snapshot(&self, session: &mut Session) -> usize {
         session.cursors = self.current_cursors();
-        self.subscriptions.borrow_mut().snapshot(session);
+        let kept_count = self.subscriptions.borrow_mut().snapshot(session);
         let version_max = self
             .registration
             .get()
@@ -316,6 +340,7 @@ impl Deliveries {
             .min(version_max);
         session.retained = self.owed.backlog.borrow().snapshot();
         session.set_window(self.outbound.borrow().window());
+        kept_count
     }
 
     fn current_cursors(&self) -> Vec<Cursor> {
@@ -360,7 +385,7 @@ impl Deliveries {
     /// Calls `visit` with the filters that are not shared.
     pub(crate) fn with_filters<T>(&self, visit: impl FnOnce(&[&str]) -> T) -> T {
         let subscriptions = self.subscriptions.borrow();
-        let own = subscriptions.all().iter().filter(|one| !one.is_shared());
+        let own = subscriptions.all().filter(|one| !one.is_shared());
         visit(&Vec::from_iter(own.map(|one| one.filter.as_str())))
     }
 
@@ -416,7 +441,7 @@ pub(crate) fn handle_pubrec(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, 
         // Its PUBREL is queued or sent on this connection.
         return;
     }
-    if !outbound.update(|window| window.handle_pubrec(packet_id)) {
+    if !outbound.complete(now_ms(shard), packet_id, Outbound::handle_pubrec) {
         let mut core = connection.core.borrow_mut();
         return core.send_pubrel(packet_id, ReasonCode::PacketIdentifierNotFound);
     }
@@ -441,8 +466,7 @@ pub(crate) async fn wait_for_room(
             return;
         }
         // What a connection does not take any more is not delivered: its end follows.
-        let is_open = connection.core.borrow().is_open();
-        if !is_open {
+        if !connection.takes_deliveries() {
             return deliveries.wait_for_end().await;
         }
         let has_window = deliveries.has_window(needs_window);

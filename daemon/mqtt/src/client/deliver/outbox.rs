@@ -7,15 +7,17 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mqtt::encode::Delivery;
-use mqtt::message::Qos;
+use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
 use node::cadence::PumpCadence;
 use node::shard::Shard;
+use runtime::memory_budget::Reservation;
 use runtime::task;
 
 use super::{Deliveries, quota};
-use crate::base::limits::{MQTT_COALESCED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
+use crate::base::limits::{MQTT_COALESCED_BYTES_MAX, MQTT_COPIED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
 use crate::base::{BaseState, refusals};
 use crate::client::connection::MqttConnection;
 use crate::log::messages::Deliverable;
@@ -27,6 +29,8 @@ pub(super) struct Outbox {
     queue: RefCell<Vec<Packet>>,
     /// Bytes of the messages that are not written yet.
     bytes: Cell<usize>,
+    /// Covers them while further ones may be added.
+    memory: RefCell<Option<Reservation>>,
     is_draining: Cell<bool>,
     cadence: PumpCadence,
     /// Inside [`coalesce`], the bytes that are encoded and not written.
@@ -39,14 +43,23 @@ enum Packet {
 }
 
 impl Outbox {
-    /// Whether a further packet would have to wait here.
-    pub(super) fn is_draining(&self) -> bool {
-        self.is_draining.get()
-    }
-
     /// Whether another message may be added.
     pub(super) fn has_capacity(&self) -> bool {
-        self.bytes.get() < MQTT_HELD_BYTES_MAX
+        let bytes_max = match *self.memory.borrow() {
+            Some(_) => MQTT_HELD_BYTES_MAX,
+            None => MQTT_COPIED_BYTES_MAX,
+        };
+        self.bytes.get() < bytes_max
+    }
+
+    fn set_bytes(&self, shard: &Shard, bytes: usize) {
+        self.bytes.set(bytes);
+        self.memory.take();
+        if bytes >= MQTT_COPIED_BYTES_MAX {
+            let budget = &shard.budgets().mqtt_unsent;
+            self.memory
+                .replace(budget.try_reserve_leaving_half(bytes as u64));
+        }
     }
 }
 
@@ -74,7 +87,7 @@ pub(crate) fn send(
     message: Arc<Deliverable>,
     delivery: Delivery,
 ) {
-    let tail_bytes = message.tail.map_or(0, |tail| tail.bytes);
+    let tail_bytes = message.tail().map_or(0, |tail| tail.bytes);
     let bytes = message.stored.content_bytes() + tail_bytes;
     quota::charge(shard, connection, deliveries, bytes);
     submit(
@@ -83,6 +96,9 @@ pub(crate) fn send(
         deliveries,
         Packet::Publish(message, delivery),
     );
+    if connection.window_due_ms().is_some() {
+        connection.watch_timeout(shard);
+    }
 }
 
 /// Joins the small messages that `send_many` sends into few writes.
@@ -122,7 +138,7 @@ fn submit(
     if !needs_commit && !outbox.is_draining.get() {
         return write(shard, connection, deliveries, &packet);
     }
-    outbox.bytes.set(outbox.bytes.get() + packet.size_bytes());
+    outbox.set_bytes(shard, outbox.bytes.get() + packet.size_bytes());
     outbox.queue.borrow_mut().push(packet);
     if outbox.is_draining.replace(true) {
         return;
@@ -165,7 +181,7 @@ async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &
                 // which the next connection settles.
                 return connection.end(shard, ReasonCode::NotAuthorized);
             }
-            outbox.bytes.set(outbox.bytes.get() - packet.size_bytes());
+            outbox.set_bytes(shard, outbox.bytes.get() - packet.size_bytes());
             write(shard, connection, deliveries, &packet);
         }
         deliveries.give_room();
@@ -185,11 +201,24 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
             return connection.flush(shard);
         }
     };
-    let (content, tail_bytes) = (
-        &message.stored.message,
-        message.tail.map_or(0, |one| one.bytes),
-    );
-    let fits = core.deliver_head(content, delivery, tail_bytes);
+    let content = &message.stored.message;
+    let coalesced = &deliveries.outbox.coalesced_bytes;
+    // What the socket does not take would have to be copied.
+    let bytes_max = MQTT_COALESCED_BYTES_MAX.min(connection.sender.writable_bytes(shard));
+    let joined_bytes = coalesced
+        .get()
+        .map(|sum| sum + message.stored.content_bytes())
+        .filter(|bytes| message.tail().is_none() && *bytes < bytes_max);
+    let is_copied = joined_bytes.is_some() || message.payload_bytes() <= MQTT_COPIED_BYTES_MAX;
+    let fits = if is_copied {
+        core.deliver(content, delivery)
+    } else {
+        let head = Message {
+            payload: Bytes::new(),
+            ..content.clone()
+        };
+        core.deliver_head(&head, delivery, message.payload_bytes())
+    };
     drop(core);
     if !fits {
         let (client_id, topic) = (connection.client_id(), &content.topic);
@@ -203,14 +232,10 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
         return deliveries.handle_acknowledged(shard, delivery.packet_id);
     }
     let metrics = &BaseState::of(shard).metrics;
-    metrics.count_delivered(content.payload.len() + tail_bytes);
-    let coalesced = &deliveries.outbox.coalesced_bytes;
-    let bytes = coalesced
-        .get()
-        .map(|sum| sum + message.stored.content_bytes());
-    if message.tail.is_none() && bytes.is_some_and(|bytes| bytes < MQTT_COALESCED_BYTES_MAX) {
-        return coalesced.set(bytes);
+    metrics.count_delivered(message.payload_bytes());
+    if joined_bytes.is_some() {
+        return coalesced.set(joined_bytes);
     }
-    coalesced.set(bytes.map(|_| 0));
-    connection.flush_with(shard, message.tail);
+    coalesced.set(coalesced.get().map(|_| 0));
+    connection.flush_with(shard, Some(&**message).filter(|_| !is_copied));
 }

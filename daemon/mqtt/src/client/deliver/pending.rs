@@ -18,9 +18,11 @@ use mqtt::session::PartitionName;
 use mqtt::subscriptions::Match;
 use node::partition::DownloadPause;
 use node::shard::Shard;
+use runtime::memory_budget::Reservation;
 use runtime::task;
 
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
+use crate::base::limits::MQTT_READ_AHEAD_TIME;
 use crate::base::partitions::name_of;
 use crate::client::connection::MqttConnection;
 use crate::log::commands;
@@ -47,6 +49,10 @@ pub(super) enum Blocked {
 enum TurnEnd {
     Done,
     Downloading,
+    /// The messages that were read are dropped, and the turn is kept.
+    WaitsForClient {
+        needs_window: bool,
+    },
     /// This record may wait for other partitions, which need the turn.
     WaitsForLiveQueue(Read),
     WaitsForTime(Read),
@@ -232,6 +238,9 @@ impl Context<'_> {
             let turn = self.deliveries.turn.reserve(1).await;
             // Boxed, so that its state takes no memory while other partitions have the turn.
             let served = Box::pin(self.read_turn()).await;
+            if let Ok(TurnEnd::WaitsForClient { needs_window }) = served {
+                self.wait_for_client(needs_window).await;
+            }
             drop(turn);
             match &served {
                 Ok(TurnEnd::Downloading) => pause.wait().await,
@@ -246,7 +255,9 @@ impl Context<'_> {
                             .await;
                     }
                 }
-                Ok(TurnEnd::Done) | Err(Unreadable) => pause = DownloadPause::default(),
+                Ok(TurnEnd::Done | TurnEnd::WaitsForClient { .. }) | Err(Unreadable) => {
+                    pause = DownloadPause::default()
+                }
             }
             let goes_on = served.is_ok()
                 || task::select! {
@@ -265,7 +276,9 @@ impl Context<'_> {
         let is_wanted = |offset, stored: &StoredMessage| {
             let is_own = stored.client_id.as_deref() == Some(&*client_id);
             let (topic, deliveries) = (&stored.message.topic, self.deliveries);
-            deliveries.matching(topic, is_own, (name, offset)).is_some()
+            deliveries
+                .matching_or_begun(topic, is_own, (name, offset))
+                .is_some()
         };
         let mut turn_end = i64::MAX;
         while let Some(Ok(pending)) = self.sendable()
@@ -293,6 +306,8 @@ impl Context<'_> {
     /// Returns the end of the turn if it has stopped at a message that waits without it.
     async fn send_all(self, mut messages: &[Read], end: i64) -> Option<TurnEnd> {
         let deliveries = self.deliveries;
+        let all = messages;
+        let mut memory = None;
         while let Some((rest, blocked)) = self.send_run(messages, end)
             && !deliveries.has_ended()
         {
@@ -304,9 +319,12 @@ impl Context<'_> {
                     break;
                 }
                 Blocked::ByClient { needs_window } => {
-                    let room = (&deliveries.room, needs_window);
-                    let has_room = wait_for_room(self.connection, deliveries, room);
-                    self.connection.unless_closed(has_room).await;
+                    memory = memory.or_else(|| self.reserve(all));
+                    let wait =
+                        task::timeout(MQTT_READ_AHEAD_TIME, self.wait_for_client(needs_window));
+                    if memory.is_none() || wait.await.is_err() {
+                        return Some(TurnEnd::WaitsForClient { needs_window });
+                    }
                 }
                 Blocked::ByRetained => break,
                 Blocked::InLiveQueue => {
@@ -316,6 +334,21 @@ impl Context<'_> {
             }
         }
         None
+    }
+
+    /// The memory with which messages may wait for the client.
+    fn reserve(self, messages: &[Read]) -> Option<Reservation> {
+        let sizes = messages.iter().map(|(_, it)| it.stored.size_bytes() as u64);
+        self.shard
+            .budgets()
+            .mqtt_read_ahead
+            .try_reserve(sizes.sum())
+    }
+
+    async fn wait_for_client(self, needs_window: bool) {
+        let room = (&self.deliveries.room, needs_window);
+        let has_room = wait_for_room(self.connection, self.deliveries, room);
+        self.connection.unless_closed(has_room).await;
     }
 
     /// Sends messages in one write, and consumes up to `end` if that were all. Otherwise returns
@@ -348,7 +381,7 @@ impl Context<'_> {
         let place = (self.name(), read.0);
         let stored = &read.1.stored;
         let is_own = stored.client_id.as_deref() == Some(&*self.connection.client_id());
-        let Some(found) = deliveries.matching(&stored.message.topic, is_own, place) else {
+        let Some(found) = deliveries.matching_or_begun(&stored.message.topic, is_own, place) else {
             return Ok(());
         };
         match self.verdict(read) {
@@ -377,8 +410,9 @@ impl Context<'_> {
         let qos = found.qos.min(stored.message.qos);
         let needs_window = qos != Qos::AtMostOnce;
         let was_missed = !needs_window && !self.is_live(offset);
+        let is_resend = deliveries.outbound.borrow().is_resend((name, offset));
         if was_missed
-            || deliveries.gaps.contains(name, offset)
+            || (deliveries.gaps.contains(name, offset) && !is_resend)
             || deliveries.outbound.borrow().was_delivered(name, offset)
         {
             return Ok(());
@@ -450,7 +484,7 @@ pub(super) fn send_matched(
         expiry_seconds,
         ..Delivery::default()
     };
-    deliveries.begin(&mut delivery, qos, place);
+    deliveries.begin(shard, &mut delivery, qos, place);
     send(shard, connection, deliveries, Arc::clone(message), delivery);
     Ok(())
 }

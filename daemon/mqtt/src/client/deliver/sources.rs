@@ -165,7 +165,7 @@ fn places(
     topic: &Arc<Topic>,
 ) -> Vec<(Location, PartitionName)> {
     let subscriptions = deliveries.subscriptions.borrow();
-    let own = subscriptions.all().iter().filter(|one| !one.is_shared());
+    let own = subscriptions.all().filter(|one| !one.is_shared());
     let all = messages::places(shard, topic, own.map(|one| one.filter.as_str()));
     let sources = deliveries.sources.borrow();
     let all = all.into_iter();
@@ -219,12 +219,31 @@ pub(crate) async fn resume_sources(
         let progress = progress.remove(&name);
         add_source(shard, connection, deliveries, place, range, progress);
     }
+    Box::pin(add_resend_sources(shard, connection, deliveries)).await;
     // When the connection has ended meanwhile, they are still to be kept.
     if !deliveries.ended.get() && !connection.is_closed() {
         deliveries.cursors.take();
         deliveries.made_behind.set(u64::MAX);
         deliveries.gate.wake();
         joining::resume(shard, Rc::<Deliveries>::clone(deliveries));
+    }
+}
+
+/// Reads the partitions that no filter reaches any more, if they have unacknowledged messages.
+async fn add_resend_sources(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+) {
+    let mut firsts = Vec::from_iter(deliveries.outbound.borrow().resends());
+    firsts.dedup_by_key(|(name, _)| *name);
+    firsts.retain(|(name, _)| !deliveries.sources.borrow().contains_key(name));
+    for (name, first) in firsts {
+        if let Some(place) = membership::locate(shard, name) {
+            let end = end_offset(shard, place).await.ok();
+            let next = deliveries.cursor(name).unwrap_or(first);
+            add_source(shard, connection, deliveries, place, (next, end), None);
+        }
     }
 }
 
@@ -251,8 +270,8 @@ pub(crate) async fn backlog_start_ms(shard: &Rc<Shard>, deliveries: &Deliveries)
 }
 
 /// The filters that are not shared.
-fn own_filters(subscriptions: &[Subscription]) -> Vec<Arc<str>> {
-    let own = subscriptions.iter().filter(|it| !it.is_shared());
+fn own_filters<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> Vec<Arc<str>> {
+    let own = subscriptions.filter(|it| !it.is_shared());
     own.map(|it| it.filter.as_str().into()).collect()
 }
 
@@ -275,7 +294,7 @@ pub(crate) async fn start_filters(
         Some(topic) => deliveries
             .matching(topic, false, (PartitionName::LIVE, 0))
             .is_some(),
-        None => !subscriptions.borrow().active().is_empty(),
+        None => subscriptions.borrow().active().next().is_some(),
     };
     let open_cuts = subscriptions.borrow().open_cuts();
     let starts = cut.find_starts(ends, &open_cuts, is_due).await;
@@ -380,6 +399,12 @@ fn add_source(
         || Progress::restored(&deliveries.gaps, name, next),
         |known| known.skip_to(next),
     );
+    let outbound = deliveries.outbound.borrow();
+    let resends = outbound
+        .resends()
+        .filter(|(other, offset)| *other == name && live_from.is_none_or(|end| *offset < end));
+    let progress = progress.including(resends.map(|(_, offset)| offset));
+    drop(outbound);
     registration.attach(shard, place, progress);
     let source = Rc::new(Source {
         place,

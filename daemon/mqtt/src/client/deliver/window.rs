@@ -3,7 +3,10 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 
+use mqtt::message::Qos;
 use mqtt::outbound::Outbound;
+use mqtt::session::PartitionName;
+use mqtt::window_size::WindowSize;
 use node::shard::Shard;
 
 use crate::base::limits::MQTT_IN_FLIGHT_BYTES;
@@ -38,6 +41,8 @@ impl SharedWindow {
 /// An [`Outbound`] whose every change is counted in the shared window.
 pub(super) struct Window {
     outbound: RefCell<Outbound>,
+    /// Follows the messages in flight, so they change only in `send` and `complete`.
+    pub(super) size: RefCell<WindowSize>,
     clients: Rc<ClientState>,
     stored: Rc<StoredState>,
 }
@@ -46,6 +51,7 @@ impl Window {
     pub(super) fn new(shard: &Shard, outbound: Outbound) -> Self {
         let window = Self {
             outbound: RefCell::default(),
+            size: RefCell::default(),
             clients: Rc::clone(ClientState::of(shard)),
             stored: Rc::clone(StoredState::of(shard)),
         };
@@ -66,13 +72,43 @@ impl Window {
         result
     }
 
+    /// See [`Outbound::handle_send`].
+    pub(super) fn send(
+        &self,
+        now_ms: u64,
+        (name, offset): (PartitionName, i64),
+        qos: Qos,
+    ) -> (Qos, u16, bool) {
+        self.size.borrow_mut().handle_sent(now_ms);
+        self.update(|window| window.handle_send(name, offset, qos))
+    }
+
+    /// Applies a PUBACK or a PUBREC, and returns whether its identifier is known.
+    pub(super) fn complete(
+        &self,
+        now_ms: u64,
+        packet_id: u16,
+        handle: fn(&mut Outbound, u16) -> bool,
+    ) -> bool {
+        self.update(|window| {
+            let count = window.in_flight().len();
+            let oldest_id = window.in_flight().front().map(|sent| sent.packet_id);
+            let is_known = handle(window, packet_id);
+            if window.in_flight().len() < count {
+                let mut size = self.size.borrow_mut();
+                size.handle_acknowledged(now_ms, oldest_id == Some(packet_id));
+            }
+            is_known
+        })
+    }
+
     /// Whether another message may be sent. Stored sessions keep their places while offline.
     pub(super) fn has_room(&self) -> bool {
         let shared = &self.clients.shared_window;
         let stored_count = self.stored.sessions.store.borrow().shared_window_count();
         let used_count = shared.connected_count.get() + stored_count;
-        self.borrow()
-            .has_room_within(shared.capacity.saturating_sub(used_count))
+        let free_count = shared.capacity.saturating_sub(used_count);
+        !self.size.borrow().is_full() && self.borrow().has_room_within(free_count)
     }
 }
 

@@ -25,7 +25,6 @@ use mqtt::live::{InboxReader, Interest, Mode, PublisherOptions};
 use mqtt::routing::SubscriberId;
 use node::shard::Shard;
 use runtime::notify::Notify;
-use runtime::task;
 use smallvec::SmallVec;
 
 pub(crate) use self::subscriber::{LiveSubscriber, Receiver};
@@ -46,7 +45,7 @@ pub(crate) struct LiveState {
     inbox: InboxReader<Deliverable>,
     /// All connected subscribers, in any mode.
     receivers: RefCell<BTreeMap<SubscriberId, Rc<dyn Receiver>>>,
-    /// Of their queues, claims and copies of large payloads.
+    /// Of their queues and claims.
     used_bytes: Cell<usize>,
     successors: successors::Successors,
     /// A ticket has its outcome, or an announcement its content.
@@ -98,26 +97,6 @@ fn fall_back_all(shard: &Rc<Shard>) {
 /// A larger payload is streamed from the log.
 fn payload_bytes_max(shard: &Shard) -> usize {
     (shared_bytes(shard) >> 2).clamp(STREAMED_PAYLOAD_BYTES, LIVE_INBOX_BYTES_MAX >> 1)
-}
-
-/// Counts a connection's copy of a large payload in the shared memory, until `written` ends.
-pub(crate) fn count_until(
-    shard: &Rc<Shard>,
-    bytes: usize,
-    written: impl Future<Output = ()> + 'static,
-) {
-    state(shard).used_bytes.update(|used| used + bytes);
-    let shard = Rc::clone(shard);
-    task::spawn(async move {
-        written.await;
-        state(&shard).used_bytes.update(|used| used - bytes);
-    });
-}
-
-/// Whether the shared memory allows such a copy. Clients that read nothing keep theirs, so half
-/// stays free for the queues.
-pub(crate) fn may_copy(shard: &Shard, bytes: usize) -> bool {
-    has_memory(shard, bytes + (shared_bytes(shard) >> 1))
 }
 
 fn has_memory(shard: &Shard, bytes: usize) -> bool {

@@ -4,7 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::live::{CutId, Interest, LiveQueue, MessageId, Mode, Outcome, Verdict, fingerprint};
+use mqtt::live::{
+    CutId, Interest, LiveQueue, MessageId, Mode, Outcome, Ticket, Verdict, fingerprint,
+};
 use mqtt::record::StoredMessage;
 use mqtt::routing::SubscriberId;
 use mqtt::session::PartitionName;
@@ -186,6 +188,11 @@ impl LiveSubscriber {
         if let Some(receiver) = self.receiver() {
             serve(shard, &receiver);
         }
+    }
+
+    /// See [`LiveQueue::ticket_of`].
+    pub(crate) fn ticket_of(&self, id: MessageId) -> Option<Arc<Ticket>> {
+        self.queue.borrow().ticket_of(id)
     }
 
     /// See [`LiveQueue::hold_from`].

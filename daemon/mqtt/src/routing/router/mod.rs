@@ -219,7 +219,12 @@ impl Registration {
     }
 
     pub(crate) fn filters(&self) -> Vec<Arc<str>> {
-        self.router.core.borrow().filters(self.id).to_vec()
+        self.router
+            .core
+            .borrow()
+            .filters(self.id)
+            .cloned()
+            .collect()
     }
 
     pub(crate) fn partitions(&self) -> Vec<PartitionName> {

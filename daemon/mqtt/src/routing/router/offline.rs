@@ -117,12 +117,7 @@ impl Entry {
 
     /// Whether the session is still offline, with the same filters.
     fn is_current(&self, session: &Session) -> bool {
-        session.ended_at_ms.is_some()
-            && self
-                .filters()
-                .iter()
-                .map(|it| &**it)
-                .eq(own_filters(session))
+        session.ended_at_ms.is_some() && has_filters(session, &self.filters())
     }
 
     /// The offline session with its cursors at its first matches, if one of them moves.
@@ -200,6 +195,12 @@ pub(super) fn handle_found(shard: &Rc<Shard>, id: SubscriberId, found: Found) {
 pub(super) fn own_filters(session: &Session) -> impl Iterator<Item = &str> {
     let own = session.subscriptions.iter().filter(|one| !one.is_shared());
     own.map(|one| one.filter.as_str())
+}
+
+/// Whether these sorted filters are all those of a session.
+fn has_filters(session: &Session, sorted: &[Arc<str>]) -> bool {
+    let is_listed = |filter: &str| sorted.binary_search_by(|it| (**it).cmp(filter)).is_ok();
+    own_filters(session).count() == sorted.len() && own_filters(session).all(is_listed)
 }
 
 fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
@@ -313,7 +314,7 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, session: &Sessi
     let Some((filters, (starts, mut known))) = taken.await else {
         return Known::new();
     };
-    if !filters.iter().map(|one| &**one).eq(own_filters(session)) {
+    if !has_filters(session, &filters) {
         return Known::new();
     }
     let cursors = session.cursors.iter();

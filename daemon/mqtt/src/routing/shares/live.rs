@@ -84,6 +84,7 @@ impl Group {
         let given = Given {
             name: PartitionName::LIVE,
             offset: message.id(),
+            ticket: Some(Arc::clone(&message.ticket)),
             message: Arc::clone(content),
         };
         question.send(shard, Some(given));

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use kafka_lite::catalog::Topic;
 use mqtt::filter::split_shared;
 use mqtt::history::History;
-use mqtt::live::Loans;
+use mqtt::live::{Loans, Ticket};
 use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, Group as KeptGroup, PartitionName};
 use mqtt::share::ShareGroup;
@@ -122,6 +122,8 @@ pub struct ShareStatus {
 pub(crate) struct Given {
     pub(crate) name: PartitionName,
     pub(crate) offset: i64,
+    /// The batch of a live message.
+    pub(crate) ticket: Option<Arc<Ticket>>,
     pub(crate) message: Arc<Deliverable>,
 }
 
@@ -276,6 +278,7 @@ impl Group {
                 let given = Given {
                     name,
                     offset,
+                    ticket: None,
                     message,
                 };
                 question.send(shard, Some(given));
@@ -404,9 +407,10 @@ pub(crate) fn fall_back(shard: &Rc<Shard>, group: &str) {
 
 /// A member unsubscribes, or its connection has ended (`is_lost`): then others get what it had. Who
 /// is away and has a session stays a member.
-pub(crate) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
+/// Returns whether the group has ended.
+pub(crate) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) -> bool {
     let Some(group) = RoutingState::of(shard).shares.group(&leaving.group) else {
-        return;
+        return true;
     };
     group.turn_away(shard, leaving.holder);
     if is_lost {
@@ -435,6 +439,7 @@ pub(crate) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
     }
     reading::give_returned(shard, &group);
     kept::settle(shard, &group).await;
+    group.ended.get()
 }
 
 /// The filter of a group, without `$share/GROUP/`, if the group exists.

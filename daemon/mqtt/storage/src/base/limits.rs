@@ -101,7 +101,7 @@ pub const MQTT_COALESCED_BYTES_MAX: usize = 16 * 1024;
 pub const MQTT_SUBSCRIPTIONS_MAX: usize = 100;
 
 /// Further subscriptions of one client: Home Assistant has one or more for each entity, a sensor
-/// has none. Each new one is compared with all others. More are refused in SUBACK.
+/// has none. More are refused in SUBACK.
 pub const MQTT_FURTHER_SUBSCRIPTIONS_MAX: usize = 10_000;
 
 /// Memory in bytes of such a subscription with a usual filter. All clients of a shard together have
@@ -143,8 +143,26 @@ pub const MQTT_EARLIER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time without progress of those messages after which the retained ones go first.
 pub const MQTT_EARLIER_STALL_MAX: Duration = Duration::from_secs(3);
 
-/// Bytes of a streamed payload that are copied while the socket is full.
-pub const MQTT_STREAMED_CHUNK_BYTES: usize = 16 * 1024;
+/// Bytes of messages that may wait for each subscriber without a budget. A larger payload is not
+/// copied for its socket.
+pub const MQTT_COPIED_BYTES_MAX: usize = 2 * 1024;
+
+/// Time for which messages that were read wait for their subscriber. Then they are read again.
+pub const MQTT_READ_AHEAD_TIME: Duration = Duration::from_secs(1);
+
+/// Time between two checks of a socket that waits for TCP's acknowledgements, for which the kernel
+/// has no event: the first, and the longest that doubling gives.
+pub const MQTT_SOCKET_PAUSE: (Duration, Duration) =
+    (Duration::from_millis(1), Duration::from_millis(500));
+
+/// Time between two checks which sockets have given their part of the budget back.
+pub const MQTT_SOCKET_SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Sockets in one such check, at two system calls each. The others follow in turn.
+pub const MQTT_SOCKETS_PER_SWEEP: usize = 256;
+
+/// Bytes that a relay leaves unsent in a client's socket, beside one write.
+pub const MQTT_RELAY_UNSENT_BYTES: usize = 16 * 1024;
 
 /// Bytes that a batch of one message may have beyond its packet: the key and the headers.
 pub(crate) const MQTT_RECORD_OVERHEAD_BYTES: usize = 64 * 1024;
@@ -246,6 +264,13 @@ pub const MQTT_WILL_SEARCHES_MAX: u64 = 16;
 /// Time before a takeover in a cluster. A relay passes on the end of a connection only after its
 /// CONNECT, and a client that has left must not evict anybody.
 pub const MQTT_TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
+
+/// Time for which a connection keeps its session to finish its packets, once its successor has
+/// arrived. After it, only its publishes continue.
+pub const MQTT_TAKEOVER_WAIT: Duration = Duration::from_secs(1);
+
+/// Bytes that are read ahead in that time, so that a DISCONNECT is seen. Further ones are lost.
+pub const MQTT_TAKEOVER_READ_BYTES: usize = 1024 * 1024;
 
 /// Largest retained message that shares the flush of its publish. A larger one fills its pages.
 pub(crate) const MQTT_RETAINED_AHEAD_BYTES_MAX: usize = 32 * 1024;

@@ -43,24 +43,43 @@ use crate::log::{LogState, rules};
 /// A message as it is held for subscribers.
 #[derive(Clone)]
 pub struct Deliverable {
-    /// With a tail its payload is empty.
+    /// With a [tail](Self::tail) its payload is empty.
     pub stored: StoredMessage,
-    /// The part of a large payload that stays in the log.
-    pub tail: Option<Tail>,
+    /// Where its payload can be read again; `None` if it has not come from the log.
+    pub in_log: Option<Tail>,
+}
+
+impl Deliverable {
+    /// Its payload, if that is so large that it stays in the log.
+    #[inline]
+    pub fn tail(&self) -> Option<Tail> {
+        self.in_log
+            .filter(|tail| tail.bytes > STREAMED_PAYLOAD_BYTES)
+    }
+
+    /// The size of its payload, wherever that is.
+    #[inline]
+    pub fn payload_bytes(&self) -> usize {
+        self.in_log
+            .map_or(self.stored.message.payload.len(), |tail| tail.bytes)
+    }
 }
 
 impl From<StoredMessage> for Deliverable {
     fn from(stored: StoredMessage) -> Self {
-        Self { stored, tail: None }
+        Self {
+            stored,
+            in_log: None,
+        }
     }
 }
 
-/// A large payload that is streamed from the log.
+/// A payload in the log.
 #[derive(Clone, Copy)]
 pub struct Tail {
-    place: Location,
-    offset: i64,
-    /// Bytes that are still to be sent.
+    pub(crate) place: Location,
+    pub(crate) offset: i64,
+    /// Its size.
     pub bytes: usize,
 }
 
@@ -463,15 +482,15 @@ fn decode_all(fetched: Fetched, history: &History, name: &str, request: &Request
         share_names(&mut stored, messages.last());
         decoded_bytes += stored.size_bytes();
         let (offset, bytes) = (record.offset, stored.message.payload.len());
-        let tail = (bytes > STREAMED_PAYLOAD_BYTES).then_some(Tail {
+        let in_log = Some(Tail {
             place,
             offset,
             bytes,
         });
-        if tail.is_some() {
+        if bytes > STREAMED_PAYLOAD_BYTES {
             payloads.push((offset, std::mem::take(&mut stored.message.payload)));
         }
-        messages.push((offset, Arc::new(Deliverable { stored, tail })));
+        messages.push((offset, Arc::new(Deliverable { stored, in_log })));
     };
     let log_bytes = fetched.pieces.iter().map(Bytes::len).sum();
     let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
@@ -560,12 +579,14 @@ pub async fn read_downloaded(
     Err(Unreadable)
 }
 
-/// The whole payload of a tail; `None` if it cannot be read. Not to be held across a wait.
+/// The whole payload; `None` if it cannot be read. Holding it across a wait needs a budget.
 pub async fn read_tail(shard: &Rc<Shard>, tail: Tail) -> Option<Bytes> {
     let found = read_downloaded(shard, tail.place, tail.offset).await.ok()?;
+    let (_, message) = found.range(tail.offset..tail.offset + 1).first()?;
     let mut payloads = found.payloads.iter();
-    let found = payloads.find(|(offset, _)| *offset == tail.offset);
-    found.map(|(_, payload)| payload.clone())
+    let large = payloads.find(|(offset, _)| *offset == tail.offset);
+    let payload = large.map_or(&message.stored.message.payload, |(_, payload)| payload);
+    (payload.len() == tail.bytes).then(|| payload.clone())
 }
 
 fn topic_of(shard: &Rc<Shard>, place: Location) -> Option<Arc<Topic>> {

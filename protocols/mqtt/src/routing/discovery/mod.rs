@@ -41,7 +41,7 @@ pub struct Holder {
 #[derive(Debug, Default)]
 struct Member {
     name: Arc<str>,
-    filters: Vec<Arc<str>>,
+    filters: BTreeSet<Arc<str>>,
     /// The offset of its first message in each partition that has one.
     found: BTreeMap<PartitionName, i64>,
     holder: Option<Holder>,
@@ -204,7 +204,7 @@ impl Discovery {
         {
             let change = is_new.then(|| FilterChange::Added(Arc::clone(&shared)));
             self.filter_changes.extend(change);
-            member.filters.push(shared);
+            member.filters.insert(shared);
         }
     }
 
@@ -212,9 +212,8 @@ impl Discovery {
     pub fn unsubscribe(&mut self, name: &str, filter: &str) {
         if let Some(&id) = self.ids.get(name)
             && let Some(member) = self.members.get_mut(&id)
-            && let Some(index) = member.filters.iter().position(|own| **own == *filter)
+            && let Some(filter) = member.filters.take(filter)
         {
-            let filter = member.filters.swap_remove(index);
             self.remove_filter(id, &filter);
         }
     }

@@ -175,7 +175,7 @@ impl DesiredIndex {
 
 /// See [`DesiredValue::size_bytes`].
 fn size_bytes(message: &Deliverable) -> u32 {
-    let tail_bytes = message.tail.map_or(0, |tail| tail.bytes);
+    let tail_bytes = message.tail().map_or(0, |tail| tail.bytes);
     match message.stored.message.payload.is_empty() && tail_bytes == 0 {
         true => 0,
         false => u32::try_from(message.stored.size_bytes() + tail_bytes).unwrap_or(u32::MAX),

@@ -342,7 +342,8 @@ pub(crate) async fn restore(
     if let Some(located) = current(shard, Arc::clone(&topic)).await
         && let Some(current) = read(shard, located).await
         && (current.stored.timestamp_ms > message.timestamp_ms
-            || current.tail.is_none() && current.stored.message.payload == message.message.payload)
+            || current.tail().is_none()
+                && current.stored.message.payload == message.message.payload)
     {
         return Ok(());
     }

@@ -19,7 +19,7 @@ use crate::base::limits::{
     MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_PAGE_BYTES,
     MQTT_RETAINED_PER_STEP, MQTT_RETAINED_REMOTE_PAGES,
 };
-use crate::log::messages::{self, Deliverable};
+use crate::log::messages::{self, Deliverable, Tail};
 
 /// A [`Page`] with the content of its messages.
 pub struct LoadedPage {
@@ -70,11 +70,20 @@ pub async fn load_page(
             break;
         }
         if let Some(stored) = located.cached {
-            let message = Deliverable { stored, tail: None };
+            let bytes = stored.message.payload.len();
+            // A value that waits for the disk has no offset.
+            let in_log = place(shard)
+                .filter(|_| located.offset >= 0)
+                .map(|place| Tail {
+                    place,
+                    offset: located.offset,
+                    bytes,
+                });
+            let message = Deliverable { stored, in_log };
             loaded.messages.push(Arc::new(message));
         } else if let Some(message) = read(shard, located).await {
             read_bytes += message.stored.content_bytes();
-            read_bytes += message.tail.map_or(0, |tail| tail.bytes);
+            read_bytes += message.tail().map_or(0, |tail| tail.bytes);
             loaded.messages.push(message);
             shard.yield_if_due().await;
         }
@@ -98,7 +107,7 @@ async fn read_contents(shard: &Rc<Shard>, place: Location, page: &mut Page) {
         let (covered, later) = rest.split_at_mut(count.max(1));
         for located in covered {
             if let [(_, message)] = found.range(located.offset..located.offset + 1)
-                && message.tail.is_none()
+                && message.tail().is_none()
             {
                 located.cached = Some(message.stored.clone());
             }

@@ -128,7 +128,7 @@ pub async fn read(shard: &Rc<Shard>, mut located: Located) -> Option<Arc<Deliver
             located = current(shard, Arc::clone(&located.topic)).await?;
         }
         if let Some(stored) = located.cached {
-            return Some(Arc::new(Deliverable { stored, tail: None }));
+            return Some(Arc::new(Deliverable::from(stored)));
         }
         if let Ok(Some(found)) = messages::read_one(shard, place(shard)?, located.offset).await {
             return Some(found);

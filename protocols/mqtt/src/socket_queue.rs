@@ -1,0 +1,79 @@
+//! How many bytes may be written to a client's socket.
+//!
+//! The kernel keeps them until the client's TCP acknowledges them, and charges them to the memory
+//! limit of the service. Each client has [`SOCKET_OWN_BYTES`], and the sockets of a shard share a
+//! budget for the rest.
+//!
+//! Invariant: bytes that TCP has not sent take at most half of the budget. So clients that stop
+//! reading leave the other half to those whose bytes are on a long link.
+
+use crate::limits::{SOCKET_OWN_BYTES, SOCKET_UNSENT_BYTES_MAX};
+
+/// What the kernel holds for one socket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SocketQueue {
+    /// Bytes that the peer has not acknowledged.
+    pub total_bytes: usize,
+    /// Those of them that have not been sent.
+    pub unsent_bytes: usize,
+}
+
+impl SocketQueue {
+    /// Counts a write. Until the kernel is asked again, both figures are upper bounds.
+    pub fn handle_written(&mut self, bytes: usize) {
+        self.total_bytes += bytes;
+        self.unsent_bytes += bytes;
+    }
+
+    /// What it takes of the budget.
+    #[must_use]
+    pub fn shared_bytes(self) -> usize {
+        self.total_bytes.saturating_sub(SOCKET_OWN_BYTES)
+    }
+
+    /// The most that may be written now, if other sockets leave `free_bytes` of the budget.
+    #[must_use]
+    pub fn writable_bytes(self, free_bytes: usize, budget_bytes: usize) -> usize {
+        let above_half = free_bytes.saturating_sub(budget_bytes >> 1);
+        let unsent_max = SOCKET_OWN_BYTES + (above_half >> 3).min(SOCKET_UNSENT_BYTES_MAX);
+        let total_max = SOCKET_OWN_BYTES + (free_bytes >> 1);
+        unsent_max
+            .saturating_sub(self.unsent_bytes)
+            .min(total_max.saturating_sub(self.total_bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{SOCKET_OWN_BYTES, SocketQueue};
+
+    const BUDGET_BYTES: usize = 8 << 20;
+
+    /// Writes until nothing more is allowed. With `is_sent`, TCP sends each write at once.
+    fn fill(free_bytes: &mut usize, is_sent: bool) -> usize {
+        let mut queue = SocketQueue::default();
+        while let bytes @ 1.. = queue.writable_bytes(*free_bytes, BUDGET_BYTES) {
+            queue.handle_written(bytes);
+            queue.unsent_bytes *= usize::from(!is_sent);
+        }
+        *free_bytes -= queue.shared_bytes();
+        queue.total_bytes
+    }
+
+    #[test]
+    fn clients_that_stop_reading_leave_enough_for_a_long_link() {
+        let mut free_bytes = BUDGET_BYTES;
+        for _ in 0..5000 {
+            fill(&mut free_bytes, false);
+        }
+        assert!(fill(&mut free_bytes, true) >= BUDGET_BYTES >> 2);
+    }
+
+    #[test]
+    fn dead_links_stay_within_the_budget_and_leave_each_client_its_own_bytes() {
+        let mut free_bytes = BUDGET_BYTES;
+        for _ in 0..5000 {
+            assert!(fill(&mut free_bytes, true) >= SOCKET_OWN_BYTES);
+        }
+    }
+}
