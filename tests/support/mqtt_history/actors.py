@@ -121,6 +121,33 @@ async def session(this: Round) -> None:
     await this.drain(switch, toggle, [1], device)
 
 
+async def script(this: Round) -> None:
+    """A script connects for each message. The first one waits for a new Kafka topic."""
+    topic = f"inventory/{this.name}/model"
+    watcher = await this.subscriber("watcher", topic)
+    for _ in range(3):
+        client = await this.connect("script")
+        client.publish(topic)
+        client.close()
+    await this.drain(await this.connect("script"), topic, [0], watcher)
+
+
+async def worker(this: Round) -> None:
+    """A worker unsubscribes and restarts with jobs that it has not acknowledged."""
+    jobs, orders = f"cmd/{this.name}/jobs", f"cmd/{this.name}/orders"
+    planner = await this.connect("planner")
+    client = await this.subscriber("worker", jobs, persistent=True)
+    client.withholds = True
+    for _ in range(3):
+        await client.receive(planner.publish(jobs, 1))
+    await client.unsubscribe(jobs)
+    client.close()
+
+    client = await this.connect("worker", persistent=True)
+    await this.acknowledged(client.subscribe(orders))
+    await this.drain(planner, orders, [1], client)
+
+
 async def kafka_reply(this: Round) -> None:
     """A Kafka producer answers a device's request under the topic that the device has chosen."""
     replies = f"{this.random.choice(('reply', 'cmd'))}/{this.name}"
@@ -175,5 +202,5 @@ async def _receive_or_drain(
         await this.drain(publisher, message.topic, [message.qos], subscriber)
 
 
-MQTT_ACTORS: list[Actor] = [announcement, request, counter, setpoint, session]
+MQTT_ACTORS: list[Actor] = [announcement, request, counter, setpoint, session, script, worker]
 KAFKA_ACTORS: list[Actor] = [kafka_reply]

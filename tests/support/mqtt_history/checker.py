@@ -32,6 +32,7 @@ class Kind(enum.Enum):
     DUPLICATE = "a message arrived twice on one connection"
     REPEATED_AFTER_RECONNECT = "an acknowledged delivery was repeated after a reconnect"
     REPEATED_AFTER_STOP = "an acknowledged delivery was repeated after a planned stop"
+    ABANDONED_DELIVERY = "an unacknowledged delivery was not repeated when its session resumed"
     BLOCKED_BY_STALLED_DISK = "a QoS 0 message did not arrive while the disk stalled"
     BLOCKED_BY_FULL_DISK = "a QoS 0 message did not arrive while the disk was full"
     EARLY_ACKNOWLEDGEMENT = "a message was acknowledged before its commit"
@@ -67,6 +68,8 @@ def check(history: History, guarantees: Guarantees) -> list[Violation]:
         else:
             violations.append(Violation(Kind.UNEXPECTED_DELIVERY, str(delivery)))
 
+    for of_session in deliveries.values():
+        violations += _check_unacknowledged(history, of_session)
     for subscription in history.subscriptions:
         of_session = deliveries[subscription.connection.client]
         rules = _SubscriptionRules(history, order, subscription, of_session)
@@ -96,6 +99,21 @@ def _check_connections(history: History) -> Iterator[Violation]:
         faults = history.faults_between(connection.lost, connection.lost)
         if connection.lost < NEVER and faults <= {FaultKind.STALLED_DISK}:
             yield Violation(Kind.DISCONNECTED, f"{connection.client} at {connection.lost:.4f}")
+
+
+def _check_unacknowledged(history: History, deliveries: list[Delivery]) -> Iterator[Violation]:
+    """They precede the new messages of the next connection, whatever its subscriptions are.
+
+    That holds within a partition, so an actor that withholds PUBACKs must use only one.
+    """
+    for withheld in filter(lambda it: it.is_withheld and it.connection.is_persistent, deliveries):
+        later = [it for it in deliveries if it.connection.opened > withheld.received]
+        new = [it for it in later if history.messages[it.payload].sent > it.connection.opened]
+        if not new or history.faults_between(withheld.received, new[0].received):
+            continue
+        if all(it.payload != withheld.payload for it in later):
+            detail = f"{withheld.connection.client} had {history.messages[withheld.payload]}"
+            yield Violation(Kind.ABANDONED_DELIVERY, detail)
 
 
 def _check_commits(history: History, guarantees: Guarantees) -> Iterator[Violation]:

@@ -24,6 +24,7 @@ from ..mqtt_client import (
     PUBREL,
     SUBACK,
     SUBSCRIBE,
+    UNSUBACK,
     connect_packet,
     packet,
     publish_packet,
@@ -35,6 +36,7 @@ from .targets import DESIRED_TOPIC, KAFKA_TOPIC, RULE_PREFIX, Target
 
 PACKET_ID = struct.Struct(">H")
 SUBSCRIPTION_REFUSED = 0x80
+UNSUBSCRIBE = 10
 
 
 class Interrupted(Exception):
@@ -145,7 +147,7 @@ class Round:
 
 
 class Client:
-    """One MQTT connection. It acknowledges each delivery at once."""
+    """One MQTT connection. It acknowledges each delivery at once, unless it `withholds` PUBACKs."""
 
     def __init__(
         self,
@@ -155,6 +157,7 @@ class Client:
         writer: asyncio.StreamWriter,
     ) -> None:
         self.connection = connection
+        self.withholds = False
         self._round = owner
         self._history = owner.history
         self._writer = writer
@@ -199,6 +202,13 @@ class Client:
         self.send(subscription)
         return subscription
 
+    async def unsubscribe(self, topic_filter: str) -> None:
+        """Publish nothing to the filter afterwards, because the checker would expect it."""
+        packet_id = next(self._packet_ids)
+        self._requests[packet_id] = request = Operation(connection=self.connection)
+        self._write(packet(UNSUBSCRIBE << 4 | 2, PACKET_ID.pack(packet_id) + string(topic_filter)))
+        await self._round.acknowledged(request)
+
     def resend(self, message: Message) -> None:
         """Repeats an unacknowledged message of an earlier connection."""
         message.is_resent = True
@@ -223,6 +233,7 @@ class Client:
             self._write(packet(DISCONNECT << 4, b""))
         self._reading.cancel()
         self._writer.close()
+        self.connection.closed = self._history.now()
         self._round.clients.remove(self)
 
     def raise_if_lost(self) -> None:
@@ -270,7 +281,7 @@ class Client:
         elif kind == SUBACK and body[2] == SUBSCRIPTION_REFUSED:
             raise ConnectionRefusedError("the subscription was refused")
         else:
-            assert kind in (PUBACK, PUBCOMP, SUBACK), f"unexpected packet of type {kind}"
+            assert kind in (PUBACK, PUBCOMP, SUBACK, UNSUBACK), f"unexpected packet of type {kind}"
             self._requests.pop(PACKET_ID.unpack_from(body)[0]).acknowledged = self._history.now()
 
     def _handle_publish(self, flags: int, body: bytes) -> None:
@@ -281,7 +292,9 @@ class Client:
         delivery = Delivery(self.connection, topic.decode(), payload.decode(), now, is_retained)
         self._history.deliveries.append(delivery)
         self._payloads.add(delivery.payload)
-        if qos == 1:
+        if qos == 1 and self.withholds:
+            delivery.is_withheld = True
+        elif qos == 1:
             self._write(packet(PUBACK << 4, packet_id))
             self._unconfirmed.append(delivery)
         elif qos == 2:

@@ -22,6 +22,8 @@ class Connection:
     lost: float = NEVER
     # Before its CONNECT was sent.
     opened: float = 0
+    # After its client closed it.
+    closed: float = NEVER
 
 
 @dataclass(eq=False, kw_only=True)
@@ -92,6 +94,8 @@ class Delivery:
     is_retained: bool = False
     # The time of a PINGRESP which proves that the broker has read the PUBACK or PUBCOMP.
     confirmed: float = NEVER
+    # It has QoS 1, and the client has not acknowledged it.
+    is_withheld: bool = False
 
 
 class FaultKind(enum.Enum):

@@ -83,10 +83,19 @@ class Precedence:
         if self._seen[message] < other.sent:
             return True
         if message.connection is not other.connection:
-            return False
+            return isinstance(other, Message) and self._precedes_on_next_connection(message, other)
         if isinstance(other, Message) and message.topic == other.topic:
             return message.qos == other.qos or message not in self._deferred
         return self.is_immediate(message)
+
+    def _precedes_on_next_connection(self, message: Message, other: Message) -> bool:
+        """What a client has sent before it closed takes effect, also if it is back at once."""
+        return (
+            self._guarantees.single_event_loop
+            and message.stream == other.stream
+            and message.connection.closed < other.connection.opened
+            and not self._faults[message]
+        )
 
     def follows_packet(self, message: Message, subscription: Subscription) -> bool:
         """Whether a message follows a SUBSCRIBE on its connection, or reacts to one that does.

@@ -18,7 +18,7 @@ DESIRED_TOPIC = "desired"
 DESIRED_RULE = f"{DESIRED_TOPIC} -> {DESIRED_TOPIC}/{{key}} retain=true"
 PARTITIONS = {"mqtt": 1, "state": 3, "commands": 1, KAFKA_TOPIC: 1, DESIRED_TOPIC: 1}
 SETTINGS = {
-    "mqtt.rules": "state/# -> state; cmd/# -> commands",
+    "mqtt.rules": "state/# -> state; cmd/# -> commands; inventory/+/# -> inventory.{1}",
     "mqtt.publish.rules": f"{KAFKA_TOPIC} -> {RULE_PREFIX}/{{key}}",
 }
 # With a full send window, Mosquitto lets QoS 0 overtake.

@@ -314,3 +314,25 @@ def test_a_returning_device_gets_only_the_last_desired_value(first, kinds):
     script.reconnect()
     script.deliver(*values[first:])
     assert script.kinds() == kinds
+
+
+@pytest.mark.parametrize(("copies", "kinds"), [(0, {Kind.MISSED_MESSAGE}), (1, set())])
+def test_the_last_message_of_a_connection_is_lost_to_its_successor(script, copies, kinds):
+    script.subscribe()
+    last = script.publish()
+    script.hub.closed = script.history.now()
+    successor = Connection("hub", opened=script.history.now())
+    script.deliver(*[last] * copies, script.publish(by=successor))
+    assert script.kinds() == kinds
+
+
+@pytest.mark.parametrize(("repeats", "kinds"), [(0, {Kind.ABANDONED_DELIVERY}), (1, set())])
+def test_an_unacknowledged_delivery_is_not_repeated(repeats, kinds):
+    script = Script(persistent=True)
+    script.subscribe()
+    job = script.store()
+    script.deliver(job)
+    script.history.deliveries[-1].is_withheld = True
+    script.reconnect()
+    script.deliver(*[job] * repeats, script.store())
+    assert script.kinds() == kinds
