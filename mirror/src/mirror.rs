@@ -315,8 +315,8 @@ impl Mirror {
         }
         for key in Vec::from_iter(self.lanes.range(lanes_of(key)).map(|(key, _)| *key)) {
             self.with_lane(key, |mirror, lane| {
-                if truncated.contains(&key.lane) {
-                    lane.handle_lost_end(now);
+                if let Some(&sent_end) = truncated.get(&key.lane) {
+                    lane.handle_lost_end(now, sent_end);
                 }
                 if let Some(switch) = lane.follow_target(now) {
                     mirror.report_switch(now, lane, &switch);
@@ -352,7 +352,7 @@ impl Mirror {
             lane.priority = start.priority;
             lane.source_partitions = start.partitions;
             lane.kind = start.kind;
-            lane.take_over(start.own_offset, shared_end);
+            lane.take_over(start.own_offset, start.high_watermark, shared_end);
             if let Some(replay) = start.replays.get(&number) {
                 lane.resume_replay(*replay);
             }

@@ -207,7 +207,7 @@ impl Lane {
         (self.must_recut, self.checks) = (false, 0);
         (self.retry_at, self.last_fault) = (None, None);
         self.inheritance = Inheritance::default();
-        self.take_over(self.own_offset, None);
+        self.take_over(self.own_offset, self.high_watermark, None);
         let state = &mut self.receipt_state;
         (state.confirmed_on, state.check, state.absent_since) = (None, None, None);
         self.rewind_receipts();

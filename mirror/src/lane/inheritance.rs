@@ -35,6 +35,8 @@ pub(crate) struct Inheritance {
     copied: Range<i64>,
     /// The offset at the target after what earlier leaderships are known to have sent.
     pub(crate) target_end: i64,
+    /// The directory may have sent the source offsets below this one before the lane began.
+    pub(crate) accounted_end: i64,
     /// The producer ids and epochs that this leadership has obtained.
     own_producer_count: u32,
 }
@@ -42,19 +44,29 @@ pub(crate) struct Inheritance {
 impl Lane {
     /// Starts a leadership whose own records begin at `own_offset`. The records below `shared_end`
     /// are of the producer id's epoch or older.
-    pub(crate) fn take_over(&mut self, own_offset: i64, shared_end: Option<i64>) {
+    pub(crate) fn take_over(
+        &mut self,
+        own_offset: i64,
+        high_watermark: i64,
+        shared_end: Option<i64>,
+    ) {
         self.own_offset = own_offset;
         let acknowledged = self.progress.acknowledged_offset;
         self.inheritance.target_end = acknowledged.map_or(0, |offset| offset.saturating_add(1));
+        // After a reload, this leadership has sent records too. The intents cover those that follow
+        // the acknowledged offset. Without that offset, only the log bounds them.
+        let sent_end = acknowledged.map_or(high_watermark, |_| self.progress.next_offset());
+        self.inheritance.accounted_end = own_offset.max(sent_end);
         if self.progress.producer.is_some() {
             self.inheritance.is_unverified = true;
             self.inheritance.producer_end = Some(shared_end.unwrap_or(i64::MIN));
         }
     }
 
-    /// The progress was truncated to what the source log still has. An intent that has lost records
-    /// cannot be sent as it was.
-    pub(crate) fn handle_lost_end(&mut self, now: &Now) {
+    /// The progress was truncated from `sent_end` to what the source log still has. An intent that
+    /// has lost records cannot be sent as it was.
+    pub(crate) fn handle_lost_end(&mut self, now: &Now, sent_end: i64) {
+        self.inheritance.accounted_end = self.inheritance.accounted_end.max(sent_end);
         self.must_recut = !self.batches.is_empty();
         self.touch();
         self.write_soon(now);

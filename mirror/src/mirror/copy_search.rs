@@ -4,6 +4,8 @@
 //!
 //! Invariants        1. it obeys the pause, the windows, the rate and the monthly cap.
 //!                   2. it runs once, and finding nothing proves nothing.
+//!                   3. a record is foreign only if neither the stored state nor the lane's own
+//!                      producer id accounts for it.
 
 use std::time::Duration;
 
@@ -151,8 +153,7 @@ impl Mirror {
         let mut is_over = false;
         let next_offset = visit_records(&answer.read().ok()?, offset, |batch, record| {
             let source_offset = site.own_offset(&lane.key.source, record.headers);
-            // The directory did not have this record when the leadership began.
-            is_over = source_offset.is_some_and(|offset| offset >= lane.own_offset);
+            is_over = source_offset.is_some_and(|offset| offset >= lane.inheritance.accounted_end);
             if is_over && !lane.may_have_sent_under(batch.producer_id) {
                 *found_ms = Some(record.timestamp).max(*found_ms);
             }

@@ -4,7 +4,7 @@
 //! Invariants        1. progress that was written in a leader epoch says nothing about records of a
 //!                      later one: the log may have lost its end in between, and grown again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mirror_policy::planted;
 use mirror_state::progress::{Marks, Progress, Receipts, Replay};
@@ -83,12 +83,13 @@ impl SourceStart {
         end.map_or(self.own_offset, |end| self.own_offset.min(*end))
     }
 
-    /// Truncates the progress to the log; returns the lanes that were ahead of it.
-    pub(super) fn truncate_progress(&mut self) -> BTreeSet<i32> {
-        let (mut all, mut truncated) = (std::mem::take(&mut self.progress), BTreeSet::new());
+    /// Truncates the progress to the log; returns how far the lanes were that were ahead of it.
+    pub(super) fn truncate_progress(&mut self) -> BTreeMap<i32, i64> {
+        let (mut all, mut truncated) = (std::mem::take(&mut self.progress), BTreeMap::new());
         for (lane, progress) in &mut all {
+            let sent_end = progress.next_offset();
             if progress.truncate(self.end_of(progress.leader_epoch)) {
-                truncated.insert(*lane);
+                truncated.insert(*lane, sent_end);
             }
             // A damaged log has repeated an epoch, which then names two sets of records.
             progress

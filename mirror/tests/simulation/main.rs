@@ -16,6 +16,7 @@ mod append_time;
 mod backlog;
 mod centre;
 mod changes;
+mod copy_search;
 mod cost;
 mod damage;
 mod delivery;
