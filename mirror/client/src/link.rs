@@ -104,6 +104,8 @@ pub struct Link<P> {
     next_connection: u64,
     logins: Option<Logins>,
     silence: Silence,
+    /// A bound on the pause between two attempts to connect to a centre that cannot be reached.
+    pub outage_pause_max: Option<Duration>,
     /// The cluster ids that a broker's is compared with.
     pub clusters: Clusters,
     /// The centre's brokers and topics.
@@ -140,6 +142,7 @@ impl<P> Link<P> {
             next_connection: 0,
             logins: login.map(Logins::new),
             silence: Silence::new(Duration::ZERO),
+            outage_pause_max: None,
             clusters: Clusters::new(own_cluster_id),
             metadata: Metadata::new(creates_topics, None),
             outputs: VecDeque::new(),
@@ -195,6 +198,13 @@ impl<P> Link<P> {
         self.silence.handle_closed(now, &connection);
         let was_idle = connection.is_idle() || connection.is_forgotten(now);
         let fault = (!was_idle).then(|| format!("{}: {reason}", connection.address));
+        let failed_step = if connection.session.is_refused {
+            Some(FailedStep::Login)
+        } else if cause == CloseCause::Other && self.lacks_login(now, &connection) {
+            Some(FailedStep::MissingLogin)
+        } else {
+            (cause == CloseCause::Tls).then_some(FailedStep::Tls)
+        };
         if let Some(dial) = self.dials.get_mut(&connection.address) {
             dial.connection = None;
             if connection.arrived_bytes > 0 {
@@ -203,19 +213,14 @@ impl<P> Link<P> {
             // A broker that closes an idle connection does nothing wrong.
             if !was_idle {
                 let (first, longest) = RECONNECT_PAUSE;
-                let pause = dial.backoff.fail(random, first, longest);
+                let bound = self.outage_pause_max.filter(|_| failed_step.is_none());
+                let pause = dial.backoff.fail(random, first, bound.unwrap_or(longest));
                 dial.not_before = now.monotonic + pause;
                 dial.fault.clone_from(&fault);
             }
         }
         if let Some(fault) = &fault {
-            self.failed_step = if connection.session.is_refused {
-                Some(FailedStep::Login)
-            } else if cause == CloseCause::Other && self.lacks_login(now, &connection) {
-                Some(FailedStep::MissingLogin)
-            } else {
-                (cause == CloseCause::Tls).then_some(FailedStep::Tls)
-            };
+            self.failed_step = failed_step;
             self.pause_refused(now, &connection, cause);
             let text = format!("connection to the centre failed: {fault}");
             self.warnings.warn(now, Kind::Connection, &text);

@@ -286,6 +286,12 @@ impl Downlink {
         self.options.topics.centre_of(local)
     }
 
+    /// See [`DownlinkTopics::local_patterns`].
+    #[must_use]
+    pub fn local_patterns(&self) -> Vec<String> {
+        self.options.topics.local_patterns()
+    }
+
     /// A local partition is led by this node. To be given only while [`Downlink::has_room`], and
     /// for a topic that [`Downlink::centre_of`] knows.
     pub fn handle_partition(&mut self, now: &Now, key: SourceKey, start: InletStart) {

@@ -121,6 +121,17 @@ impl DownlinkTopics {
         &self.patterns
     }
 
+    /// Patterns for the local names of those topics.
+    #[must_use]
+    pub fn local_patterns(&self) -> Vec<String> {
+        let local = |pattern: &str| match pattern.starts_with(".*") {
+            // Only at the beginning does it stand for any characters.
+            true => self.local_of(&pattern.replace(".*", "*")),
+            false => self.local_of(pattern),
+        };
+        self.patterns.iter().map(local).collect()
+    }
+
     /// What a topic of the centre is called here.
     #[must_use]
     pub fn local_of(&self, topic: &str) -> String {
@@ -159,6 +170,8 @@ mod tests {
         assert_eq!(named.centre_of("plant_7.commands.in"), Some("commands"));
         assert_eq!(named.centre_of("commands"), None);
         assert_eq!(named.centre_of("plant_7..in"), None);
+        let any = topics(&[".*mands", "to.{site}"], "in.{topic}").unwrap();
+        assert_eq!(any.local_patterns(), ["in.*mands", "in.to.plant_7"]);
         let letters = topics(&["a.dead-letter"], "down.{topic}").unwrap();
         let centre = letters.centre_of("down.a.dead-letter");
         assert_eq!(centre, Some("a.dead-letter"), "of nothing that is brought");

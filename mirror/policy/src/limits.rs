@@ -221,6 +221,10 @@ pub const PRODUCE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RECONNECT_PAUSE: (Duration, Duration) =
     (Duration::from_millis(500), Duration::from_secs(60));
 
+/// The longest of those pauses for a downlink whose commands expire. A command that is sent after
+/// the link's return then has half of an expiry of 30 seconds left.
+pub const COMMAND_RECONNECT_PAUSE: Duration = Duration::from_secs(15);
+
 /// First and longest pause before a batch is sent again that the centre could not take now.
 pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 

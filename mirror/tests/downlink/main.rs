@@ -15,6 +15,7 @@ mod cost;
 mod exhausted;
 mod latest;
 mod long_fetch;
+mod outage;
 mod restore;
 mod thin;
 

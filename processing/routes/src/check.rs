@@ -190,6 +190,15 @@ impl Routes {
         topics.iter().any(|topic| rules.rule(topic).is_some())
     }
 
+    /// Whether such a rule has an expiry.
+    #[must_use]
+    pub fn has_expiry(&self, topic: &str) -> bool {
+        let rules = &self.site.settings.publish_rules;
+        let topics = self.site.with_derived(topic);
+        let mut applied = topics.iter().filter_map(|topic| rules.rule(topic));
+        applied.any(|rule| rule.expiry_seconds().is_some())
+    }
+
     /// Whether the stored rules or routes have `{json:…}`, which release 0.5.0 cannot read.
     #[must_use]
     pub fn has_payload_fields(&self) -> bool {

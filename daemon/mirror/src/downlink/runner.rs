@@ -18,12 +18,14 @@ use mirror::{
     CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, LinkOutput,
     Mirror, Now, SourceKey, StateRequest, StateResponse,
 };
+use mqtt::mapping::OutgoingRule;
 use node::append::{Location, append_request, own_request};
 use node::controller;
 use node::dead_letter::append_to;
 use node::losses::{Cause, Certainty, Loss, Recipient, RecipientKind};
 use node::partition::{AppendRequest, Author, Isolation, Partition};
 use node::shard::Shard;
+use node::site::routes;
 use runtime::memory_budget::Reservation;
 use runtime::promise::promise;
 use runtime::task;
@@ -344,10 +346,34 @@ impl DownlinkRunner {
             let due = self.downlink.borrow().poll_timeout();
             let left = due.map(|due| due.saturating_sub(self.shard().clock().now()));
             match left {
-                Some(Duration::ZERO) => self.input(Downlink::handle_timeout),
+                Some(Duration::ZERO) => {
+                    // Publish rules change without a restart of the downlink.
+                    let is_urgent =
+                        self.config().month_bytes_max.is_none() && self.has_expiring_commands();
+                    self.downlink.borrow_mut().set_urgent(is_urgent);
+                    self.input(Downlink::handle_timeout);
+                }
                 left => self.inbox.timer_changed.wait_at_most(left).await,
             }
         }
+    }
+
+    /// Whether a publish rule with an expiry applies to a topic that it fills, or is to fill.
+    fn has_expiring_commands(&self) -> bool {
+        let settings = self.shard().settings();
+        let rules = settings.mqtt_publish_rules.rules();
+        if rules.iter().all(|rule| rule.expiry_seconds().is_none()) {
+            return false;
+        }
+        let downlink = self.downlink.borrow();
+        let patterns = downlink.local_patterns();
+        let partitions = self.sources.partitions();
+        let mut topics = Vec::from_iter(rules.iter().map(OutgoingRule::kafka_topic));
+        topics.retain(|topic| downlink.centre_of(topic).is_some());
+        topics.extend(patterns.iter().map(String::as_str));
+        topics.extend(partitions.iter().map(|partition| &**partition.topic()));
+        let routes = routes::current(self.shard());
+        topics.iter().any(|topic| routes.has_expiry(topic))
     }
 
     /// Whether another partition can be served; counts and warns when not.

@@ -35,6 +35,8 @@ impl<P> Link<P> {
         let Some(dial) = self.dials.get_mut(&connection.address) else {
             return;
         };
+        // Behind a proxy or a load balancer, an outage looks like this too.
+        let may_be_outage = matches!(cause, CloseCause::HandshakeClosed | CloseCause::Proxy);
         let bytes = if connection.is_ready {
             let is_produce = connection
                 .pending
@@ -45,8 +47,7 @@ impl<P> Link<P> {
         } else if !connection.versions.is_empty() || cause == CloseCause::Tls {
             Some(HANDSHAKE_BYTES)
         } else {
-            matches!(cause, CloseCause::HandshakeClosed | CloseCause::Proxy)
-                .then_some(2 * EXCHANGE_BYTES)
+            (may_be_outage && self.outage_pause_max.is_none()).then_some(2 * EXCHANGE_BYTES)
         };
         if let Some(bytes) = bytes {
             let pause = dial.refused.streak.fail(now.monotonic, bytes * addresses);

@@ -192,6 +192,12 @@ impl OutgoingRule {
         self.qos
     }
 
+    /// The name or the prefix of its Kafka topics.
+    #[must_use]
+    pub fn kafka_topic(&self) -> &str {
+        &self.kafka_topic
+    }
+
     /// Whether it matches every Kafka topic that `other` does.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
