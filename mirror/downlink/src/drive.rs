@@ -149,7 +149,7 @@ impl Downlink {
                 self.link.warnings.warn(now, Kind::Destination, &text);
             }
             inlet.succeed();
-            inlet.place(now, identity);
+            inlet.place(identity);
         }
     }
 

@@ -104,8 +104,8 @@ pub(super) struct Inlet {
     pub(super) empty_tail: Option<EmptyTail>,
     /// The centre's topic was found to lack this partition.
     pub(super) is_absent: bool,
-    /// When it began to read another cluster than before, in ms since 1970.
-    pub(super) moved_at_ms: Option<i64>,
+    /// How often it has begun to read another cluster than before.
+    pub(super) move_count: u32,
     pub(super) last_success_ms: Option<i64>,
     pub(super) fault: Option<Fault>,
     retry: Backoff,
@@ -169,7 +169,7 @@ impl Inlet {
             centre_end: None,
             empty_tail: None,
             is_absent: false,
-            moved_at_ms: None,
+            move_count: 0,
             last_success_ms: None,
             fault: None,
             retry: Backoff::default(),
@@ -185,7 +185,7 @@ impl Inlet {
     }
 
     /// Takes what the centre is now: goes on where it was, or begins with another topic.
-    pub(super) fn place(&mut self, now: &Now, identity: Identity) {
+    pub(super) fn place(&mut self, identity: Identity) {
         if self.cursor.identity != identity {
             if self.is_known {
                 self.cursor.recreations += 1;
@@ -193,7 +193,7 @@ impl Inlet {
             if self.cursor.identity.cluster_id != identity.cluster_id {
                 // It may be an earlier centre, whose records are still in the local log.
                 self.cursor.local_offset = 0;
-                self.moved_at_ms = self.is_known.then_some(now.wall_ms);
+                self.move_count = self.move_count.saturating_add(self.is_known.into());
             }
             self.centre_end = None;
             self.cursor.identity = identity;

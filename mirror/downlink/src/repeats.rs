@@ -1,20 +1,19 @@
 //! Which fetched records an earlier gateway of the site has already had.
 //!
 //! Every start may be a restore. So until a partition has caught up with the centre, its records
-//! are judged by the position that the centre keeps for the site. Without that position, a gateway
-//! whose data directory is new or a copy cannot tell.
+//! are judged by the position that the centre keeps for the site. Without that position, the first
+//! backlog of a partition that is new, restored or at a new centre is judged by its timestamps.
 //!
 //! Invariants        1. no position is committed before the partition has caught up, so a crash
 //!                      meanwhile leaves the same evidence.
 //!                   2. a committed position covers only durable records, so an ordinary restart
 //!                      takes no record for a repeat.
 
-use std::ops::Range;
-
 use kafka_lite::primitive::Uuid;
 use mirror_state::SourceKey;
 
 use super::Downlink;
+use super::inlet::Phase;
 
 /// How sure it is that an earlier gateway has had a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +44,8 @@ pub struct Position {
     pub next_offset: i64,
     /// The end of the committed records.
     pub end_offset: i64,
-    /// When the partition began to read this cluster in place of another, in ms since 1970.
-    pub moved_at_ms: Option<i64>,
+    /// How often the partition has found another cluster at the centre in this leadership.
+    pub move_count: u32,
 }
 
 /// What the centre keeps for one partition.
@@ -59,23 +58,19 @@ pub struct StoredPosition {
 }
 
 impl Downlink {
-    /// The local names of the selected topics that the centre does not have.
+    /// The cluster id of the centre, while the downlink has its metadata.
     #[must_use]
-    pub fn awaited_topics(&self) -> Vec<String> {
+    pub fn centre_id(&self) -> Option<&str> {
         let metadata = &self.link.metadata;
-        if metadata.is_current() && metadata.topics().next().is_none() {
-            // A pattern without a match stands for its topics.
-            let topics = &self.options.topics;
-            if let Some(pattern) = topics.patterns().iter().find(|name| name.contains('*')) {
-                return vec![topics.local_of(&pattern.replace('*', "-"))];
-            }
-        }
-        let absent = metadata
-            .absent_names()
-            .filter(|name| metadata.is_missing(name));
-        absent
-            .map(|name| self.options.topics.local_of(name))
-            .collect()
+        metadata.is_current().then(|| metadata.cluster_id())
+    }
+
+    /// Whether a partition is storing its first cursor at a new centre. It fetches only after that.
+    #[must_use]
+    pub fn is_moving(&self, key: SourceKey) -> bool {
+        self.inlets.get(&key).is_some_and(|inlet| {
+            inlet.move_count > 0 && inlet.phase == Phase::Storing && inlet.centre_end.is_none()
+        })
     }
 
     /// `None` until the centre has responded to a fetch of the partition.
@@ -86,7 +81,7 @@ impl Downlink {
             topic_id: inlet.cursor.identity.topic_id,
             next_offset: inlet.cursor.next_offset,
             end_offset: inlet.centre_end?,
-            moved_at_ms: inlet.moved_at_ms,
+            move_count: inlet.move_count,
         })
     }
 }
@@ -110,32 +105,32 @@ enum Evidence {
 #[derive(Debug)]
 pub struct Repeats {
     may_have_predecessor: bool,
-    /// The position at the first response. Later records are new.
+    /// The end of the first fetch, if an earlier leadership has made that one.
+    history_end: Option<i64>,
+    /// The position at the first response of this centre. Later records are new.
     backlog: Option<Position>,
     evidence: Evidence,
-    /// The first position at a new centre, whose older records may be copies from the last one.
-    moved: Option<Position>,
     /// The latest position, once the partition has caught up.
     committed: Option<(Uuid, i64)>,
 }
 
 impl Repeats {
-    /// `may_have_predecessor`: the data directory is new or a copy.
+    /// `may_have_predecessor`: the partition is new or a copy, and has not caught up since.
     #[must_use]
-    pub fn new(may_have_predecessor: bool) -> Self {
+    pub fn new(may_have_predecessor: bool, history_end: Option<i64>) -> Self {
         Self {
             may_have_predecessor,
+            history_end,
             backlog: None,
             evidence: Evidence::Awaited,
-            moved: None,
             committed: None,
         }
     }
 
     /// Takes the present position, and returns whether it is to be committed at the centre.
     pub fn handle_position(&mut self, position: Position) -> bool {
-        if position.moved_at_ms != self.moved.and_then(|moved| moved.moved_at_ms) {
-            self.moved = Some(position);
+        if position.move_count != self.backlog.map_or(0, |backlog| backlog.move_count) {
+            self.handle_moved();
         }
         let backlog = self.backlog.get_or_insert(position);
         // The centre may lose records meanwhile.
@@ -147,6 +142,30 @@ impl Repeats {
         }
         let latest = (position.topic_id, position.next_offset);
         self.committed.replace(latest) != Some(latest)
+    }
+
+    /// Nothing that is known of the last centre holds at this one.
+    fn handle_moved(&mut self) {
+        if self.backlog.take().is_some() {
+            self.evidence = Evidence::Searched;
+        }
+        self.history_end = None;
+        self.committed = None;
+    }
+
+    /// Whether the backlog is that of a new centre, whose older records may be copies.
+    #[must_use]
+    pub fn has_moved(&self) -> bool {
+        self.backlog.is_some_and(|backlog| backlog.move_count > 0)
+    }
+
+    /// The offset below which a record may be history; `None` if no further one can be.
+    #[must_use]
+    pub fn history_end(&self) -> Option<i64> {
+        let backlog_end = self.backlog?.end_offset;
+        let may_have_history = self.may_have_predecessor || self.has_moved();
+        (may_have_history && !self.has_caught_up())
+            .then(|| backlog_end.min(self.history_end.unwrap_or(i64::MAX)))
     }
 
     /// Whether all further records are new.
@@ -174,12 +193,12 @@ impl Repeats {
         };
     }
 
-    /// Whether the position at the centre shows that this directory is an earlier state.
+    /// Whether this directory is an earlier state, because the site has had a record that it lacks.
+    /// After a crash, the position is also ahead by the transaction markers that the log omits.
     #[must_use]
-    pub fn proves_restore(&self) -> bool {
-        let own_offset = self.backlog.map_or(0, |backlog| backlog.next_offset);
-        let is_ahead = matches!(self.evidence, Evidence::Position(end) if end > own_offset);
-        is_ahead && !self.has_caught_up()
+    pub fn proves_restore(&self, offset: i64) -> bool {
+        let is_ahead = matches!(self.evidence, Evidence::Position(end) if offset < end);
+        is_ahead && !self.has_caught_up() && !self.has_moved()
     }
 
     /// Whether the next records were sent to a card whose MQTT sessions are lost.
@@ -191,40 +210,52 @@ impl Repeats {
     /// Whether only the uplink's records at the centre could still reveal a restore.
     #[must_use]
     pub fn needs_search(&self) -> bool {
-        self.evidence == Evidence::Missing && !self.may_have_predecessor && !self.has_caught_up()
+        self.evidence == Evidence::Missing && !self.has_caught_up()
     }
 
-    /// The search has ended, and has found another copy of the data directory or not.
-    pub fn handle_searched(&mut self, is_copy: bool) {
+    /// The search has ended. The arguments are those of [`Repeats::new`], as they are now stored.
+    pub fn handle_searched(&mut self, may_have_predecessor: bool, history_end: Option<i64>) {
         self.evidence = Evidence::Searched;
-        self.may_have_predecessor |= is_copy;
+        self.may_have_predecessor |= may_have_predecessor;
+        if !self.has_moved() {
+            self.history_end = history_end;
+        }
     }
 
-    /// `None` for a new record. `run_ms` is the time for which this process has run, by its wall
-    /// clock: no predecessor has had a record from that time.
+    /// `None` for a new record. `is_history`: by its timestamp, it was sent before this data
+    /// directory was configured for the topic.
     #[must_use]
-    pub fn judge(&self, offset: i64, timestamp_ms: i64, run_ms: &Range<i64>) -> Option<Repeat> {
-        let precedes_move = self.moved.is_some_and(|moved| {
-            offset < moved.end_offset && Some(timestamp_ms) < moved.moved_at_ms
-        });
-        self.judge_backlog(offset, timestamp_ms, run_ms)
-            .or_else(|| precedes_move.then_some(Repeat::Possible))
-    }
-
-    fn judge_backlog(&self, offset: i64, timestamp_ms: i64, run_ms: &Range<i64>) -> Option<Repeat> {
+    pub fn judge(&self, offset: i64, is_history: bool) -> Option<Repeat> {
         if self.has_caught_up() || offset >= self.backlog?.end_offset {
             return None;
         }
         match self.evidence {
-            Evidence::Position(end) | Evidence::Replaced(end) => {
-                (offset < end).then_some(Repeat::Certain)
+            Evidence::Position(end) | Evidence::Replaced(end) if offset < end => {
+                Some(Repeat::Certain)
             }
-            Evidence::OtherGateway(end) => (offset < end).then_some(Repeat::Possible),
-            Evidence::Awaited | Evidence::Missing | Evidence::Searched => {
-                let is_unknown = self.may_have_predecessor && !run_ms.contains(&timestamp_ms);
-                is_unknown.then_some(Repeat::Possible)
+            Evidence::OtherGateway(end) if offset < end => Some(Repeat::Possible),
+            Evidence::Position(_)
+            | Evidence::Replaced(_)
+            | Evidence::OtherGateway(_)
+            | Evidence::Awaited
+            | Evidence::Missing
+            | Evidence::Searched => {
+                (is_history && self.depends_on_time(offset)).then_some(Repeat::Possible)
             }
         }
+    }
+
+    /// Whether the timestamp decides about a record.
+    #[must_use]
+    pub fn depends_on_time(&self, offset: i64) -> bool {
+        let is_decided = match self.evidence {
+            // A position says nothing about the copies that a new centre has from the last one.
+            Evidence::Position(end) | Evidence::Replaced(end) | Evidence::OtherGateway(end) => {
+                offset < end || !self.has_moved()
+            }
+            Evidence::Awaited | Evidence::Missing | Evidence::Searched => false,
+        };
+        !is_decided && Some(offset) < self.history_end()
     }
 }
 
@@ -238,8 +269,18 @@ mod tests {
             topic_id: Uuid([1; 16]),
             next_offset,
             end_offset: 8,
-            moved_at_ms: None,
+            move_count: 0,
         }
+    }
+
+    fn at_offset_5(mut repeats: Repeats, stored: Option<(i64, bool)>) -> Repeats {
+        repeats.handle_position(position(5));
+        let found = stored.map(|(next_offset, is_own)| StoredPosition {
+            next_offset,
+            is_own,
+        });
+        repeats.handle_stored(found.as_ref());
+        repeats
     }
 
     #[test]
@@ -255,49 +296,50 @@ mod tests {
             (true, Some((4, true)), unknown),
             (true, None, unknown),
         ] {
-            let mut repeats = Repeats::new(may_have_predecessor);
-            repeats.handle_position(position(5));
-            let found = stored.map(|(next_offset, is_own)| StoredPosition {
-                next_offset,
-                is_own,
-            });
-            repeats.handle_stored(found.as_ref());
-            let verdicts = [5, 6, 8].map(|offset| repeats.judge(offset, 0, &(100..200)));
+            let repeats = at_offset_5(Repeats::new(may_have_predecessor, None), stored);
+            let verdicts = [5, 6, 8].map(|offset| repeats.judge(offset, true));
             assert_eq!(verdicts, expected, "{may_have_predecessor} {stored:?}");
         }
     }
 
     #[test]
-    fn only_a_record_from_this_run_is_new_without_evidence() {
-        let mut repeats = Repeats::new(true);
-        repeats.handle_position(position(5));
-        repeats.handle_stored(None);
-        let verdicts = [99, 150, 200].map(|time_ms| repeats.judge(5, time_ms, &(100..200)));
-        assert_eq!(verdicts, [Some(Possible), None, Some(Possible)]);
+    fn only_history_below_the_end_of_the_first_fetch_is_held_also_after_a_restart() {
+        let repeats = at_offset_5(Repeats::new(true, Some(7)), None);
+        let records = [(5, true), (6, false), (7, true)];
+        let verdicts = records.map(|(offset, is_history)| repeats.judge(offset, is_history));
+        assert_eq!(verdicts, [Some(Possible), None, None]);
+    }
+
+    #[test]
+    fn a_position_that_is_ahead_by_a_transaction_marker_proves_no_restore() {
+        let repeats = at_offset_5(Repeats::new(false, None), Some((6, true)));
+        assert!(repeats.proves_restore(5));
+        assert!(!repeats.proves_restore(6));
     }
 
     #[test]
     fn the_older_records_of_a_new_centre_may_be_copies() {
-        let mut repeats = Repeats::new(false);
+        let mut repeats = Repeats::new(false, None);
         repeats.handle_position(position(8));
         for (next_offset, end_offset) in [(0, 3), (1, 9)] {
-            repeats.handle_position(Position {
+            let is_committed = repeats.handle_position(Position {
                 topic_id: Uuid([2; 16]),
                 next_offset,
                 end_offset,
-                moved_at_ms: Some(150),
+                move_count: 1,
             });
+            assert!(!is_committed);
         }
-        let records = [(1, 149), (2, 150), (3, 149)];
-        let verdicts = records.map(|(offset, time_ms)| repeats.judge(offset, time_ms, &(100..200)));
+        let records = [(1, true), (2, false), (3, true)];
+        let verdicts = records.map(|(offset, is_history)| repeats.judge(offset, is_history));
         assert_eq!(verdicts, [Some(Possible), None, None]);
     }
 
     #[test]
     fn each_change_is_committed_once_the_backlog_is_stored() {
-        let mut repeats = Repeats::new(true);
+        let mut repeats = Repeats::new(true, None);
         let commits = [5, 7, 8, 8, 3].map(|offset| repeats.handle_position(position(offset)));
         assert_eq!(commits, [false, false, true, false, true]);
-        assert_eq!(repeats.judge(3, 0, &(100..200)), None, "after a truncation");
+        assert_eq!(repeats.judge(3, true), None, "after a truncation");
     }
 }

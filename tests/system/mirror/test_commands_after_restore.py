@@ -5,6 +5,7 @@ import shutil
 import time
 
 import pytest
+from confluent_kafka import Producer
 
 from support import Broker, wait_until
 from support.device_commands import (
@@ -21,11 +22,10 @@ from support.device_commands import (
     wait_until_copied,
 )
 from support.mirror import KafkaCentre, create_topic
-from support.producers import produce, publish
+from support.producers import publish
 from support.relay import Relay
-from support.rules import findings, hang_up, session
+from support.rules import findings, session
 from support.secure import PASSWORD, Site, secret_file
-from support.site_settings import reloadable
 from support.transforms import deploy_builtin
 
 SETTINGS = {"mqtt.publish.rules": RULE}
@@ -43,6 +43,17 @@ def centre(request, tmp_path):
         broker.kill()
 
 
+def table_with_login(centre, directory):
+    login = {
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": centre.authority,
+        "sasl.mechanism": "SCRAM-SHA-256",
+        "sasl.username": "plant",
+        "sasl.password.file": secret_file(directory / "password", PASSWORD),
+    }
+    return mirror_table(centre.address("sasl"), **login)
+
+
 @pytest.fixture
 def restricted(tmp_path):
     """A centre and a gateway that has no right to any group there."""
@@ -51,14 +62,7 @@ def restricted(tmp_path):
         centre.add_user("plant")
         centre.allow("plant", "read", "--topic", TOPIC)
         centre.allow("plant", "create,write,read", "--topic", "plant.", "--prefixed")
-        login = {
-            "security.protocol": "SASL_SSL",
-            "ssl.ca.location": centre.authority,
-            "sasl.mechanism": "SCRAM-SHA-256",
-            "sasl.username": "plant",
-            "sasl.password.file": secret_file(tmp_path / "password", PASSWORD),
-        }
-        tables = mirror_table(centre.address("sasl"), **login)
+        tables = table_with_login(centre, tmp_path)
         with Broker(tmp_path / "gateway", SETTINGS, tables) as gateway:
             yield centre, gateway
 
@@ -96,32 +100,6 @@ def test_a_restored_gateway_publishes_only_what_the_old_one_never_had(tmp_path, 
         gateway.start()
         send(centre, "last")
         assert "open" not in commands_until(session(gateway, "valve"), "last")
-
-
-@pytest.mark.parametrize("is_restored", [True, False])
-def test_an_added_topic_holds_its_commands_only_after_a_restore(tmp_path, centre, is_restored):
-    create_topic(centre, "doors", {}, 1)
-    produce(centre, "doors", ["unlock"], key=b"valve")
-    rules = {"mqtt.publish.rules": [RULE, "doors -> cmd/{key}"]}
-    gateway = Broker(tmp_path / "gateway", rules, mirror_table(centre.bootstrap))
-    reloadable(gateway)
-    with gateway:
-        backup = run_past_a_backup(centre, gateway)
-        wait_for_position(centre, 3)
-        gateway.stop()
-        if is_restored:
-            restore(gateway, backup)
-        gateway.start()
-        send(centre, "close")
-        valve = session(gateway, "valve")
-        commands_until(valve, "close")
-        wait_for_position(centre, 4)
-        gateway.tables = mirror_table(centre.bootstrap, **{"downlink.topics": [TOPIC, "doors"]})
-        hang_up(gateway)
-        if is_restored:
-            wait_until(lambda: held_count(gateway) == 1, "the held command")
-        else:
-            assert commands_until(valve, "unlock") == ["unlock"]
 
 
 def test_the_output_of_a_transform_repeats_no_command(tmp_path, centre):
@@ -354,6 +332,48 @@ def test_the_commands_that_a_new_centre_already_has_are_held(tmp_path, centre):
         send(new_centre, "close")
         assert commands_until(session(gateway, "valve"), "close") == ["close"]
         assert held_count(gateway) == 2
+
+
+def test_a_restart_before_the_first_fetch_does_not_forget_a_move(tmp_path, centre):
+    with (
+        Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway,
+        Site(tmp_path / "new-centre") as new_centre,
+    ):
+        session(gateway, "valve", "cmd/valve").disconnect()
+        wait_for_position(centre, 0)
+        new_centre.cli("topic", "create", TOPIC)
+        new_centre.add_user("plant")
+        new_centre.allow("plant", "describe", "--topic", TOPIC)
+        new_centre.allow("plant", "describe", "--cluster")
+        send(new_centre, "copy")
+        gateway.stop()
+        gateway.tables = table_with_login(new_centre, tmp_path)
+        gateway.start()
+        wait_until(lambda: "Fetch failed" in gateway.log(), "the denied fetch")
+        gateway.stop()
+        new_centre.allow("plant", "read", "--topic", TOPIC)
+        send(new_centre, "new")
+        gateway.start()
+        assert commands_until(session(gateway, "valve"), "new") == ["new"]
+        assert held_count(gateway) == 1
+
+
+def test_a_crash_after_a_transaction_is_no_restore(tmp_path, centre):
+    with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
+        session(gateway, "valve", "cmd/valve").disconnect()
+        wait_for_position(centre, 0)
+        producer = Producer({"bootstrap.servers": centre.bootstrap, "transactional.id": "app"})
+        producer.init_transactions()
+        producer.begin_transaction()
+        producer.produce(TOPIC, "open", "valve")
+        producer.commit_transaction()
+        wait_for_position(centre, 2)
+        gateway.kill()
+        send(centre, "close")
+        gateway.start()
+        wait_until_copied(gateway, 2)
+        assert commands_until(session(gateway, "valve"), "close") == ["open", "close"]
+        assert held_count(gateway) == 0
 
 
 def test_crashes_make_no_command_a_repeat(tmp_path, centre, seeded):

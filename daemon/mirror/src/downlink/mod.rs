@@ -7,7 +7,7 @@ mod schemas;
 pub(crate) mod tables;
 mod target;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use mirror::DownlinkStatus;
@@ -22,8 +22,6 @@ use crate::link::connection::Host;
 #[derive(Default)]
 pub(crate) struct Downlinks {
     pub(crate) runners: RefCell<Vec<Rc<DownlinkRunner>>>,
-    /// This process has started on a copy of a single node's data directory.
-    is_restored: Cell<bool>,
     deciding: Deciding,
 }
 

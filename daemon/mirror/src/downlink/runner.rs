@@ -62,10 +62,14 @@ pub(crate) struct DownlinkRunner {
 }
 
 impl DownlinkRunner {
-    pub(crate) fn new(uplink: &Rc<Runner>, downlink: Downlink) -> Rc<Self> {
+    pub(crate) fn new(
+        uplink: &Rc<Runner>,
+        downlink: Downlink,
+        configured_at: Duration,
+    ) -> Rc<Self> {
         Rc::new(Self {
             uplink: Rc::clone(uplink),
-            commands: Commands::new(uplink, &downlink),
+            commands: Commands::new(uplink, &downlink, configured_at),
             downlink: RefCell::new(downlink),
             links: Links::default(),
             fetches: Fetches::default(),
@@ -144,8 +148,9 @@ impl DownlinkRunner {
         }
         self.commands
             .follow(|key| self.downlink.borrow().position(key));
-        self.commands
-            .note_awaited(self.downlink.borrow().awaited_topics());
+        if let Some(centre_id) = self.downlink.borrow().centre_id() {
+            self.commands.handle_centre(centre_id);
+        }
         self.count_bytes();
         self.inbox.timer_changed.notify();
     }
@@ -324,7 +329,9 @@ impl DownlinkRunner {
     }
 
     async fn write(self: Rc<Self>, lane: SourceKey, key: Vec<u8>, value: Vec<u8>) {
-        let is_durable = write_state(self.shard(), key, value).await;
+        let is_moving = self.downlink.borrow().is_moving(lane);
+        let may_write = !is_moving || self.commands.store_move(lane).await.is_ok();
+        let is_durable = may_write && write_state(self.shard(), key, value).await;
         self.input(|downlink, now| downlink.handle_written(now, lane, is_durable));
     }
 

@@ -59,6 +59,7 @@ impl DownlinkRunner {
             && let Ok(earlier) = Cursor::decode(&value)
         {
             claimed.cursor = Some(earlier);
+            self.commands.expect_repeats(source.key);
             "it continues where it stopped, so the records since then are copied again"
         } else if (exists || is_table) && config.downlink.start == Start::Earliest {
             self.commands.expect_repeats(source.key);

@@ -8,6 +8,7 @@
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 use config::Config;
 use config::downlink::topics_of;
@@ -183,6 +184,7 @@ impl MirrorService {
     }
 
     fn start_missing(&self, shard: &Rc<Shard>, is_reloaded: bool) {
+        let configured_at = shard.clock().now();
         let mut mirrors = self.lifecycle.mirrors.borrow_mut();
         for config in &shard.settings().mirrors {
             if mirrors.iter().any(|(known, _)| known == config) {
@@ -196,6 +198,7 @@ impl MirrorService {
                     &shard,
                     &config,
                     is_reloaded,
+                    configured_at,
                 ));
                 if let Some(Err(reason)) = unless(stop.taken(), starting).await {
                     error!(mirror = %config.name, reason, "failed to start a mirror");
@@ -209,6 +212,7 @@ impl MirrorService {
         shard: &Rc<Shard>,
         config: &MirrorConfig,
         is_reloaded: bool,
+        configured_at: Duration,
     ) -> Result<(), String> {
         let lookups = self
             .lifecycle
@@ -236,7 +240,7 @@ impl MirrorService {
         if let Some(interval) = config.status_interval.filter(|_| shard.id() == 0) {
             runner.spawn(fleet::run(Rc::clone(shard), Rc::clone(&runner), interval));
         }
-        self.start_downlink(shard, &runner, spelling, is_paused);
+        self.start_downlink(shard, &runner, spelling, is_paused, configured_at);
         if shard.is_clustered() {
             runner.spawn(poll(Rc::clone(shard), Rc::clone(&runner)));
             runner.spawn(handover::run(Rc::clone(&runner)));
@@ -332,6 +336,7 @@ impl MirrorService {
         uplink: &Rc<Runner>,
         spelling: SiteSpelling,
         is_paused: bool,
+        configured_at: Duration,
     ) {
         let config = uplink.config();
         let Some(topics) = topics_of(config).map(|topics| topics.spelled(spelling)) else {
@@ -357,7 +362,7 @@ impl MirrorService {
             }
         };
         let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
-        let runner = DownlinkRunner::new(uplink, Downlink::new(options, seed));
+        let runner = DownlinkRunner::new(uplink, Downlink::new(options, seed), configured_at);
         runner.input(|downlink, now| {
             downlink.handle_paused(now, is_paused);
             downlink.handle_timeout(now);

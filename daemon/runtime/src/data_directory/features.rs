@@ -607,6 +607,13 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["bridge-rules.tar.xz"],
     },
     Feature {
+        version: "1.57",
+        change: "The [history of a downlink](device-commands.md#history)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.6.0 ignores it",
+        fixtures: &["command-history.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",

@@ -5,13 +5,13 @@
 //! [`mqtt::commands`].
 
 mod batch;
-mod established;
 pub mod held;
+mod history;
 mod readings;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use mirror::downlink::repeats::{Position, Repeat, Repeats};
 use mirror::mirror::ReadId;
 use mirror::origin::REPEAT_HEADER;
 use mirror::{Mirror, SourceKey};
+use mqtt::commands::history::Moment;
 use mqtt::commands::restore::{Entry, Lineage, SPACE, Start, entry_key, partition_of};
 use mqtt::mapping::OutgoingRule;
 use mqtt::session::PartitionName;
@@ -31,7 +32,7 @@ use storage::disk::Clock;
 use tracing::warn;
 
 use self::batch::Command;
-use crate::base::BaseState;
+use self::history::HistoryEntry;
 use crate::base::limits::MIRROR_STATE_RETRY;
 use crate::base::sources::Source;
 use crate::downlink::Downlinks;
@@ -39,7 +40,8 @@ use crate::forward::Forwarders;
 use crate::forward::runner::Runner;
 use crate::link::connection::Host;
 
-/// How long fetched commands wait for the position at the centre, before they do without it.
+/// How long fetched commands wait for the position at the centre, or for the time that tells
+/// whether they are history, before they do without it.
 const POSITION_WAIT: Duration = Duration::from_secs(30);
 
 /// How long fetched commands wait for a reading of the centre's clock, before they are stored.
@@ -47,14 +49,13 @@ const CLOCK_WAIT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How far the clock of a producer may be ahead for its command to count as sent in this run.
-const PRODUCER_AHEAD_MS: i64 = 5000;
-
 /// One partition during one leadership.
 struct Guard {
     /// The topic and the partition at the centre.
     centre: (String, i32),
     start: Start,
+    /// The latest restore that was known at that start.
+    restored: Option<Moment>,
     read: ReadId,
     repeats: RefCell<Repeats>,
 }
@@ -63,13 +64,11 @@ struct Guard {
 pub(crate) struct Commands {
     uplink: Rc<Runner>,
     guards: RefCell<BTreeMap<SourceKey, Rc<Guard>>>,
-    /// See [`established`].
-    is_established: bool,
+    history: Rc<HistoryEntry>,
     /// The partitions that get records which another local topic has had.
     copied_again: RefCell<BTreeSet<SourceKey>>,
-    has_noted_awaited: Cell<bool>,
-    /// The end of the wait for the reading of the centre's clock that is due.
-    clock_deadline: Cell<Option<Duration>>,
+    /// The beginning of the wait for the reading of the centre's clock that is due.
+    clock_awaited_at: Cell<Option<Duration>>,
     /// The certain repeats since the start.
     repeat_count: Cell<u64>,
 }
@@ -99,7 +98,7 @@ fn name_of(key: SourceKey) -> PartitionName {
 }
 
 fn lineage(shard: &Shard, key: SourceKey) -> Lineage {
-    Lineage::decode(shard.catalog().entry(SPACE, &entry_key(name_of(key))))
+    Entry::decode(shard.catalog().entry(SPACE, &entry_key(name_of(key)))).lineage
 }
 
 /// Whether MQTT subscribers read a local topic.
@@ -116,12 +115,12 @@ fn needs_time(shard: &Shard) -> bool {
         .any(|expiry| expiry.is_some())
 }
 
-fn start_at(shard: &Shard, end_offset: i64, is_established: bool) -> Start {
+fn start_at(shard: &Shard, end_offset: i64, is_resumed: bool) -> Start {
     Start {
         node_id: shard.node_id(),
         directory: shard.process().directory_id,
         is_clustered: shard.is_clustered(),
-        is_established,
+        is_resumed,
         end_offset,
     }
 }
@@ -151,18 +150,13 @@ pub(crate) async fn remove_stale_entries(shard: Rc<Shard>) {
 }
 
 impl Commands {
-    pub(crate) fn new(uplink: &Rc<Runner>, downlink: &Downlink) -> Self {
+    pub(crate) fn new(uplink: &Rc<Runner>, downlink: &Downlink, configured_at: Duration) -> Self {
         Self {
             uplink: Rc::clone(uplink),
             guards: RefCell::default(),
-            is_established: established::is_established(
-                uplink.shard(),
-                &uplink.config().name,
-                downlink,
-            ),
+            history: HistoryEntry::new(uplink, downlink.local_patterns(), configured_at),
             copied_again: RefCell::default(),
-            has_noted_awaited: Cell::new(false),
-            clock_deadline: Cell::new(None),
+            clock_awaited_at: Cell::new(None),
             repeat_count: Cell::new(0),
         }
     }
@@ -174,6 +168,11 @@ impl Commands {
     /// To be called before [`Commands::start`] for a partition that is copied once more.
     pub(crate) fn expect_repeats(&self, key: SourceKey) {
         self.copied_again.borrow_mut().insert(key);
+    }
+
+    /// The downlink has the metadata of the cluster with this id.
+    pub(crate) fn handle_centre(&self, centre_id: &str) {
+        self.history.handle_centre(centre_id);
     }
 
     /// Guards a partition from now on, if subscribers read its topic. `topic` is the centre's.
@@ -189,16 +188,9 @@ impl Commands {
         {
             return Ok(());
         }
-        let begins_with_history = self.copied_again.borrow().contains(&source.key)
-            || shard
-                .settings()
-                .mqtt_publish_rules
-                .retains(source.partition.topic());
-        let start = start_at(
-            shard,
-            source.partition.high_watermark(),
-            has_cursor || (self.is_established && !begins_with_history),
-        );
+        self.history.store().await?;
+        let is_resumed = has_cursor && !self.copied_again.borrow().contains(&source.key);
+        let start = start_at(shard, source.partition.high_watermark(), is_resumed);
         let mirror = self.uplink.config().name.clone();
         let change = move |entry: &mut Entry| {
             entry.lineage.handle_start(&start);
@@ -214,10 +206,12 @@ impl Commands {
         let mut read = ReadId::default();
         self.uplink
             .input(|mirror, now| read = mirror.read_positions(now));
-        let repeats = Repeats::new(lineage(shard, source.key).may_have_predecessor);
+        let lineage = lineage(shard, source.key);
+        let repeats = Repeats::new(lineage.may_have_predecessor, lineage.history_end);
         let guard = Guard {
             centre: (topic.to_owned(), source.key.partition),
             start,
+            restored: self.history.read().restored,
             read,
             repeats: RefCell::new(repeats),
         };
@@ -252,19 +246,27 @@ impl Commands {
         }
     }
 
+    /// Must precede the first cursor at a new centre, after which a start cannot see the move.
+    pub(crate) async fn store_move(&self, key: SourceKey) -> Result<(), String> {
+        if !self.guards.borrow().contains_key(&key) {
+            return Ok(());
+        }
+        self.history.store_move().await?;
+        update_entry(self.shard(), key, |entry| entry.lineage.expect_history()).await
+    }
+
     /// Commits the positions that have changed.
     pub(crate) fn follow(&self, position_of: impl Fn(SourceKey) -> Option<Position>) {
         for (&key, guard) in self.guards.borrow().iter() {
             let Some(position) = position_of(key) else {
                 continue;
             };
-            let had_caught_up = guard.repeats.borrow().has_caught_up();
             if !guard.repeats.borrow_mut().handle_position(position) {
                 continue;
             }
             self.uplink
                 .input(|mirror, now| mirror.commit_position(now, &guard.centre, position));
-            if !had_caught_up && lineage(self.shard(), key).may_have_predecessor {
+            if lineage(self.shard(), key).may_have_predecessor {
                 self.uplink
                     .spawn(store_caught_up(Rc::clone(self.shard()), key));
             }
@@ -299,8 +301,7 @@ impl Commands {
         };
         guard.repeats.borrow_mut().handle_position(position);
         self.wait_for_position(source, &guard, position).await;
-        self.store_proven_restore(source, &guard).await?;
-        self.search_for_copy(source, &guard).await?;
+        self.history.store().await?;
         let settings = self.shard().settings();
         let local = source.partition.topic();
         let rule = settings.mqtt_publish_rules.rule(local);
@@ -311,7 +312,14 @@ impl Commands {
         let input = batch.clone();
         let parse = move || batch::commands(&input, has_rule);
         let mut commands = helper.compute(work_bytes, parse).await?;
-        if rule.is_some_and(OutgoingRule::retains) {
+        self.store_proven_restore(source, &guard, &commands).await?;
+        let is_desired = rule.is_some_and(OutgoingRule::retains);
+        // The first desired values are withheld until the downlink has caught up in any case.
+        if !is_desired || guard.repeats.borrow().history_end().is_none() {
+            self.search_for_copy(source, &guard, &commands).await?;
+        }
+        self.store_history_end(source, &guard).await?;
+        if is_desired {
             self.mark_desired(source, &guard, &mut commands).await?;
             let rewrite = move || batch::with_headers(batch, &commands);
             return helper.compute(work_bytes, rewrite).await;
@@ -320,10 +328,11 @@ impl Commands {
             let topics = (guard.centre.0.as_str(), &**local);
             readings::mark_inherited(&self.uplink, rule, topics, &mut commands).await;
         }
+        let new_ms = self.new_times(source, &guard, &commands).await?;
         if needs_time(self.shard()) {
-            self.learn_time(&commands).await?;
+            self.learn_time(&commands, CLOCK_WAIT).await?;
         }
-        self.mark_repeats(source, &guard, rule, &mut commands)
+        self.mark_repeats(source, &guard, rule, new_ms, &mut commands)
             .await?;
         let rewrite = move || batch::with_headers(batch, &commands);
         helper.compute(work_bytes, rewrite).await
@@ -337,14 +346,9 @@ impl Commands {
         guard: &Guard,
         values: &mut [Command],
     ) -> Result<(), String> {
-        let run_ms = self.run_ms();
         let mut has_repeats = false;
         for value in values {
-            let repeat =
-                guard
-                    .repeats
-                    .borrow()
-                    .judge(value.centre_offset, value.timestamp_ms, &run_ms);
+            let repeat = guard.repeats.borrow().judge(value.centre_offset, true);
             has_repeats |= repeat.is_some();
             if repeat == Some(Repeat::Certain) {
                 value
@@ -379,55 +383,128 @@ impl Commands {
     }
 
     /// From then on, the commands that were waiting in a disk image are held too.
-    async fn store_proven_restore(&self, source: &Source, guard: &Guard) -> Result<(), String> {
-        let is_proven = guard.repeats.borrow().proves_restore();
-        if !is_proven || lineage(self.shard(), source.key).may_have_predecessor {
+    async fn store_proven_restore(
+        &self,
+        source: &Source,
+        guard: &Guard,
+        commands: &[Command],
+    ) -> Result<(), String> {
+        let is_proof = |first: &Command| guard.repeats.borrow().proves_restore(first.centre_offset);
+        if !commands.first().is_some_and(is_proof)
+            || lineage(self.shard(), source.key).may_have_predecessor
+        {
             return Ok(());
         }
+        self.store_restore(source, guard).await
+    }
+
+    async fn store_restore(&self, source: &Source, guard: &Guard) -> Result<(), String> {
+        self.history.store_restore().await?;
         let start = guard.start;
         let change = move |entry: &mut Entry| entry.lineage.handle_restored(&start);
         update_entry(self.shard(), source.key, change).await
     }
 
     /// A disk image looks like a restart, except for the readings that the old gateway has sent.
-    async fn search_for_copy(&self, source: &Source, guard: &Guard) -> Result<(), String> {
+    async fn search_for_copy(
+        &self,
+        source: &Source,
+        guard: &Guard,
+        commands: &[Command],
+    ) -> Result<(), String> {
+        let shard = self.shard();
         if !guard.repeats.borrow().needs_search() {
             return Ok(());
         }
-        let shard = self.shard();
-        let deadline = shard.clock().now() + POSITION_WAIT;
-        let mut found_ms = None;
-        for target in 0..shard.shard_count() {
-            let mirror = self.uplink.config().name.clone();
-            let wait = deadline.saturating_sub(shard.clock().now());
-            let searched = shard.call_async(target, move |there| search_shard(there, mirror, wait));
-            found_ms = found_ms.max(searched.await);
-        }
-        if let Some(timestamp_ms) = found_ms {
-            let start = guard.start;
-            let change =
-                move |entry: &mut Entry| entry.lineage.handle_copy_found(&start, timestamp_ms);
+        let found_ms = search_shards(shard, &self.uplink.config().name).await;
+        if let Some(found_ms) = found_ms
+            && lineage(shard, source.key).is_new_copy(found_ms)
+        {
+            if !self.precedes_restore(guard, found_ms, commands).await? {
+                self.store_restore(source, guard).await?;
+            }
+            let change = move |entry: &mut Entry| entry.lineage.handle_copy_found(found_ms);
             update_entry(shard, source.key, change).await?;
         }
-        let is_copy = lineage(shard, source.key).may_have_predecessor;
-        guard.repeats.borrow_mut().handle_searched(is_copy);
+        let lineage = lineage(shard, source.key);
+        let mut repeats = guard.repeats.borrow_mut();
+        repeats.handle_searched(lineage.may_have_predecessor, lineage.history_end);
         Ok(())
     }
 
+    /// Whether a restore that is already known accounts for a record of another copy.
+    async fn precedes_restore(
+        &self,
+        guard: &Guard,
+        timestamp_ms: i64,
+        commands: &[Command],
+    ) -> Result<bool, String> {
+        let Some(restored) = guard.restored else {
+            return Ok(false);
+        };
+        if restored.true_ms(&self.history.clock()).is_none() {
+            self.learn_time(commands, POSITION_WAIT).await?;
+        }
+        Ok(Some(timestamp_ms) < restored.true_ms(&self.history.clock()))
+    }
+
+    /// A restart in the middle of the history must neither end it nor extend it.
+    async fn store_history_end(&self, source: &Source, guard: &Guard) -> Result<(), String> {
+        let history_end = guard.repeats.borrow().history_end();
+        if history_end.is_none() {
+            return Ok(());
+        }
+        if guard.repeats.borrow().has_moved() {
+            self.history.store_move().await?;
+        }
+        if history_end == lineage(self.shard(), source.key).history_end {
+            return Ok(());
+        }
+        let change = move |entry: &mut Entry| {
+            entry.lineage.may_have_predecessor = true;
+            entry.lineage.history_end = history_end;
+        };
+        update_entry(self.shard(), source.key, change).await
+    }
+
+    /// The timestamps that are no history; `None` if they are unknown, or do not matter.
+    async fn new_times(
+        &self,
+        source: &Source,
+        guard: &Guard,
+        commands: &[Command],
+    ) -> Result<Option<RangeInclusive<i64>>, String> {
+        let depends_on_time = |command: &Command| {
+            guard
+                .repeats
+                .borrow()
+                .depends_on_time(command.centre_offset)
+        };
+        if !commands.iter().any(depends_on_time) {
+            return Ok(None);
+        }
+        let topic = source.partition.topic();
+        let is_copied_again = self.copied_again.borrow().contains(&source.key);
+        if self.history.new_times(topic, is_copied_again).is_none() {
+            self.learn_time(commands, POSITION_WAIT).await?;
+        }
+        Ok(self.history.new_times(topic, is_copied_again))
+    }
+
     /// After a boot or an outage, the link often brings the commands just before the time.
-    async fn learn_time(&self, commands: &[Command]) -> Result<(), String> {
+    async fn learn_time(&self, commands: &[Command], wait: Duration) -> Result<(), String> {
         let shard = self.shard();
         let uplink = &self.uplink;
         uplink.request_centre_time();
-        if uplink.awaits_centre_time() && self.clock_deadline.get().is_none() {
-            self.clock_deadline
-                .set(Some(shard.clock().now() + CLOCK_WAIT));
+        if uplink.awaits_centre_time() && self.clock_awaited_at.get().is_none() {
+            self.clock_awaited_at.set(Some(shard.clock().now()));
             uplink.hasten_centre_time();
         }
-        while uplink.awaits_centre_time() && Some(shard.clock().now()) < self.clock_deadline.get() {
+        let deadline = self.clock_awaited_at.get().map(|since| since + wait);
+        while uplink.awaits_centre_time() && Some(shard.clock().now()) < deadline {
             task::sleep(POLL_INTERVAL).await;
         }
-        if !uplink.awaits_centre_time() && self.clock_deadline.take().is_some() {
+        if !uplink.awaits_centre_time() && self.clock_awaited_at.take().is_some() {
             node::clock::share(shard).await;
         }
         // A slow response is still evidence. Only shard 0 learns that status records show no time.
@@ -447,12 +524,12 @@ impl Commands {
         source: &Source,
         guard: &Guard,
         rule: Option<&OutgoingRule>,
+        new_ms: Option<RangeInclusive<i64>>,
         commands: &mut [Command],
     ) -> Result<(), String> {
         if source.is_deposed() {
             return Err("the leadership has ended".to_owned());
         }
-        let run_ms = self.run_ms();
         let local_end = source.partition.high_watermark();
         // An expired command needs no decision.
         let expired_ms = rule
@@ -465,8 +542,10 @@ impl Commands {
         for command in commands {
             let repeats = guard.repeats.borrow();
             let is_valid = Some(command.timestamp_ms) > expired_ms;
-            let Some(repeat) = repeats.judge(command.centre_offset, command.timestamp_ms, &run_ms)
-            else {
+            let is_history = new_ms
+                .as_ref()
+                .is_none_or(|new_ms| !new_ms.contains(&command.timestamp_ms));
+            let Some(repeat) = repeats.judge(command.centre_offset, is_history) else {
                 if is_valid && rule.is_some() && repeats.lacks_sessions() {
                     without_session.push(local_end + command.offset);
                 }
@@ -512,20 +591,6 @@ impl Commands {
         }
     }
 
-    /// The times since this process started, in ms since 1970.
-    fn run_ms(&self) -> Range<i64> {
-        let shard = self.shard();
-        let confirmed_ms = shard.expiry_clock().confirmed_now_ms();
-        let now_ms = confirmed_ms.unwrap_or_else(|| shard.wall_clock_ms());
-        let started_at = BaseState::of(shard).started_at.get();
-        let uptime = shard
-            .clock()
-            .now()
-            .saturating_sub(started_at.unwrap_or_default());
-        let uptime_ms = i64::try_from(uptime.as_millis()).unwrap_or(i64::MAX);
-        now_ms.saturating_sub(uptime_ms)..now_ms.saturating_add(PRODUCER_AHEAD_MS)
-    }
-
     fn report(&self, facts: &mut health::commands::Commands) {
         let mirror = &self.uplink.config().name;
         if self.repeat_count.get() > 0 {
@@ -543,6 +608,19 @@ impl Commands {
     }
 }
 
+/// The latest timestamp among the records of another copy that any shard finds.
+async fn search_shards(shard: &Rc<Shard>, mirror: &str) -> Option<i64> {
+    let deadline = shard.clock().now() + POSITION_WAIT;
+    let mut found_ms = None;
+    for target in 0..shard.shard_count() {
+        let mirror = mirror.to_owned();
+        let wait = deadline.saturating_sub(shard.clock().now());
+        let searched = shard.call_async(target, move |there| search_shard(there, mirror, wait));
+        found_ms = found_ms.max(searched.await);
+    }
+    found_ms
+}
+
 /// The result of [`Mirror::search_for_copy`] on this shard, as far as it comes within `wait`.
 async fn search_shard(shard: Rc<Shard>, mirror: String, wait: Duration) -> Option<i64> {
     let runner = Forwarders::of(&shard).runner(&mirror)?;
@@ -556,7 +634,7 @@ async fn search_shard(shard: Rc<Shard>, mirror: String, wait: Duration) -> Optio
 }
 
 async fn store_caught_up(shard: Rc<Shard>, key: SourceKey) {
-    let change = |entry: &mut Entry| entry.lineage.may_have_predecessor = false;
+    let change = |entry: &mut Entry| entry.lineage.handle_caught_up();
     while update_entry(&shard, key, change).await.is_err() {
         task::sleep(MIRROR_STATE_RETRY).await;
     }

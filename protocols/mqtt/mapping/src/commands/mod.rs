@@ -4,6 +4,7 @@
 //! the reasons.
 
 pub(crate) mod expiry;
+pub mod history;
 pub mod inherited;
 pub mod published;
 pub mod restore;

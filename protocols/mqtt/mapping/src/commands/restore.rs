@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::serialize::append_postcard;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -31,16 +32,16 @@ pub fn entry_key(name: PartitionName) -> String {
     format!("{topic_id:032x}/{}", name.partition)
 }
 
-/// The key of the entry for a local topic whose source the downlink has found missing.
-#[must_use]
-pub fn awaited_key(topic: &str) -> String {
-    format!("{AWAITED_PREFIX}{topic}")
-}
-
-/// The reverse of [`awaited_key`].
+/// The local topic that a key of release 0.6.0 names, whose source the centre lacked.
 #[must_use]
 pub fn awaited_topic(key: &str) -> Option<&str> {
     key.strip_prefix(AWAITED_PREFIX)
+}
+
+/// Whether two ids are known to be those of different directories.
+pub(super) fn is_other_directory(stored: Option<&DirectoryId>, directory: DirectoryId) -> bool {
+    let mut pairs = stored.into_iter().flatten().zip(directory);
+    pairs.any(|(&stored, found)| stored != 0 && found != 0 && stored != found)
 }
 
 /// The partition that a key names.
@@ -60,10 +61,14 @@ pub struct Lineage {
     directories: BTreeMap<i32, DirectoryId>,
     /// The end of the records that came from a backup.
     restored_end: i64,
-    /// The directory is new or a copy, and the downlink has not caught up since.
+    /// The partition is new, a copy or at a new centre, and the downlink has not caught up since.
     pub may_have_predecessor: bool,
     /// The latest timestamp among the records by which the centre has revealed another copy.
     copy_found_ms: Option<i64>,
+    /// Until the downlink has caught up: the centre's end offset at its first fetch. It is stored
+    /// after the entry, where older releases ignore it, so only [`Entry::decode`] reads it.
+    #[serde(skip)]
+    pub history_end: Option<i64>,
 }
 
 /// A downlink that begins to fill a partition.
@@ -75,8 +80,8 @@ pub struct Start {
     pub directory: DirectoryId,
     /// Whether it is a member of a cluster.
     pub is_clustered: bool,
-    /// The downlink has a stored position, or has caught up with other topics in this directory.
-    pub is_established: bool,
+    /// The downlink continues from a stored position.
+    pub is_resumed: bool,
     /// The partition's high watermark.
     pub end_offset: i64,
 }
@@ -85,7 +90,7 @@ impl Lineage {
     /// Reads the beginning of an entry. A missing one is the default.
     #[must_use]
     pub fn decode(value: Option<&[u8]>) -> Self {
-        decode(value).unwrap_or_else(Self::unreadable)
+        decode(value).map_or_else(Self::unreadable, |(lineage, _)| lineage)
     }
 
     /// An entry that cannot be read may have recorded a restore.
@@ -100,14 +105,12 @@ impl Lineage {
     /// Whether the node runs on a copy of the directory in which it has filled the partition.
     #[must_use]
     pub fn is_copy(&self, node_id: i32, directory: DirectoryId) -> bool {
-        let stored = self.directories.get(&node_id).copied().unwrap_or_default();
-        let mut pairs = stored.into_iter().zip(directory);
-        pairs.any(|(stored, found)| stored != 0 && found != 0 && stored != found)
+        is_other_directory(self.directories.get(&node_id), directory)
     }
 
     /// Whether the downlink has caught up, and this is still the directory in which it did.
     #[must_use]
-    pub fn is_established(&self, node_id: i32, directory: DirectoryId) -> bool {
+    pub fn has_caught_up(&self, node_id: i32, directory: DirectoryId) -> bool {
         !self.may_have_predecessor && !self.is_copy(node_id, directory)
     }
 
@@ -118,18 +121,33 @@ impl Lineage {
         offset < self.restored_end || self.is_copy(node_id, directory)
     }
 
-    /// The centre has a record of another copy of the directory. It counts once, because later
-    /// starts can find it again.
-    pub fn handle_copy_found(&mut self, start: &Start, timestamp_ms: i64) {
-        if Some(timestamp_ms) > self.copy_found_ms {
-            self.copy_found_ms = Some(timestamp_ms);
-            self.handle_restored(start);
-        }
+    /// Whether a record of another copy of the directory is news. Later starts can find it again.
+    #[must_use]
+    pub fn is_new_copy(&self, timestamp_ms: i64) -> bool {
+        Some(timestamp_ms) > self.copy_found_ms
+    }
+
+    /// The centre has such a record.
+    pub fn handle_copy_found(&mut self, timestamp_ms: i64) {
+        self.copy_found_ms = self.copy_found_ms.max(Some(timestamp_ms));
+        self.expect_history();
+    }
+
+    /// The next fetch counts as the first.
+    pub fn expect_history(&mut self) {
+        self.may_have_predecessor = true;
+        self.history_end = None;
+    }
+
+    /// No further record of the partition can be history.
+    pub fn handle_caught_up(&mut self) {
+        self.may_have_predecessor = false;
+        self.history_end = None;
     }
 
     /// What the partition had at `start` has turned out to come from a backup.
     pub fn handle_restored(&mut self, start: &Start) {
-        self.may_have_predecessor = true;
+        self.expect_history();
         // One member's new directory says nothing about the sessions of its cluster.
         if !start.is_clustered {
             self.restored_end = start.end_offset;
@@ -143,7 +161,9 @@ impl Lineage {
             self.handle_restored(start);
         }
         self.restored_end = self.restored_end.min(start.end_offset);
-        self.may_have_predecessor |= !start.is_established;
+        if !start.is_resumed {
+            self.expect_history();
+        }
         self.directories.insert(start.node_id, start.directory);
     }
 }
@@ -174,25 +194,25 @@ impl Entry {
     /// A missing entry is the default.
     #[must_use]
     pub fn decode(value: Option<&[u8]>) -> Self {
-        decode(value).unwrap_or_else(|| Self {
-            lineage: Lineage::unreadable(),
-            ..Self::default()
-        })
+        let Some((mut entry, rest)) = decode::<Self>(value) else {
+            return Self {
+                lineage: Lineage::unreadable(),
+                ..Self::default()
+            };
+        };
+        entry.lineage.history_end = postcard::from_bytes(rest).ok();
+        entry
     }
 
     /// The stored value after a change.
-    ///
-    /// # Panics
-    /// Never: it encodes into memory.
     #[must_use]
-    #[expect(
-        clippy::expect_used,
-        reason = "postcard writes an entry without failing"
-    )]
     pub fn changed(value: Option<&[u8]>, change: impl FnOnce(&mut Self)) -> Vec<u8> {
         let mut entry = Self::decode(value);
         change(&mut entry);
-        postcard::to_extend(&entry, vec![VERSION]).expect("a vector takes everything")
+        match entry.lineage.history_end {
+            Some(history_end) => encode(&(entry, history_end)),
+            None => encode(&entry),
+        }
     }
 
     /// The commands at these rising offsets of the centre will be appended from `local_end` on.
@@ -282,10 +302,14 @@ impl Entry {
     }
 }
 
-/// `None` if the value is unreadable.
-fn decode<T: DeserializeOwned + Default>(value: Option<&[u8]>) -> Option<T> {
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    append_postcard(vec![VERSION], value)
+}
+
+/// The beginning of a value, and its other bytes. `None` if it is unreadable.
+pub(super) fn decode<T: DeserializeOwned + Default>(value: Option<&[u8]>) -> Option<(T, &[u8])> {
     let Some(value) = value else {
-        return Some(T::default());
+        return Some((T::default(), &[]));
     };
-    postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
+    postcard::take_from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }

@@ -250,7 +250,7 @@ fn a_copy_holds_the_commands_of_its_backup_until_one_decision() {
         node_id: 0,
         directory,
         is_clustered: false,
-        is_established: true,
+        is_resumed: true,
         end_offset: 5,
     };
     let value = Entry::changed(None, |entry| entry.lineage.handle_start(&start([7, 9])));
@@ -271,4 +271,15 @@ fn a_copy_holds_the_commands_of_its_backup_until_one_decision() {
     entry.release(&entry.clone());
     entry.hold_waiting(4);
     assert_eq!(entry.first_held(), None);
+}
+
+#[test]
+fn the_end_of_the_first_fetch_follows_the_entry_until_the_downlink_has_caught_up() {
+    let plain = Entry::changed(None, |entry| entry.hold_waiting(4));
+    let value = Entry::changed(Some(&plain), |entry| entry.lineage.history_end = Some(0));
+    assert!(value.starts_with(&plain));
+    assert_eq!(Entry::decode(Some(&value)).lineage.history_end, Some(0));
+    let value = Entry::changed(Some(&value), |entry| entry.lineage.handle_caught_up());
+    assert_eq!(value, plain);
+    assert_eq!(Entry::decode(Some(&value)).lineage.history_end, None);
 }
