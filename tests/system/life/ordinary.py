@@ -14,10 +14,17 @@ from support.device_commands import held_count
 from support.kafka import Connection, Record, batch
 from support.timeline import HOUR, MINUTE
 
-# The centre's topics of commands. The last two are created later.
+# The centre's topics of commands. The last three are created later, and one is configured later.
 URGENT = "to.urgent"
 SCHEDULED = "to.scheduled"
-EXPIRY_SECONDS = {URGENT: 50, SCHEDULED: 12 * HOUR, "to.lights": HOUR, "to.doors": HOUR}
+VENTS = "to.vents"
+EXPIRY_SECONDS = {
+    URGENT: 50,
+    SCHEDULED: 12 * HOUR,
+    "to.lights": HOUR,
+    "to.doors": HOUR,
+    VENTS: HOUR,
+}
 EXPIRED_WARNING = "a command that has expired"
 EXPIRED_WARNING_SECONDS = 10 * MINUTE
 CLOCK_WARNING_SECONDS = 7 * 24 * HOUR
@@ -37,7 +44,8 @@ class OrdinaryPlant(Plant):
             "mqtt.rules": f"plant/{ALARMS} -> {ALARMS}",
             "mqtt.publish.rules": "; ".join(rules),
         }
-        mirror = self.tables["mirror", MIRROR] | {"downlink.topics": list(EXPIRY_SECONDS)}
+        topics = [topic for topic in EXPIRY_SECONDS if topic != VENTS]
+        mirror = self.tables["mirror", MIRROR] | {"downlink.topics": topics}
         if sends_status:
             mirror["status.interval"] = "5m"
         self.tables = {("mirror", MIRROR): mirror}

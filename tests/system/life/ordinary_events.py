@@ -3,9 +3,11 @@
 import contextlib
 
 from life import setpoints
-from life.ordinary import EXPIRY_SECONDS, SCHEDULED, URGENT
+from life.ordinary import EXPIRY_SECONDS, SCHEDULED, URGENT, VENTS
 from life.plant import MIRROR, ONE
-from support import binary
+from life.settings_events import site_file
+from support import PATIENCE_SECONDS, binary
+from support.site_settings import reload
 from support.timeline import HOUR, MINUTE
 
 
@@ -109,6 +111,60 @@ def outage(life, chance):
     life.plant.uplink.mend()
 
 
+@contextlib.contextmanager
+def while_unconfirmed(life):
+    """The link fails after readings have gone up and commands have come down, and before the
+    centre has confirmed either. Meanwhile the owner changes a setting of the mirror."""
+    plant = life.plant
+    life.write()
+    life.check()
+    plant.uplink.arm("hold")
+    life.write()
+    assert plant.uplink.answered.wait(PATIENCE_SECONDS)
+    # The first position still reaches the centre, and the second waits for its response.
+    leave_commands_waiting(life)
+    leave_commands_waiting(life)
+    plant.uplink.cut()
+    life.send_commands()
+    plant.tables["mirror", MIRROR]["linger.ms"] += 1
+    yield
+    plant.uplink.mend()
+
+
+def reload_in_outage(life, _chance):
+    with while_unconfirmed(life):
+        for node in life.plant.nodes:
+            life.plant.configure(node)
+            assert reload(node) is None
+
+
+def apply_in_outage(life, _chance):
+    with while_unconfirmed(life):
+        file = life.plant.directory / "site.toml"
+        file.write_text(site_file(life.plant))
+        life.plant.cli("site", "apply", file)
+    life.check()
+    for node in life.plant.nodes:
+        life.plant.configure(node)
+    life.retry(lambda: life.plant.cli("site", "rollback", "--to-files"), "the return to the files")
+
+
+def added_topic_in_outage(life, _chance):
+    """The owner adds a topic to the downlink. The gateways restart before they have seen it."""
+    plant = life.plant
+    if VENTS in plant.partition_counts:
+        return
+    plant.add_partition(VENTS)
+    plant.uplink.cut()
+    plant.tables["mirror", MIRROR]["downlink.topics"].append(VENTS)
+    restart_in_turn(life)
+    plant.skip(MINUTE)
+    life.send_commands()
+    restart_in_turn(life)
+    life.wake_devices()
+    plant.uplink.mend()
+
+
 def long_sleep(life, _chance):
     leave_commands_waiting(life)
     life.plant.skip(2 * HOUR)
@@ -116,7 +172,7 @@ def long_sleep(life, _chance):
 
 def add_topic_and_partition(plant):
     plant.add_partition(SCHEDULED)
-    for topic in sorted(EXPIRY_SECONDS.keys() - plant.partition_counts)[:1]:
+    for topic in sorted(EXPIRY_SECONDS.keys() - plant.partition_counts.keys() - {VENTS})[:1]:
         plant.add_partition(topic)
 
 
@@ -140,6 +196,8 @@ def upgrade(life, _chance):
 
 
 EVENTS = [
+    added_topic_in_outage,
+    apply_in_outage,
     drift,
     long_sleep,
     new_topic,
@@ -148,5 +206,6 @@ EVENTS = [
     planned_stop,
     power_cut,
     reboot,
+    reload_in_outage,
     weekend,
 ]
