@@ -86,7 +86,7 @@ mod waking;
 pub use expiry_checks::Expired;
 pub use group::ReadId;
 use heartbeat::Heartbeat;
-pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
+pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusProgress, StatusRecord};
 pub use keys::Misplaced;
 pub use start::SourceStart;
 use unplaced::Unplaced;
@@ -136,6 +136,8 @@ pub struct Mirror {
     /// Bytes sent and received that the month has.
     counted_bytes: u64,
     counters: Counters,
+    /// The records of `counters`, by the priority of their topic.
+    records_by_priority: BTreeMap<u8, u64>,
     idle_checks: idle_checks::IdleChecks,
     scan_budget: ScanBudget,
     /// Lanes that may have offsets for [`Mirror::unrecoverable`].
@@ -214,6 +216,7 @@ impl Mirror {
             crowded: Queues::default(),
             outputs: VecDeque::new(),
             counters: Counters::default(),
+            records_by_priority: BTreeMap::new(),
             deleted_records: 0,
             outcomes: crate::Outcomes::default(),
             next_write: 0,

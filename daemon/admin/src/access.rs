@@ -263,6 +263,12 @@ impl Caller {
         self.client.user().is_none() && !self.client.peer.ip().to_canonical().is_loopback()
     }
 
+    /// Whether it may see the settings, and so the names of rules, filters and patterns.
+    pub(crate) fn may_see_settings(&self) -> bool {
+        self.access
+            .allows(Operation::DescribeConfigs, Resource::CLUSTER)
+    }
+
     /// The signer of an order. No ACL applies, because orders can call only a fixed list of routes.
     pub(super) fn of_order(control: &Arc<Control>, signer: &str, order: &Order) -> Self {
         let (listener, nowhere) = (Listener::keyed("fleet"), SocketAddr::from(([0_u8; 4], 0)));

@@ -13,6 +13,7 @@ mod cluster;
 pub mod cluster_secret;
 pub mod degraded;
 mod flash;
+mod flows;
 mod group_lag;
 mod limits;
 mod listener;
@@ -275,7 +276,10 @@ async fn metrics(
         .control
         .ask_async(0, move |shard| group_lag::samples(shard, rights));
     // A silent shard is reported by the other samples.
-    let (mut samples, lags) = futures_util::future::join(admin.samples(), lags).await;
+    let flows = Box::pin(flows::samples(&admin, &caller));
+    let (mut samples, lags, flows) =
+        futures_util::future::join3(admin.samples(), lags, flows).await;
+    samples.extend(flows);
     samples.extend(lags.unwrap_or_default());
     if let Some(life) = page::flash_life(&admin) {
         let mut collector = Collector::new(None);

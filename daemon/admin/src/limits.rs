@@ -54,3 +54,6 @@ pub(crate) const TRIAL_TOPICS_MAX: usize = 100;
 
 /// Time for counting the quiet MQTT topics; after it, the verdict goes without their number.
 pub(crate) const QUIET_COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Age of an MQTT topic's last message after which it no longer shows that a filter is mistyped.
+pub(crate) const SIMILAR_TOPIC_AGE_MS_MAX: i64 = 86_400_000;

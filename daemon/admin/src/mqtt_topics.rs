@@ -273,6 +273,17 @@ impl Listing {
     }
 }
 
+/// Whether its last message came from a publish rule. Commands and desired values have no cadence.
+pub(crate) fn is_command_topic(shard: &Shard, name: &str, topic: &Topic) -> bool {
+    let settings = shard.settings();
+    let catalog = shard.catalog();
+    let stored_in = catalog.topic_by_id(&topic.partition.topic_id);
+    stored_in.is_some_and(|stored_in| {
+        settings.mqtt_publish_rules.rule(&stored_in.name).is_some()
+            && !settings.mqtt_rules.may_route(&stored_in.name, name)
+    })
+}
+
 /// The next slice of the table.
 async fn summaries(shard: &Rc<Shard>, connections: &Connections, after: &str) -> Vec<Summary> {
     let summarize = |(name, topic): (&str, &Topic)| {
@@ -280,7 +291,7 @@ async fn summaries(shard: &Rc<Shard>, connections: &Connections, after: &str) ->
         Summary {
             name: name.into(),
             age_ms,
-            is_quiet: connections.is_quiet(topic, age_ms),
+            is_quiet: connections.is_quiet(topic, age_ms) && !is_command_topic(shard, name, topic),
         }
     };
     let slice = |tables: &Activity| {
@@ -350,7 +361,8 @@ fn row(shard: &Shard, connections: &Connections, listed: &Listed) -> TopicRow {
         age_ms: listed.age_ms,
         messages_per_minute: topic.cadence.rate(listed.age_ms),
         interval_ms: topic.cadence.interval_ms(),
-        quiet: connections.is_quiet(topic, listed.age_ms),
+        quiet: connections.is_quiet(topic, listed.age_ms)
+            && !is_command_topic(shard, &listed.name, topic),
         kafka_topic: stored_in
             .map(|one| one.name.to_string())
             .unwrap_or_default(),

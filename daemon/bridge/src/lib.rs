@@ -36,12 +36,14 @@ mod transport;
 mod uplink;
 
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bridge::ForwardStatus;
-use bridge::inbound::{Bridge, BridgeBatch, BridgeCounts, BridgeState};
+use bridge::inbound::{
+    Bridge, BridgeBatch, BridgeCounts, BridgeState, SubscriptionStatus, Subscriptions,
+};
 use bridge::limits::BRIDGE_RETRY_MS;
 use config::Config;
 use config::mqtt_bridge::{BridgeConfig, Protocol};
@@ -100,6 +102,8 @@ pub struct BridgeTask {
     link: Mutex<Link>,
     /// A CONNACK has had no session since the last connection that was served.
     has_new_session: AtomicBool,
+    /// See [`BridgeStatus::is_active`].
+    is_active: AtomicBool,
     meter: Meter,
     mode: watch::Sender<Mode>,
     /// The state that local subscribers get.
@@ -107,6 +111,7 @@ pub struct BridgeTask {
     /// The shard that appends for it.
     shard: ShardId,
     core: Mutex<Bridge>,
+    subscriptions: Mutex<Subscriptions>,
     forward: Option<Arc<Forward>>,
     uplinks: Uplinks,
     started: Instant,
@@ -129,6 +134,8 @@ pub struct BridgeStatus {
     pub client_id: String,
     /// The state of the connection.
     pub state: &'static str,
+    /// This node runs it. In a cluster, only the MQTT home does.
+    pub is_active: bool,
     /// The version of MQTT on the last connection.
     pub protocol: Option<&'static str>,
     /// What the last change of its settings did to the forwarded history.
@@ -141,6 +148,8 @@ pub struct BridgeStatus {
     pub unacknowledged: usize,
     /// Whether it has filters to subscribe to.
     pub is_subscribing: bool,
+    /// One for each of those.
+    pub subscriptions: Vec<SubscriptionStatus>,
     /// Its dead letters since the last retry.
     pub unretried_letters: u64,
     /// How far it is, if it forwards.
@@ -167,6 +176,7 @@ impl BridgeTask {
             siblings,
             link: Mutex::default(),
             has_new_session: AtomicBool::new(false),
+            is_active: AtomicBool::new(false),
             meter: Meter::default(),
             mode: watch::Sender::new(Mode::Running),
             connected: watch::Sender::new(false),
@@ -177,6 +187,7 @@ impl BridgeTask {
                 .then(|| Arc::new(Forward::new(config, clients, shard))),
             uplinks: Uplinks::default(),
             core: Mutex::new(Bridge::new(uuid::Uuid::new_v4().as_u64_pair().0)),
+            subscriptions: Mutex::new(Subscriptions::new(&config.filters)),
             started: Instant::now(),
             work: Notify::new(),
             setup_changed: Notify::new(),
@@ -187,6 +198,7 @@ impl BridgeTask {
     /// What it is doing.
     pub fn status(&self) -> BridgeStatus {
         let (core, link) = (self.core(), self.link());
+        let is_connected = matches!(core.state(), BridgeState::Running | BridgeState::Paused);
         BridgeStatus {
             name: self.config.name.clone(),
             address: self.config.address.to_string(),
@@ -197,6 +209,7 @@ impl BridgeTask {
                 BridgeState::Running => "running",
                 BridgeState::Paused => "paused",
             },
+            is_active: self.is_active.load(Ordering::Relaxed),
             protocol: link.protocol.map(Protocol::name),
             notice: self.forward.as_deref().and_then(Forward::notice),
             error: core
@@ -212,6 +225,7 @@ impl BridgeTask {
                 .as_deref()
                 .map_or(0, Forward::unretried_letters),
             is_subscribing: !self.config.filters.is_empty(),
+            subscriptions: lock(&self.subscriptions).statuses(is_connected.then_some(&core.setup)),
             forward: self.forward.as_deref().map(Forward::status),
         }
     }
@@ -259,12 +273,14 @@ impl BridgeTask {
                     .flatten(),
                 false => None,
             };
+            self.is_active.store(true, Ordering::Relaxed);
             let is_deposed = is_clustered && term.is_none()
                 || tokio::select! {
                     () = Box::pin(self.operate(&control)) => false,
                     () = self.watch_uplink(&control), if is_clustered => false,
                     _ = self.next_term(&control, term), if is_clustered => true,
                 };
+            self.is_active.store(false, Ordering::Relaxed);
             let reason = match is_deposed {
                 true => "this node is no longer the MQTT home",
                 false => "it is restarting",

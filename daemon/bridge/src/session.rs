@@ -12,6 +12,7 @@ use node::shard::control::Control;
 use node::site::order_gate;
 use node::site::routes::Destination;
 use rumqttc::mqttbytes::v4;
+use runtime::lock::lock;
 
 use super::client::Client;
 use super::codec::{self, Inbound, Packet, Received};
@@ -475,6 +476,7 @@ impl<'a> Session<'a> {
         self.exact_ids
             .extend(packet_id.filter(|_| inbound.message.qos == Qos::ExactlyOnce));
         if let Some(defect) = inbound.defect.take() {
+            lock(&bridge.subscriptions).count(&inbound.message.topic, false);
             bridge
                 .report_skipped(self.control, inbound.message.topic, defect)
                 .await;
@@ -483,6 +485,7 @@ impl<'a> Session<'a> {
             bridge.core().handle_echo(packet_id);
         } else {
             let message = &mut inbound.message;
+            lock(&bridge.subscriptions).count(&message.topic, true);
             let local: Arc<str> = bridge.config.renaming().local(&message.topic).into();
             message.retain = message.retain && !self.own.replaces(&message.topic, &local);
             message.topic = local;

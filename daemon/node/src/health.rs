@@ -8,6 +8,7 @@ use std::rc::Rc;
 use health::ShardFacts;
 use health::cluster::Cluster;
 use health::damage::Damage;
+use health::flows::Flow;
 use health::node::{Repair, Storage};
 use kafka_lite::order::{CollectByInsert, StableSort};
 use runtime::metrics::{Collector, Family, Kind};
@@ -50,6 +51,19 @@ pub fn facts(shard: Rc<Shard>) -> impl Future<Output = ShardFacts> {
             service.report_health(&shard, &mut facts);
         }
         facts
+    })
+}
+
+/// The flows of this shard's services.
+#[inline(never)]
+pub fn flows(shard: Rc<Shard>) -> impl Future<Output = Vec<Flow>> {
+    task::boxed(async move {
+        let mut flows = Vec::new();
+        for service in shard.services() {
+            shard.yield_if_due().await;
+            service.report_flows(&shard, &mut flows);
+        }
+        flows
     })
 }
 

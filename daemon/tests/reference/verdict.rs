@@ -25,7 +25,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
     (
         "mqtt_payload_field_missing_total",
-        "the message is stored whole, and a will such as `offline` has no fields",
+        "a total over all rules; the flow of each rule warns of a run of them",
     ),
     ("shard_messages_waiting", "the messages are only delayed"),
     ("cluster_repairs_total", "the repair has restored the data"),

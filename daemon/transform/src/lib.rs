@@ -14,6 +14,7 @@ mod calls;
 mod chains;
 mod copies;
 mod facts;
+mod flows;
 mod ingest;
 mod lane;
 mod limits;
@@ -178,6 +179,12 @@ impl Service for TransformService {
 
     fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
         facts::report(shard, &self.all(), &mut facts.forwarding);
+    }
+
+    fn report_flows(&self, shard: &Shard, flows: &mut Vec<health::flows::Flow>) {
+        for running in self.all().iter() {
+            flows.push(flows::describe(shard, running));
+        }
     }
 
     fn handle_settings_changed(&self, _shard: &Rc<Shard>, _previous: &config::Config) {

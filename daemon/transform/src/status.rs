@@ -377,6 +377,7 @@ fn transform_json(
         "state": state,
         "fault": fault,
         "warnings": occurrences.warnings(),
+        "birth_warning": occurrences.unresolved(),
         "lag_records": (partitions.len() > 0).then_some(lag_records),
         "partitions": Vec::from_iter(partitions),
     });

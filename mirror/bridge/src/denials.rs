@@ -380,6 +380,15 @@ impl Denials {
         self.topics.len()
     }
 
+    /// How the broker denies one of these topics, which have their names at the broker.
+    pub(super) fn refusal_of_any(&self, is_wanted: impl Fn(&str) -> bool) -> Option<String> {
+        let denial = self
+            .topics
+            .values()
+            .find(|denial| is_wanted(&denial.name))?;
+        Some(denial.refusal.to_string())
+    }
+
     /// For the status.
     pub(super) fn fault(&self) -> Option<String> {
         let Denial { name, refusal, .. } = self.topics.values().min_by_key(|one| one.since)?;

@@ -18,6 +18,7 @@ mod deferred;
 mod denials;
 mod desired;
 pub mod echo;
+mod filters;
 pub mod history;
 pub mod inbound;
 mod invariants;
@@ -46,6 +47,7 @@ pub use self::cursors::{Hold, LogBounds, Save};
 use self::deferred::{DESIRED_VALUES, TopicKey, topic_key};
 use self::denials::Denials;
 pub use self::desired::{DesiredRules, RecordId};
+pub use self::filters::{FilterCounts, FilterStatus};
 pub use self::message::Message;
 use self::refusal::Refusals;
 use self::resend::Resend;
@@ -141,6 +143,8 @@ pub struct ForwardStatus {
     pub throttled_topics: usize,
     /// What keeps messages from leaving, beside the connection.
     pub fault: Option<String>,
+    /// One for each filter.
+    pub filters: Vec<FilterStatus>,
 }
 
 #[derive(Clone, Debug)]
@@ -201,6 +205,8 @@ pub struct Forwarder {
     selection: Selection,
     timing: timing::Timing,
     counts: ForwardCounts,
+    /// In the order of the selection's filters.
+    filter_counts: Vec<FilterCounts>,
 }
 
 impl Forwarder {
@@ -222,6 +228,7 @@ impl Forwarder {
             desired: desired::Desired::default(),
             live: live::Live::default(),
             release_at: None,
+            filter_counts: vec![FilterCounts::default(); selection.filters.len()],
             selection,
             timing: timing::Timing::default(),
             counts: ForwardCounts::default(),
@@ -233,6 +240,7 @@ impl Forwarder {
         let is_resend_requested = self.resend.is_requested;
         *self = Self {
             counts: self.counts,
+            filter_counts: std::mem::take(&mut self.filter_counts),
             ..Self::new(self.options, self.selection.clone())
         };
         if is_resend_requested {
@@ -413,6 +421,7 @@ impl Forwarder {
         for _ in 0..count {
             if let Some((number, _)) = self.letters.pop_front() {
                 self.counts.dead_letters += 1;
+                self.count_by_filter(number, |counts| counts.dead_letters += 1);
                 self.finish(number, State::DeadLetter);
             }
         }
@@ -479,6 +488,7 @@ impl Forwarder {
             in_flight: self.window.in_flight(),
             denied_topics: self.denials.count(),
             throttled_topics: self.throttles.count(),
+            filters: self.filter_statuses(),
             fault: (self.cursors.fault())
                 .or_else(|| self.denials.fault())
                 .or_else(|| self.throttles.fault()),

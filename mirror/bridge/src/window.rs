@@ -207,6 +207,7 @@ impl Forwarder {
         self.window.spend(now, bytes);
         self.counts.messages += 1;
         self.counts.bytes += bytes;
+        self.count_by_filter(number, |counts| counts.messages += 1);
         self.finish(number, State::Skipped);
         Publish {
             packet_id: 0,
@@ -288,6 +289,7 @@ impl Forwarder {
         self.counts.without_properties += u64::from(has_lost_properties);
         self.counts.messages += 1;
         self.counts.bytes += sent.bytes;
+        self.count_by_filter(sent.number, |counts| counts.messages += 1);
         self.accept(now, sent.number);
         true
     }

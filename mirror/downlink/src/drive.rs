@@ -463,7 +463,7 @@ impl Downlink {
             Ok(local_end) => {
                 inlet.cursor.records += appending.taken.records;
                 inlet.cursor.gap = None;
-                self.counters.records += appending.taken.records;
+                self.count_copied(&inlet.topic, appending.taken.records);
                 inlet.last_success_ms = Some(now.wall_ms);
                 inlet.is_cautious = false;
                 inlet.refusal = None;

@@ -215,6 +215,8 @@ pub struct Downlink {
     crowded: BTreeSet<SourceKey>,
     outputs: VecDeque<DownlinkOutput>,
     counters: DownlinkCounters,
+    /// The records of `counters`, by [`DownlinkTopics::place_of`] their topic.
+    records_by_pattern: BTreeMap<usize, u64>,
     is_paused: bool,
     gate: Option<Duration>,
     /// Counts fetches: each begins with another partition.
@@ -261,6 +263,7 @@ impl Downlink {
             crowded: BTreeSet::new(),
             outputs: VecDeque::new(),
             counters: DownlinkCounters::default(),
+            records_by_pattern: BTreeMap::new(),
             is_paused: false,
             gate: None,
             turns: 0,

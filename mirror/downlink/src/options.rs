@@ -132,6 +132,13 @@ impl DownlinkTopics {
         self.patterns.iter().map(local).collect()
     }
 
+    /// The place of the first pattern that matches a topic of the centre.
+    #[must_use]
+    pub fn place_of(&self, topic: &str) -> Option<usize> {
+        let mut patterns = self.patterns.iter();
+        patterns.position(|pattern| mirror_policy::topic_names::matches(pattern, topic))
+    }
+
     /// What a topic of the centre is called here.
     #[must_use]
     pub fn local_of(&self, topic: &str) -> String {

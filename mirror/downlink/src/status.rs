@@ -4,7 +4,7 @@ use mirror_client::LinkState;
 use mirror_policy::fault::{FailedStep, Right};
 use mirror_state::SourceKey;
 
-use super::{Downlink, Inlet};
+use super::{Downlink, DownlinkTopics, Inlet};
 
 /// What a downlink counts since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,6 +115,33 @@ impl Downlink {
                 .map(|inlet| inlet_status(inlet, self.records_end(inlet)))
                 .collect(),
         }
+    }
+
+    /// What it copies.
+    #[must_use]
+    pub fn topics(&self) -> &DownlinkTopics {
+        &self.options.topics
+    }
+
+    /// The records that it has appended since the start, for the pattern at this place.
+    #[must_use]
+    pub fn copied_records(&self, place: usize) -> u64 {
+        self.records_by_pattern.get(&place).copied().unwrap_or(0)
+    }
+
+    pub(super) fn count_copied(&mut self, topic: &str, records: u64) {
+        self.counters.records += records;
+        if let Some(place) = self.options.topics.place_of(topic) {
+            *self.records_by_pattern.entry(place).or_default() += records;
+        }
+    }
+
+    /// Whether the centre has denied even the description of a topic, which then has no partitions
+    /// here to report that.
+    #[must_use]
+    pub fn is_denied(&self, topic: &str) -> bool {
+        let fault = self.link.metadata.fault(topic);
+        fault.is_some_and(|fault| fault.missing_right.is_some()) && !self.link.is_failing()
     }
 
     fn link_state(&self) -> LinkState {

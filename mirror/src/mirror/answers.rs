@@ -172,7 +172,8 @@ impl Mirror {
             let records = lane.handle_answer(now, *first_offset, result);
             self.due.insert(*key);
             if records > 0 {
-                self.counters.records += records;
+                let priority = lane.priority;
+                self.count_forwarded(priority, records);
                 self.counters.batches += 1;
                 self.futile_resets = 0;
                 self.idle_checks.handle_forwarded(bytes as u64);
@@ -287,7 +288,7 @@ impl Mirror {
         let landed = match found {
             Ok(None) => {
                 self.progressed_at = now.monotonic;
-                self.counters.records += lane.handle_scanned(now);
+                self.count_forwarded(lane.priority, lane.handle_scanned(now));
                 if lane.take_seen_copy() {
                     self.handle_conflict(now, lane);
                 }
@@ -372,7 +373,7 @@ impl Mirror {
         }
         if let Landed::Batches(found) = landed {
             let records = lane.handle_landed(now, found);
-            self.counters.records += records;
+            self.count_forwarded(lane.priority, records);
             if records > 0 {
                 self.progressed_at = now.monotonic;
             }

@@ -12,7 +12,8 @@ use kafka_lite::api::produce::{PartitionProduceData, ProduceResponse, TopicProdu
 use kafka_lite::backoff::Backoff;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
-use mirror_client::RequestKind;
+use mirror_client::{LinkState, RequestKind};
+use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE};
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
@@ -28,6 +29,9 @@ pub const STATUS_TOPIC: &str = "sluice-fleet";
 /// The header with the gateway's wall clock when the record left, as decimal ms since 1970.
 pub const CLOCK_HEADER: &[u8] = b"clock";
 
+/// Failures in a row that are a refusal, whatever their cause. An election causes fewer.
+const STANDING_FAILURES_MIN: u32 = 5;
+
 /// What a gateway says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatusRecord {
@@ -37,6 +41,19 @@ pub struct StatusRecord {
     pub key: Vec<u8>,
     /// Its state.
     pub value: Vec<u8>,
+}
+
+/// What has become of the status records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StatusProgress {
+    /// Those that the centre has stored since the start.
+    pub stored_count: u64,
+    /// One is not acknowledged yet.
+    pub is_pending: bool,
+    /// The state of the link.
+    pub link: LinkState,
+    /// Why the centre keeps refusing them.
+    pub refusal: Option<Fault>,
 }
 
 /// The records that the centre has not acknowledged.
@@ -49,7 +66,8 @@ pub(super) struct Heartbeat {
     pub(super) retry_at: Option<Duration>,
     retry: Backoff,
     /// Why the last record was not stored.
-    fault: Option<String>,
+    fault: Option<Fault>,
+    stored_count: u64,
 }
 
 impl Heartbeat {
@@ -79,7 +97,22 @@ impl Mirror {
 
     /// Why the centre does not take the status records.
     pub fn status_fault(&self) -> Option<String> {
-        self.heartbeat.fault.clone()
+        self.heartbeat.fault.as_ref().map(Fault::to_string)
+    }
+
+    /// What has become of the status records.
+    #[must_use]
+    pub fn status_progress(&self) -> StatusProgress {
+        let heartbeat = &self.heartbeat;
+        let is_standing = |fault: &Fault| {
+            fault.missing_right.is_some() || heartbeat.retry.failures() >= STANDING_FAILURES_MIN
+        };
+        StatusProgress {
+            stored_count: heartbeat.stored_count,
+            is_pending: heartbeat.is_pending(),
+            link: self.link_state(),
+            refusal: heartbeat.fault.clone().filter(is_standing),
+        }
     }
 
     /// Ends a pause that is over, and has the topic looked up.
@@ -107,14 +140,14 @@ impl Mirror {
                 self.heartbeat.sent_at = now.monotonic;
             }
             Ok(false) => {}
-            Err(reason) => self.fail_status(now, &record.topic, &reason),
+            Err(fault) => self.fail_status(now, &record.topic, fault),
         }
     }
 
-    fn try_send_status(&mut self, now: &Now, record: &StatusRecord) -> Result<bool, String> {
+    fn try_send_status(&mut self, now: &Now, record: &StatusRecord) -> Result<bool, Fault> {
         let (metadata, topic) = (&self.link.metadata, record.topic.as_str());
         if let Some(fault) = metadata.fault(topic) {
-            return Err(fault.to_string());
+            return Err(fault.clone());
         }
         let Some(info) = metadata.topic(topic) else {
             return Ok(false);
@@ -154,26 +187,27 @@ impl Mirror {
         if let Some(centre_ms) = centre_ms {
             (self.clocks).handle_centre_time(now, self.heartbeat.sent_at, centre_ms);
         }
-        let reason = match partition.map(|partition| partition.error_code) {
+        let fault = match partition.map(|partition| partition.error_code) {
             Some(code) if code.is_none() => {
                 self.heartbeat.sent = None;
                 self.heartbeat.fault = None;
+                self.heartbeat.stored_count += 1;
                 return self.heartbeat.retry.reset();
             }
-            Some(code) => code.name(),
-            None => "the response omits the partition",
+            Some(code) => Fault::of_response(code.name().to_owned(), code, Right::Write),
+            None => "the response omits the partition".into(),
         };
         if let Some(topic) = self.heartbeat.sent.as_ref().map(|one| one.topic.clone()) {
             self.heartbeat.handle_lost();
-            self.fail_status(now, &topic, reason);
+            self.fail_status(now, &topic, fault);
         }
     }
 
     /// Warns and pauses. The topic is looked up anew afterwards, and not at all until then.
-    fn fail_status(&mut self, now: &Now, topic: &str, reason: &str) {
-        let text = format!("failed to send the status record to topic {topic}: {reason}");
+    fn fail_status(&mut self, now: &Now, topic: &str, fault: Fault) {
+        let text = format!("failed to send the status record to topic {topic}: {fault}");
         self.link.warnings.warn(now, Kind::Status, &text);
-        self.heartbeat.fault = Some(reason.to_owned());
+        self.heartbeat.fault = Some(fault);
         self.clocks.is_status_untimed = true;
         let (first, longest) = STATUS_RETRY_PAUSE;
         let pause = self.heartbeat.retry.fail(&mut self.random, first, longest);

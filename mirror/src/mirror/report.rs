@@ -29,6 +29,20 @@ impl Mirror {
         }
     }
 
+    /// The records that the centre has acknowledged since the start, of topics with this priority.
+    #[must_use]
+    pub fn forwarded_records(&self, priority: u8) -> u64 {
+        self.records_by_priority
+            .get(&priority)
+            .copied()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn count_forwarded(&mut self, priority: u8, records: u64) {
+        self.counters.records += records;
+        *self.records_by_priority.entry(priority).or_default() += records;
+    }
+
     /// The offsets that were delivered or skipped since the last call. Every gap is among them
     /// before its `_gap` header is sent.
     pub fn poll_outcomes(&mut self) -> crate::Outcomes {
@@ -42,7 +56,7 @@ impl Mirror {
         }
     }
 
-    fn link_state(&self) -> LinkState {
+    pub(super) fn link_state(&self) -> LinkState {
         if self.is_paused {
             return LinkState::Paused;
         }

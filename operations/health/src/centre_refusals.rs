@@ -58,6 +58,15 @@ pub(crate) fn explain_link(refusal: Option<&LinkRefusal>) -> (String, &'static s
 }
 
 impl Denial {
+    pub(crate) fn new(topic: &str, rights: &str, user: Option<&str>) -> Self {
+        Self {
+            user: user.map(str::to_owned),
+            rights: rights.to_owned(),
+            cluster_rights: None,
+            topic: topic.to_owned(),
+        }
+    }
+
     pub(crate) fn advice(&self) -> String {
         let Self {
             user,

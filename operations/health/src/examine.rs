@@ -1,8 +1,8 @@
 //! Puts the checks together.
 
 use crate::{
-    Facts, Finding, Known, SiteFacts, certificates, cluster, damage, disk, forwarding, links,
-    listeners, losses, node, takeovers,
+    Facts, Finding, Known, SiteFacts, certificates, cluster, damage, disk, flows, forwarding,
+    links, listeners, losses, node, takeovers,
 };
 
 /// All findings. The first of the worst is the headline, so causes come before their effects.
@@ -74,7 +74,7 @@ fn of_site(facts: &Facts, site: &SiteFacts) -> Vec<Finding> {
     findings.extend(site.sensors.and_then(crate::mqtt::Sensors::finding));
     findings.extend(listeners::http(facts));
     findings.extend(listeners::others(facts));
-    findings.extend(forwarding::selections(facts));
+    findings.extend(forwarding::harmful_topics(facts));
     findings.extend(if_known("mirrors", &site.mirrors, |all| {
         let caps = all
             .iter()
@@ -87,6 +87,7 @@ fn of_site(facts: &Facts, site: &SiteFacts) -> Vec<Finding> {
     findings.extend(if_known("transforms", &site.transforms, |all| {
         all.transforms.iter().flat_map(links::transform)
     }));
+    findings.extend(flows::examine(&facts.flows, &findings));
     findings
 }
 

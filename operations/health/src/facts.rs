@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::damage::Damage;
 use crate::disk::{Disk, Volume};
 use crate::finding::Report;
+use crate::flows::Flows;
 use crate::forwarding::Forwarding;
 use crate::links::{Mirror, Mqtt, Transforms};
 use crate::node::{Repair, Storage};
@@ -36,6 +37,8 @@ pub struct Facts {
     pub tier: Known<Vec<(String, &'static str)>>,
     /// The past of the node's counters.
     pub watch: Watch,
+    /// Those of the site, or without `site` those of this node.
+    pub flows: Flows,
     /// `None` in a report for another node, which gathers these itself.
     pub site: Option<SiteFacts>,
 }
@@ -159,6 +162,7 @@ impl Facts {
     pub fn report(&self) -> Report {
         Report {
             flash: self.flash_life(),
+            node_flows: self.site.is_none().then(|| self.flows.all.clone()),
             ..crate::examine(self).into()
         }
     }
@@ -166,6 +170,7 @@ impl Facts {
     /// Leaves users, clients and topics out of `refusals` and `flash`, also for the other nodes.
     pub fn hide_clients(&mut self) {
         self.process.hides_clients = true;
+        self.flows.hides_mqtt_topics = true;
         for (node, report) in self.site.iter_mut().flat_map(|site| &mut site.nodes) {
             for check in &mut report.checks {
                 if check.name == "refusals" {

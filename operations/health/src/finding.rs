@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::flows::{Flow, Row};
 use crate::text::printable;
 use crate::wear::Life;
 
@@ -43,6 +44,13 @@ pub struct Report {
     /// Only from a node on flash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flash: Option<Life>,
+    /// The table of flows, if it was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flows: Option<Vec<Row>>,
+    /// Only in a report for another node, which decodes each flow alone: a later release may have
+    /// more kinds.
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
+    pub node_flows: Option<Vec<Flow>>,
 }
 
 impl Status {
@@ -69,6 +77,8 @@ impl From<Vec<Finding>> for Report {
             checks,
             status,
             flash: None,
+            flows: None,
+            node_flows: None,
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
 use storage::readers::{Reader, ReaderKind};
 
@@ -21,14 +20,8 @@ pub struct Forwarding {
     pub status_topics: Vec<StatusTopic>,
     /// Mirrors that are configured and have not loaded their state.
     pub not_started: Vec<String>,
-    /// One for each mirror; only on shard 0.
-    pub selections: Vec<Selection>,
     /// Only on shard 0.
     pub harmful_topics: Vec<HarmfulTopic>,
-    /// Only on shard 0.
-    pub missing_inputs: Vec<MissingInput>,
-    /// Downlinks, each with a pattern that has matched no topic of the centre; only on shard 0.
-    pub unmatched_downlinks: Vec<(String, String)>,
     /// Of the partitions that the shard leads.
     pub rejected: Vec<Rejected>,
     /// The transforms whose rejected records become dead letters, on whichever node.
@@ -54,19 +47,6 @@ pub struct StatusTopic {
     pub fault: Option<String>,
 }
 
-/// How the `topics` of a mirror fit the topics that exist.
-#[derive(Debug)]
-pub struct Selection {
-    /// Its name.
-    pub mirror: String,
-    /// It forwards at least one topic.
-    pub has_match: bool,
-    /// The patterns that match no topic.
-    pub unmatched: Vec<String>,
-    /// The topics that it could forward and does not.
-    pub left_out: Vec<String>,
-}
-
 /// A program's private topic that a mirror still forwards, although only a wildcard matches it.
 #[derive(Debug)]
 pub struct HarmfulTopic {
@@ -76,17 +56,6 @@ pub struct HarmfulTopic {
     pub topic: String,
     /// What is wrong with forwarding it, as the end of a sentence about it.
     pub harm: &'static str,
-}
-
-/// A transform whose input topic does not exist.
-#[derive(Debug)]
-pub struct MissingInput {
-    /// Its name.
-    pub transform: String,
-    /// That topic.
-    pub topic: String,
-    /// The topics that it could read.
-    pub others: Arc<[String]>,
 }
 
 /// A partition with dead letters that no command sends again.
@@ -267,19 +236,9 @@ fn late_readers(facts: &Facts) -> Vec<Finding> {
 }
 
 /// The same on every node.
-pub(crate) fn selections(facts: &Facts) -> impl Iterator<Item = Finding> {
-    // The centre's other topics are not known here, so a mistake looks like a topic to come.
-    let downlink = |(mirror, pattern): &(String, String)| {
-        let detail = format!("no topic of the centre has matched {pattern} of the downlink yet");
-        Finding::ok(&format!("topics {mirror}"), detail)
-    };
-    shards(facts).flat_map(move |shard| {
-        let mirrors = shard.selections.iter().filter_map(selection);
-        mirrors
-            .chain(shard.harmful_topics.iter().map(harmful_topic))
-            .chain(shard.missing_inputs.iter().map(missing_input))
-            .chain(shard.unmatched_downlinks.iter().map(downlink))
-    })
+pub(crate) fn harmful_topics(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let topics = shards(facts).flat_map(|shard| &shard.harmful_topics);
+    topics.map(harmful_topic)
 }
 
 fn harmful_topic(
@@ -295,91 +254,4 @@ fn harmful_topic(
          run `sluice mirror forget {mirror} --topic {topic}`"
     );
     Finding::warning(&format!("topics {mirror}"), detail).advise(advice)
-}
-
-/// As with a mirror that matches nothing, it is a warning once there is a topic that may be meant.
-fn missing_input(
-    MissingInput {
-        transform,
-        topic,
-        others,
-    }: &MissingInput,
-) -> Finding {
-    let name = format!("topics {transform}");
-    let Some(closest) = others
-        .iter()
-        .min_by_key(|one| strsim::osa_distance(topic, one))
-    else {
-        return Finding::ok(&name, format!("topic {topic} does not exist yet"));
-    };
-    let detail = format!(
-        "the input {topic} of transform {transform} does not exist; the closest name is {closest}"
-    );
-    Finding::warning(&name, detail).advise(format!(
-        "correct its input topic, or run `sluice topic create {topic}`"
-    ))
-}
-
-/// A pattern may be meant for a topic that comes later. So it is a warning only if the mirror
-/// forwards none of the topics, or leaves out one with almost that name.
-fn selection(selection: &Selection) -> Option<Finding> {
-    let Selection {
-        mirror,
-        unmatched,
-        left_out,
-        ..
-    } = selection;
-    unmatched.first()?;
-    let (name, patterns) = (format!("topics {mirror}"), unmatched.join(", "));
-    let is_meant = |topic: &&String| unmatched.iter().any(|one| is_mistyped(one, topic));
-    let any = left_out.first().filter(|_| !selection.has_match);
-    let Some(topic) = left_out.iter().find(is_meant).or(any) else {
-        let detail = format!("no topic matches {patterns} yet");
-        return (patterns != "*").then(|| Finding::ok(&name, detail));
-    };
-    let detail =
-        format!("no topic matches {patterns} of mirror {mirror}, and {topic} is not forwarded");
-    let advice = "correct `topics` and restart, or create the topic that is meant";
-    Some(Finding::warning(&name, detail).advise(advice))
-}
-
-/// Whether they differ only in case, punctuation and one letter. Numbers tell topics apart.
-fn is_mistyped(pattern: &str, topic: &str) -> bool {
-    let only = |text: &str, keep: fn(&char) -> bool| -> String {
-        text.to_lowercase().chars().filter(keep).collect()
-    };
-    let [wanted, found] = [pattern, topic].map(|one| only(one, char::is_ascii_alphanumeric));
-    let is_close = |found: &str| {
-        strsim::osa_distance(&wanted, found) <= usize::from(wanted.len() > 4)
-            && only(&wanted, char::is_ascii_digit) == only(found, char::is_ascii_digit)
-    };
-    let lengths = wanted.len().saturating_sub(1)..=wanted.len() + 1;
-    let mut prefixes = lengths.filter_map(|length| found.get(..length));
-    is_close(&found) || pattern.ends_with('*') && prefixes.any(is_close)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Selection, selection};
-
-    #[test]
-    fn a_pattern_without_a_topic_warns_if_it_looks_like_a_mistake() {
-        for (has_match, pattern, left_out, expected) in [
-            (false, "sensor-data", "readings", true),
-            (false, "sensor-data", "", false),
-            (true, "alarms", "debug", false),
-            (true, "alrams", "debug alarms", true),
-            (true, "Sensor-Data", "sensor_data", true),
-            (true, "sensr.*", "sensor.7", true),
-            (true, "line-2", "line-1", false),
-        ] {
-            let finding = selection(&Selection {
-                mirror: "hq".to_owned(),
-                has_match,
-                unmatched: vec![pattern.to_owned()],
-                left_out: left_out.split_whitespace().map(str::to_owned).collect(),
-            });
-            assert_eq!(finding.unwrap().needs_attention(), expected, "{pattern}");
-        }
-    }
 }

@@ -20,6 +20,7 @@ pub mod disk;
 mod examine;
 mod facts;
 mod finding;
+pub mod flows;
 pub mod forwarding;
 pub mod incidents;
 pub mod keys;

@@ -17,6 +17,16 @@ pub(crate) const REPEATED_REFUSALS_MIN: u64 = 3;
 /// Age of the oldest unmirrored record that is a warning, unless windows hold it back.
 pub(crate) const LAG_WARNING_SECONDS: u64 = 3600;
 
+/// Records in a row without a key's field, or without a member that has never occurred, that are a
+/// warning. Birth messages have no fields, but come in shorter runs.
+pub(crate) const FIELD_MISSES_MIN: u64 = 100;
+
+/// Records in a row without a member that has occurred before, that are a warning.
+pub(crate) const MEMBER_MISSES_MIN: u64 = 1000;
+
+/// Such a run must also be this many times as long as the longest earlier one.
+pub(crate) const MEMBER_GAP_FACTOR: u64 = 10;
+
 /// Seconds for which a quantity must have grown before that is extrapolated.
 pub(crate) const TREND_SECONDS_MIN: f64 = 120.0;
 

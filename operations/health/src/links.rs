@@ -119,7 +119,7 @@ pub(crate) struct Transform {
     input_topic: String,
     state: String,
     fault: Option<String>,
-    warnings: Vec<String>,
+    birth_warning: Option<String>,
 }
 
 pub(crate) fn bridge(bridge: &Bridge) -> Finding {
@@ -299,7 +299,7 @@ pub(crate) fn transform(status: &Transform) -> Vec<Finding> {
         ),
         (_, None) => None,
     };
-    let warnings = status.warnings.iter();
+    let warnings = status.birth_warning.iter();
     let warnings =
         warnings.map(|one| Finding::warning(&name, format!("{name}: {one}")).advise(&logs));
     state.into_iter().chain(warnings).collect()

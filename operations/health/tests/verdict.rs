@@ -2,6 +2,7 @@
 
 use health::certificates::Files;
 use health::disk::Volume;
+use health::flows::Flows;
 use health::links::{Mqtt, Transforms};
 use health::watch::Watch;
 use health::{Facts, Finding, Process, ShardFacts, SiteFacts, Status, examine};
@@ -25,6 +26,7 @@ fn verdict(change: Change) -> Status {
         disk: None,
         tier: Ok(Vec::new()),
         watch: Watch::new(|_| None),
+        flows: Flows::default(),
         site: None,
     };
     let mut site = SiteFacts {

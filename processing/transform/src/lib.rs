@@ -33,7 +33,7 @@ pub mod redaction;
 pub mod state;
 pub mod takeover;
 
-pub use builtin::{Births, Builtin, Occurrences, Redaction, Redactor};
+pub use builtin::{Births, Builtin, Occurrences, Presence, Redaction, Redactor};
 pub use definition::{Definition, Deployment, Place, StartOffset, check_name};
 pub use failure::{Failure, FailureKind, Unavailable};
 pub use log::{Log, LogLine};

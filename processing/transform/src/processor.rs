@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::builtin::{Births, Native, Occurrences};
+use crate::builtin::{Births, Native, Occurrences, Presence};
 use crate::definition::Definition;
 use crate::failure::{Failure, FailureKind, Unavailable};
 use crate::guest::{Context, Environment, Instance, Slice, Work};
@@ -146,6 +146,23 @@ impl Processor {
         match &mut self.code {
             Code::Module(_) => Occurrences::default(),
             Code::Builtin(native) => native.occurrences(),
+        }
+    }
+
+    /// The path of each member that a built-in reads, and how often records had it.
+    pub fn member_presence(&mut self) -> Vec<(String, Presence)> {
+        match &mut self.code {
+            Code::Module(_) => Vec::new(),
+            Code::Builtin(native) => native.member_presence(),
+        }
+    }
+
+    /// How often the built-in `filter` has found a number to compare.
+    #[must_use]
+    pub fn number_presence(&self) -> Option<Presence> {
+        match &self.code {
+            Code::Module(_) => None,
+            Code::Builtin(native) => native.number_presence(),
         }
     }
 

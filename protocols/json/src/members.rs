@@ -40,6 +40,10 @@ pub struct Members {
     /// Those that are also names at any depth.
     anywhere: Mask,
     seen: Mask,
+    /// Those that need not occur.
+    rare: Mask,
+    /// Those that have occurred since [`Members::take_presence`].
+    present: Mask,
     /// A name whose escapes are resolved.
     scratch: Vec<u8>,
 }
@@ -68,6 +72,8 @@ impl Members {
             paths,
             anywhere,
             seen,
+            rare: seen,
+            present: 0,
             scratch: Vec::new(),
         })
     }
@@ -79,9 +85,21 @@ impl Members {
         unseen.map(|(_, path)| path.as_str())
     }
 
+    /// The path of each member.
+    pub fn paths(&self) -> &[String] {
+        &self.paths
+    }
+
+    /// For each member, whether it has occurred since the last call. A rare one always counts.
+    pub fn take_presence(&mut self) -> impl Iterator<Item = bool> + use<> {
+        let present = std::mem::take(&mut self.present) | self.rare;
+        (0..self.paths.len()).map(move |index| present & (1 << index) != 0)
+    }
+
     /// Counts all as seen: the value is itself what was looked for.
     pub fn mark_all_seen(&mut self) {
         self.seen = Mask::MAX;
+        self.present = Mask::MAX;
     }
 
     /// Frees the memory that a long name has taken.
@@ -118,6 +136,7 @@ impl Members {
             }
         }
         self.seen |= found;
+        self.present |= found;
         let inner = Position {
             paths,
             matched_bytes: outer.matched_bytes + name.len() + 1,

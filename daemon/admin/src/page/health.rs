@@ -64,6 +64,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
     findings.retain(|one| shows_settings || one.needs_attention());
     let overview = Overview {
         findings,
+        flows: facts.flows.rows(),
         history: history().clone(),
         intake: Intake {
             has_losses: rates.iter().any(|(_, one)| one.has_losses),

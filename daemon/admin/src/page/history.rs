@@ -43,7 +43,7 @@ pub(crate) fn flash_life(admin: &Admin) -> Option<Life> {
 }
 
 /// The clock of the health checks.
-pub(super) fn uptime(admin: &Admin) -> Duration {
+pub(crate) fn uptime(admin: &Admin) -> Duration {
     process_info::uptime() * admin.process.config.timeout_divisor()
 }
 
@@ -74,6 +74,8 @@ pub(super) async fn sample(admin: Arc<Admin>) {
             if total(&samples, "sluice_shards_silent") == 0 {
                 record(started, &samples, disk_bytes);
                 lock(&WATCH).handle_sample(uptime(&admin), &readings(&samples), disk_bytes);
+                // The sample is how a flow learns when it last passed a record.
+                Box::pin(crate::flows::of_node(&admin)).await;
                 if let Some(flash) = &admin.process.flash {
                     let device_bytes = flash.written_bytes().unwrap_or(0);
                     let totals = writes(uptime(&admin), &samples, device_bytes);

@@ -42,7 +42,7 @@ use web::guard::{CONTENT_SECURITY_POLICY, Exposure, OPEN_LISTENER, Source};
 use web::pages::Context;
 use web::query::Query;
 
-pub(crate) use self::history::flash_life;
+pub(crate) use self::history::{flash_life, uptime};
 use self::limits::{PAGES_MAX, SEARCHES_MAX};
 use self::questions::Asker;
 pub(super) use self::questions::serve;

@@ -7,10 +7,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::extract::{Extension, State};
+use axum::http::Uri;
 use axum::response::Response;
 use config::Config;
 use futures_util::future::{OptionFuture, join, join_all, join3, join5};
 use health::disk::{Disk, Tier, Volume};
+use health::flows::{Flow, Flows};
 use health::links::Mirror;
 use health::logins::RefusedLogin;
 use health::{Facts, Known, OpenAdmin, Process, Report, ShardFacts, SiteFacts};
@@ -21,44 +23,55 @@ use node::verdict::Scope;
 use runtime::io::mount::{self, Mount};
 use runtime::lock::lock;
 use runtime::sys::memory::ResidentMemory;
-use security::access::Resource;
-use security::acl::Operation;
+use security::access::ReadableTopics;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tier_service::TierStatus;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use web::query::Query;
 
 use super::limits::{START_POLL_INTERVAL, START_TIME, START_WAIT};
 use super::questions::{Asker, NodeChecks};
 use super::{history, views, wall_clock_ms};
 use crate::access::Caller;
 use crate::mirrors::axum_json;
-use crate::{Admin, process_info};
+use crate::{Admin, flows, process_info};
 
 /// For the page: each mirror as in `GET /mirrors`, with its `month.bytes.max`.
 type Mirrors = Vec<(Value, Option<u64>)>;
 
-/// `GET /status`. The status is 200 whatever the verdict.
+/// `GET /status`, and with `?flows=true` also the table of flows. The status is 200 whatever the
+/// verdict.
 pub(crate) async fn status(
     State(admin): State<Arc<Admin>>,
     Extension(caller): Extension<Caller>,
+    uri: Uri,
 ) -> Response {
     let (mut facts, _) = gather_for(&admin, &caller).await;
     restrict(&mut facts, &caller);
-    axum_json(&json!(facts.report()))
+    let mut report = facts.report();
+    let query = Query::parse(uri.query().unwrap_or_default().as_bytes());
+    if query.text("flows") == "true" {
+        report.flows = Some(facts.flows.rows());
+    }
+    axum_json(&json!(report))
 }
 
 /// Removes the settings and the refused clients unless the caller may see them; returns whether it
 /// may see the settings.
 pub(super) fn restrict(facts: &mut Facts, caller: &Caller) -> bool {
-    let is_allowed = (caller.access()).allows(Operation::DescribeConfigs, Resource::CLUSTER);
+    let is_allowed = caller.may_see_settings();
     if !is_allowed {
         facts.process.settings.clear();
+        facts.flows.hides_names = true;
     }
     if !is_allowed || caller.is_anonymous_from_network() {
         facts.hide_clients();
     }
+    let readable = ReadableTopics::of(caller.access());
+    let mut topics = facts.flows.all.iter().filter_map(Flow::similar_mqtt_topic);
+    facts.flows.hides_mqtt_topics |= topics.any(|topic| !readable.contains(topic));
     is_allowed
 }
 
@@ -80,16 +93,40 @@ pub(crate) async fn serve_shards(admin: Arc<Admin>) {
 /// The facts of the site, with the number of quiet sensors among the caller's topics.
 pub(super) async fn gather_for(admin: &Arc<Admin>, caller: &Caller) -> (Facts, Mirrors) {
     let counting = Box::pin(crate::mqtt_topics::count_sensors(admin, caller));
-    let ((mut facts, mirrors), sensors) =
-        join(Box::pin(gather(admin, Scope::Site)), counting).await;
+    let ((mut facts, mirrors), sensors) = join(
+        Box::pin(gather_without_own_flows(admin, Scope::Site)),
+        counting,
+    )
+    .await;
     if let Some(site) = &mut facts.site {
         site.sensors = sensors;
     }
+    // The count has read the newest records, which the flows depend on too.
+    Box::pin(add_own_flows(admin, &mut facts)).await;
     (facts, mirrors)
 }
 
-/// Asks everyone at once. What does not come in time is unknown.
+/// The facts of this node or of the site.
 pub(super) async fn gather(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
+    let (mut facts, mirrors) = Box::pin(gather_without_own_flows(admin, scope)).await;
+    Box::pin(add_own_flows(admin, &mut facts)).await;
+    (facts, mirrors)
+}
+
+/// Completes the flows, of which the facts have those of the other nodes.
+async fn add_own_flows(admin: &Admin, facts: &mut Facts) {
+    let others = std::mem::take(&mut facts.flows.all);
+    if facts.silent_shards.is_empty() {
+        let own = flows::of_node(admin).await;
+        facts.flows.all = match facts.site {
+            Some(_) => flows::of_site(admin, own, others).await,
+            None => own,
+        };
+    }
+}
+
+/// Asks everyone at once. What does not come in time is unknown.
+async fn gather_without_own_flows(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
     let _late: Result<(), _> = timeout(START_WAIT, wait_for_services(admin)).await;
     let tier =
         (admin.control).ask_async(0, |shard| async move { tier_service::status(&shard).await });
@@ -101,7 +138,10 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
     );
     let ((shards, silent_shards), samples, (volume, start_refusal), tier, site) =
         join5(ask_shards(admin), admin.samples(), probes, tier, site).await;
-    let (site, mirrors) = site.unzip();
+    let (site, mirrors, flows) = match site {
+        Some((site, mirrors, flows)) => (Some(site), mirrors, flows),
+        None => (None, Mirrors::new(), Flows::default()),
+    };
     // Every replica keeps the unmirrored records, whichever node forwards them.
     let lags = site.iter().flat_map(|site| &site.mirrors).flatten();
     let own_lag = health::watch::lag_bytes(&history::readings(&samples));
@@ -122,9 +162,10 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
         volume,
         disk,
         tier: known(tier).map(|status| status.warnings()),
+        flows,
         site,
     };
-    (facts, mirrors.unwrap_or_default())
+    (facts, mirrors)
 }
 
 /// Mirrors load their state after the broker has become ready.
@@ -208,15 +249,15 @@ fn refused_logins() -> Vec<RefusedLogin> {
     logins.collect()
 }
 
-async fn gather_site(admin: &Admin) -> (SiteFacts, Mirrors) {
+async fn gather_site(admin: &Admin) -> (SiteFacts, Mirrors, Flows) {
     let transforms = admin.control.ask_async(0, |shard| async move {
         transform_service::status::list(&shard).await
     });
     let nodes = (admin.control).ask_async(0, |shard| ask_nodes(Asker::new(shard, Vec::new())));
     let (mqtt, transforms, nodes) = join3(crate::mqtt::report(admin), transforms, nodes).await;
     let responded = known(nodes.as_ref().map(|_| ()));
-    let (mirrors, nodes, silent_nodes) = nodes.unwrap_or_default();
-    let decoded = mirrors.iter().map(|(status, cap)| {
+    let nodes = nodes.unwrap_or_default();
+    let decoded = nodes.mirrors.iter().map(|(status, cap)| {
         let mut mirror: Mirror = decode(status)?;
         mirror.month_bytes_max = *cap;
         Ok(mirror)
@@ -226,24 +267,49 @@ async fn gather_site(admin: &Admin) -> (SiteFacts, Mirrors) {
         mirrors: responded.and_then(|()| decoded.collect()),
         sensors: None,
         transforms: known(transforms).and_then(|body| decode(&body)),
-        nodes,
-        silent_nodes,
+        nodes: nodes.reports,
+        silent_nodes: nodes.silent_nodes,
     };
-    (site, mirrors)
+    (site, nodes.mirrors, nodes.flows)
 }
 
-/// The mirrors of all nodes, the verdicts of the others, and those that gave none.
-async fn ask_nodes(asker: Rc<Asker>) -> (Mirrors, Vec<(i32, Report)>, Vec<i32>) {
+/// What the nodes have responded.
+#[derive(Default)]
+struct NodeResponses {
+    /// Of all nodes.
+    mirrors: Mirrors,
+    /// Of the other nodes.
+    reports: Vec<(i32, Report)>,
+    /// Of the other nodes, not summed yet.
+    flows: Flows,
+    silent_nodes: Vec<i32>,
+}
+
+async fn ask_nodes(asker: Rc<Asker>) -> NodeResponses {
     let mirrors = views::find_mirrors(Rc::clone(&asker));
-    let (mirrors, reports) = join(mirrors, asker.ask_others(NodeChecks)).await;
-    let mut nodes = Vec::new();
-    for (node, report) in reports {
-        match report.and_then(|text| serde_json::from_str(&text).ok()) {
-            Some(report) => nodes.push((node, report)),
-            None => asker.add_silent_node(node),
+    let (mirrors, texts) = join(mirrors, asker.ask_others(NodeChecks)).await;
+    let mut responses = NodeResponses {
+        mirrors,
+        ..NodeResponses::default()
+    };
+    for (node, text) in texts {
+        let body: Option<Value> = text.and_then(|text| serde_json::from_str(&text).ok());
+        let body = body.unwrap_or_default();
+        let Ok(report) = decode(&body) else {
+            asker.add_silent_node(node);
+            continue;
+        };
+        responses.reports.push((node, report));
+        match body.get("node_flows").and_then(Value::as_array) {
+            Some(flows) => {
+                let decoded = flows.iter().filter_map(|flow| decode::<Flow>(flow).ok());
+                responses.flows.all.extend(decoded);
+            }
+            None => responses.flows.uncounted_nodes.push(node),
         }
     }
-    (mirrors, nodes, asker.silent_nodes())
+    responses.silent_nodes = asker.silent_nodes();
+    responses
 }
 
 async fn measure_volume(config: &Config) -> Known<Volume> {

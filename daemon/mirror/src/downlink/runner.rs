@@ -98,6 +98,10 @@ impl DownlinkRunner {
         self.downlink.borrow().status()
     }
 
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Downlink) -> T) -> T {
+        read(&self.downlink.borrow())
+    }
+
     pub(crate) fn kept_bytes(&self) -> usize {
         self.downlink.borrow().kept_bytes()
     }

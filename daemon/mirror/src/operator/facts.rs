@@ -2,12 +2,8 @@
 
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
-use health::forwarding::{
-    DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, Selection, StatusTopic,
-};
+use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, StatusTopic};
 use health::keys::MisplacedKeys;
-use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
-use mirror::topic_names::matches;
 use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
 use node::partition::Partition;
 use node::shard::Shard;
@@ -47,7 +43,6 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
             facts.untimed.push((config.name.clone(), topic));
         }
         if shard.id() == 0 {
-            facts.selections.push(selection(shard, config));
             add_harmful_topics(shard, config, facts);
         }
         add_downlink(shard, config, facts);
@@ -66,16 +61,6 @@ fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
         return;
     };
     let catalog = shard.catalog();
-    for pattern in topics.patterns().iter().filter(|_| shard.id() == 0) {
-        let mut copied = catalog
-            .topics()
-            .filter_map(|one| topics.centre_of(&one.name));
-        if !copied.any(|name| matches(pattern, name)) {
-            facts
-                .unmatched_downlinks
-                .push((config.name.clone(), pattern.to_owned()));
-        }
-    }
     for partition in shard.state().partitions().all() {
         let source = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX);
         let is_copied =
@@ -108,31 +93,6 @@ fn add_harmful_topics(shard: &Shard, config: &MirrorConfig, facts: &mut Forwardi
                 harm,
             });
         }
-    }
-}
-
-fn selection(shard: &Shard, config: &MirrorConfig) -> Selection {
-    let catalog = shard.catalog();
-    let names = catalog.topics_by_name().into_iter().map(|one| &*one.name);
-    let (selected, mut left_out): (Vec<&str>, Vec<&str>) =
-        names.partition(|name| select(shard, config, name).priority().is_some());
-    let is_unmatched = |pattern: &&String| !selected.iter().any(|name| matches(pattern, name));
-    let unmatched = Vec::from_iter(config.topics.iter().filter(is_unmatched).cloned());
-    left_out.retain(|name| {
-        let is_own =
-            is_internal(name) || *name == SCHEMAS_TOPIC || name.ends_with(DEAD_LETTER_SUFFIX);
-        let is_of_centre = config
-            .brought
-            .iter()
-            .any(|one| one.centre_of(name).is_some());
-        let is_private = matches!(select(shard, config, name), TopicSelection::LeftOut(_));
-        !unmatched.is_empty() && !is_own && !is_of_centre && !is_private
-    });
-    Selection {
-        mirror: config.name.clone(),
-        has_match: selected.iter().any(|name| *name != AUDIT_TOPIC),
-        unmatched,
-        left_out: left_out.into_iter().map(str::to_owned).collect(),
     }
 }
 

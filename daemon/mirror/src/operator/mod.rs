@@ -3,6 +3,7 @@
 pub mod control;
 pub(crate) mod facts;
 pub(crate) mod fleet;
+pub(crate) mod flows;
 pub(crate) mod metrics;
 pub mod replay;
 pub mod report;

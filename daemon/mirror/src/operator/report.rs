@@ -239,17 +239,21 @@ fn describe_refusal(user: Option<&str>, step: Option<FailedStep>) -> Option<api:
     })
 }
 
-fn describe_denial(user: Option<&str>, right: Right, topic: &str) -> api::Denial {
-    let rights = match right {
+/// The rights that end a denial, as `sluice acl create` names them.
+pub(super) const fn rights_to_grant(right: Right) -> &'static str {
+    match right {
         // A user who may not even see the target lacks all that a mirror needs.
         Right::Describe => "write,read,create",
         Right::Create => "create",
         Right::Write | Right::IdempotentWrite => "write",
         Right::Read => "read",
-    };
+    }
+}
+
+fn describe_denial(user: Option<&str>, right: Right, topic: &str) -> api::Denial {
     api::Denial {
         user: user.map(str::to_owned),
-        rights: rights.to_owned(),
+        rights: rights_to_grant(right).to_owned(),
         cluster_rights: (right == Right::IdempotentWrite).then(|| "IdempotentWrite".to_owned()),
         topic: topic.to_owned(),
     }

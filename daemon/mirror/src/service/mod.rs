@@ -25,7 +25,7 @@ use crate::downlink::{Downlinks, commands, replies, tables};
 use crate::forward::runner::Runner;
 use crate::forward::{Forwarders, naming, selection};
 use crate::link::connection::Host;
-use crate::operator::{OperatorState, control, facts, metrics, replay, verify};
+use crate::operator::{OperatorState, control, facts, flows, metrics, replay, verify};
 
 /// The mirrors of a shard.
 #[derive(Default)]
@@ -96,6 +96,10 @@ impl Service for MirrorService {
         facts::report(shard, &mut facts.forwarding);
         tables::report(shard, &mut facts.tables);
         commands::report(shard, &mut facts.forwarding.commands);
+    }
+
+    fn report_flows(&self, shard: &Shard, reports: &mut Vec<health::flows::Flow>) {
+        flows::report(shard, reports);
     }
 
     fn report_metrics(&self, lags: &readers::Report, collector: &mut Collector) {

@@ -434,6 +434,7 @@ fn route(
         return Err(Obstacle::Wait);
     }
     if !connection.may_publish(shard, "PUBLISH", client_id, topic) {
+        crate::log::flows::count_denied(shard, topic);
         // With its new password, the client may send the message after all.
         let is_final = !connection.session.is_revoked(shard);
         return refuse(is_final, ReasonCode::NotAuthorized, "the ACLs deny it");

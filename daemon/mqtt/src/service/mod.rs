@@ -36,7 +36,7 @@ use crate::base::metrics::Gauges;
 use crate::base::{BaseState, now_ms, refusals};
 use crate::client::{ClientState, connection, deliver, timers, users, wills};
 use crate::intake::{IntakeState, batcher, exact};
-use crate::log::{LogState, leader_reads, rules};
+use crate::log::{LogState, flows, leader_reads, rules};
 use crate::routing::{BatcherCalls, RoutingState, live, router, shares};
 use crate::state::{StoredState, retained, sessions};
 
@@ -154,6 +154,10 @@ impl Service for MqttService {
         facts.mqtt_intake.untimed_command = router::untimed::example(shard);
         crate::state::desired::report_health(shard, &mut facts.tables);
         rules::report_health(shard, &mut facts.mqtt_intake);
+    }
+
+    fn report_flows(&self, shard: &Shard, reports: &mut Vec<health::flows::Flow>) {
+        flows::report(shard, reports);
     }
 
     /// Starts what runs for all connections.

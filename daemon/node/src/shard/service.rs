@@ -103,6 +103,9 @@ pub trait Service: 'static {
     /// Adds what the service knows on this shard to the facts of the health checks.
     fn report_health(&self, _shard: &Rc<Shard>, _facts: &mut health::ShardFacts) {}
 
+    /// Adds each of its configured flows, with what that has done on this shard.
+    fn report_flows(&self, _shard: &Shard, _flows: &mut Vec<health::flows::Flow>) {}
+
     /// Adds the metrics that depend on the lags of this shard's readers. Other metrics come from
     /// [`Shard::register_collector`].
     fn report_metrics(&self, _lags: &Report, _collector: &mut Collector) {}

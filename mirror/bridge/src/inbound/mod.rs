@@ -12,6 +12,7 @@
 //! Source            docs/internals/decisions/mqtt.md#the-bridge.
 
 mod setup;
+mod subscriptions;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use kafka_lite::random::Random;
 use mqtt_wire::message::Message;
 
 pub use self::setup::{Request, RequestKind, Setup};
+pub use self::subscriptions::{SubscriptionStatus, Subscriptions};
 use crate::limits::{
     BRIDGE_BATCH_BYTES_MAX, BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX,
     BRIDGE_PAUSE_MS_MIN, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS,

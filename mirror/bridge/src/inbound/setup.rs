@@ -226,6 +226,16 @@ impl Setup {
             .collect()
     }
 
+    /// Whether the broker has refused the subscription to a filter, and has not granted it since.
+    #[must_use]
+    pub fn is_refused(&self, filter: &str) -> bool {
+        self.items.iter().any(|item| {
+            matches!(item.kind, RequestKind::Subscribe | RequestKind::Renew)
+                && item.filter.filter == filter
+                && item.refusals.failures() > 0
+        })
+    }
+
     /// What the broker refuses.
     #[must_use]
     pub fn fault(&self) -> Option<String> {

@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod doctor;
 mod field_plot;
 pub mod fleet;
+mod flows;
 pub mod groups;
 pub mod losses;
 pub mod mirrors;

@@ -2,6 +2,7 @@
 
 use health::Finding;
 use health::disk::Disk;
+use health::flows::Row;
 use health::mqtt::Sensors;
 use health::text::size;
 use health::wear::{Life, life_text};
@@ -24,6 +25,8 @@ const SPANS: [f64; 8] = [
 pub struct Overview {
     /// The checks of `sluice status`.
     pub findings: Vec<Finding>,
+    /// The table of `sluice status --flows`.
+    pub flows: Vec<Row>,
     /// Of this node.
     pub history: History,
     /// The part of each node, this one included, in the plots of records, lag and link.
@@ -79,6 +82,7 @@ pub fn render(context: &Context, overview: &Overview) -> String {
             @if is_day {
                 p.note { "Each point has the highest lag and the worst link state of five minutes." }
             }
+            (super::flows::section(&overview.flows))
             div.heading {
                 h2 #checks { "Checks" }
                 span.note { "up " (duration(overview.uptime_seconds as f64)) }

@@ -6,7 +6,7 @@ use json_fields::members::Members;
 use json_fields::reader::{Parsed, Reader, number_of, text_of, trimmed};
 
 use super::variables::{Policy, Variables};
-use super::{Decision, Refusal};
+use super::{Decision, Presence, Refusal};
 
 const EXAMPLE: &str = "'temperature > 80'";
 
@@ -79,8 +79,8 @@ pub(super) struct Filter {
     operand: Operand,
     missing: Policy,
     not_json: Policy,
-    /// Whether any value was comparable or has passed; `None` before the first that is not `null`.
-    pub(super) is_comparable: Option<bool>,
+    /// Whether each value was comparable with a number or has passed; `null` does not count.
+    pub(super) numbers: Presence,
 }
 
 impl Filter {
@@ -90,7 +90,7 @@ impl Filter {
             member,
             test,
             operand,
-            is_comparable: None,
+            numbers: Presence::default(),
             missing: variables.optional("MISSING", "drop", Policy::parse)?,
             not_json: variables.optional("NOT_JSON", "reject", Policy::parse)?,
         })
@@ -103,7 +103,7 @@ impl Filter {
             let order = self.operand.order_of(text_of(found, scratch));
             holds |= (self.test)(order);
             if found != b"null" && matches!(self.operand, Operand::Number(..)) {
-                self.is_comparable = self.is_comparable.max(Some(holds || order.is_some()));
+                self.numbers.count(holds || order.is_some());
             }
         };
         let mut compare = |found: &[u8]| {

@@ -7,6 +7,7 @@
 mod filter;
 mod key_table;
 mod occurrences;
+mod presence;
 mod redact;
 mod redactor;
 mod sparkplug;
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use self::filter::Filter;
 use self::key_table::KeyTable;
 pub use self::occurrences::Occurrences;
+pub use self::presence::Presence;
 use self::redact::Rewrite;
 pub use self::redactor::{Redaction, Redactor};
 pub use self::sparkplug::Births;
@@ -255,6 +257,8 @@ pub(crate) struct Native {
     pub(crate) builtin: Builtin,
     rule: Rule,
     records_count: u64,
+    /// One for each member of the rule.
+    members: Vec<Presence>,
     has_reported_members: bool,
     has_reported_overflow: bool,
 }
@@ -269,9 +273,12 @@ impl Native {
         let rule = Rule::new(builtin, definition, pool);
         let name = builtin.name();
         let invalid = |reason: String| format!("built-in {name}: {}", one_line(reason.as_bytes()));
+        let mut rule = rule.map_err(invalid)?;
+        let member_count = rule.members().map_or(0, |members| members.paths().len());
         Ok(Self {
             builtin,
-            rule: rule.map_err(invalid)?,
+            rule,
+            members: vec![Presence::default(); member_count],
             records_count: 0,
             has_reported_members: false,
             has_reported_overflow: false,
@@ -289,7 +296,7 @@ impl Native {
                 return Slice::Waiting;
             }
             self.records_count += 1;
-            match work.apply(|record, buffer| self.rule.decide(partition, record, buffer)) {
+            match work.apply(|record, buffer| self.decide(partition, record, buffer)) {
                 Ok(record_bytes) => cost_bytes += record_bytes + BUILTIN_RECORD_COST_BYTES,
                 Err(refusal) => {
                     let failure = Failure::new(FailureKind::Interface, refusal.to_string());
@@ -298,6 +305,30 @@ impl Native {
             }
         }
         Slice::Running
+    }
+
+    fn decide(&mut self, partition: i32, record: &Record<'_>, buffer: &mut Vec<u8>) -> Decision {
+        let decision = self.rule.decide(partition, record, buffer);
+        let has_value = record.value.is_some_and(|value| !value.is_empty());
+        if has_value && let Some(members) = self.rule.members() {
+            for (presence, is_present) in self.members.iter_mut().zip(members.take_presence()) {
+                presence.count(is_present);
+            }
+        }
+        decision
+    }
+
+    pub(crate) fn member_presence(&mut self) -> Vec<(String, Presence)> {
+        let paths = self.rule.members().map(|members| members.paths().to_vec());
+        let counts = self.members.iter().copied();
+        paths.into_iter().flatten().zip(counts).collect()
+    }
+
+    pub(crate) fn number_presence(&self) -> Option<Presence> {
+        let Rule::Filter(filter) = &self.rule else {
+            return None;
+        };
+        Some(filter.numbers)
     }
 
     /// Forgets the records that it has passed.
@@ -325,11 +356,7 @@ impl Native {
         let unseen = |members: &mut Members| members.unseen().map(str::to_owned).collect();
         Occurrences {
             records_count: self.records_count,
-            is_comparable: if let Rule::Filter(one) = &self.rule {
-                one.is_comparable
-            } else {
-                None
-            },
+            is_comparable: self.number_presence().and_then(Presence::has_occurred),
             unresolved_count: self.births().map_or(0, |births| births.unresolved_count()),
             unseen: self.rule.members().map_or_else(Vec::new, unseen),
         }

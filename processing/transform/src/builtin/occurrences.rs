@@ -64,7 +64,9 @@ impl Occurrences {
             .collect()
     }
 
-    fn unresolved(&self) -> Option<String> {
+    /// The warning about Sparkplug sources without a birth message.
+    #[must_use]
+    pub fn unresolved(&self) -> Option<String> {
         let count = Some(self.unresolved_count).filter(|count| *count > 0)?;
         Some(format!(
             "Sparkplug nodes or devices whose aliases have no name, for lack of a birth message in \

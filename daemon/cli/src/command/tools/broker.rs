@@ -6,6 +6,7 @@ use admin_api::mirror_status::Mirrors;
 use admin_api::process::Setting;
 use config::HostPort;
 use health::bottleneck::Bottleneck;
+use health::flows::Row;
 use health::node::accepting;
 use health::{Finding, Report, Status};
 use serde::Deserialize;
@@ -89,6 +90,14 @@ impl Snapshot {
                 (None, _) => vec![readiness, Finding::unknown("the broker", &reason)],
             }
         })
+    }
+
+    /// The table of flows, which sets [`Self::verdict`] to the one of the same moment.
+    pub(super) fn flows(&self) -> Result<Vec<Row>, String> {
+        let report: Report = self.get_json("/status?flows=true")?;
+        self.verdict.get_or_init(|| report.checks);
+        let reason = "it runs a release without them; restart it to upgrade";
+        report.flows.ok_or_else(|| reason.to_owned())
     }
 
     /// The check with this name, if it has failed.

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use config::value::printable;
+use health::flows::{Row, table_text};
 use health::text::duration;
 use health::{Finding, Report, Status};
 use kafka_lite::order::StableSort;
@@ -21,6 +22,7 @@ Exits with 0 if all is well, and with 1 otherwise.
 
 Examples:
   sluice status
+  sluice status --flows
   sluice status --admin gateway-7:9644 --output json";
 
 /// Arguments of `sluice status`.
@@ -29,6 +31,9 @@ Examples:
 pub struct StatusArguments {
     #[command(flatten)]
     target: Target,
+    /// Show what each rule, transform, mirrored topic and bridge filter has done
+    #[arg(long)]
+    flows: bool,
     /// How to print
     #[arg(long, value_enum, default_value_t = Format::Text)]
     output: Format,
@@ -37,10 +42,27 @@ pub struct StatusArguments {
 impl StatusArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let broker = Snapshot::take(&self.target);
-        let checks = verdict(broker.as_ref());
-        let output = match self.output {
-            Format::Text => screen(&heading(broker.as_ref().ok(), &checks), &checks),
-            Format::Json => format!("{}\n", to_json(broker.as_ref().ok(), &checks)),
+        let flows = broker
+            .as_ref()
+            .ok()
+            .filter(|_| self.flows)
+            .map(Snapshot::flows);
+        let mut checks = verdict(broker.as_ref());
+        if let Some(Err(reason)) = &flows {
+            checks.push(Finding::unknown("the flows", reason));
+        }
+        let flows = flows.and_then(Result::ok);
+        let heading = heading(broker.as_ref().ok(), &checks);
+        let output = match (self.output, flows) {
+            (Format::Text, None) => screen(&heading, &checks),
+            (Format::Text, Some(rows)) => flows_screen(&heading, &rows, &checks),
+            (Format::Json, flows) => {
+                let mut report = to_json(broker.as_ref().ok(), &checks);
+                if let Some((fields, rows)) = report.as_object_mut().zip(flows) {
+                    fields.insert("flows".to_owned(), json!(rows));
+                }
+                format!("{report}\n")
+            }
         };
         let result = match Status::of_all(&checks) {
             Status::Ok | Status::Skipped => Ok(()),
@@ -111,6 +133,17 @@ fn screen(heading: &str, checks: &[Finding]) -> String {
         lines.extend(wrap(&check::label(check, name_width), &check::text(check)));
     }
     format!("{heading}\n\n{}\n", lines.join("\n"))
+}
+
+/// The table, and below it the findings that need attention, with their advice.
+fn flows_screen(heading: &str, rows: &[Row], checks: &[Finding]) -> String {
+    let top = format!("{heading}\n\n{}", table_text(rows));
+    let mut problems = checks.to_vec();
+    problems.retain(Finding::needs_attention);
+    match problems.is_empty() {
+        true => top,
+        false => screen(top.trim_end(), &problems),
+    }
 }
 
 /// Breaks `text` at spaces into lines that are indented to the end of `label`.

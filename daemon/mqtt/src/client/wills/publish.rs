@@ -162,7 +162,9 @@ impl Publication for RoutedWill<'_> {
         let client_id = Arc::clone(self.client_id);
         let place = self.place;
         let qos = self.will.message.qos;
-        let target = self.target.clone();
+        let mut target = self.target.clone();
+        // A power cut causes a long run of wills without fields.
+        target.has_key_fields = None;
         let retained = self.retained.take();
         let completed = async move {
             let offset = match result.await {

@@ -18,7 +18,7 @@ use storage::disk::Clock as _;
 
 use super::state;
 use crate::base::refusals;
-use crate::log::rules;
+use crate::log::{flows, rules};
 
 /// Bytes of one read; a larger batch comes whole.
 pub(super) const READ_BYTES: usize = 64 << 10;
@@ -108,13 +108,19 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
     let window = state.tables.borrow_mut().poll_read(name)?;
     let _memory = shard.budgets().reserve_first_batch(0, 1).await;
     let offsets = window.clone();
-    let pieces = shard
+    let (pieces, own_offset) = shard
         .call_async(owner, move |there| read(there, name, offsets))
         .await?;
     let (catalog, history) = (shard.catalog(), rules::history(shard));
-    let decoder = rules::decoder(&history, &catalog.topic_by_id(&name.topic_id)?.name, name);
+    let kafka_topic = &catalog.topic_by_id(&name.topic_id)?.name;
+    let decoder = rules::decoder(&history, kafka_topic, name);
+    let mut publications = Vec::new();
     let (mut tables, now_ms) = (state.tables.borrow_mut(), shard.wall_clock_ms());
     let end = visit_records(shard, &pieces, &mut |batch, record| {
+        // Earlier records belong to another process or node.
+        if window.contains(&record.offset) && record.offset >= own_offset {
+            publications.extend(decoder.publication(batch, record));
+        }
         if window.contains(&record.offset)
             && let Some(topic) = decoder.topic(batch, record)
         {
@@ -127,6 +133,7 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
             }
         }
     });
+    flows::count_publications(shard, kafka_topic, &publications);
     // Compaction may have left nothing.
     let end = end
         .filter(|end| window.contains(&(end - 1)))
@@ -135,8 +142,14 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
     Some(())
 }
 
+/// The batches, and the first offset of the present leadership.
+///
 /// `None` if the offsets cannot be read now. The scrub repairs damage, or records it as lost.
-async fn read(shard: Rc<Shard>, name: PartitionName, offsets: Range<i64>) -> Option<Vec<Bytes>> {
+async fn read(
+    shard: Rc<Shard>,
+    name: PartitionName,
+    offsets: Range<i64>,
+) -> Option<(Vec<Bytes>, i64)> {
     let partition = shard
         .state()
         .partitions()
@@ -148,7 +161,12 @@ async fn read(shard: Rc<Shard>, name: PartitionName, offsets: Range<i64>) -> Opt
     if !is_readable {
         return None;
     }
-    partition.try_read_stable(offsets, READ_BYTES).await.ok()?
+    let own_offset = partition.own_offset();
+    let pieces = partition
+        .try_read_stable(offsets, READ_BYTES)
+        .await
+        .ok()??;
+    Some((pieces, own_offset))
 }
 
 /// Visits the records of the intact batches. Returns the offset after the last batch.

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use health::flows::Tally;
 use mqtt::framing::{FrameStatus, poll_frame};
 use mqtt::mapping::{Mapping, Rule, Target};
 use mqtt::message::Qos;
@@ -38,8 +39,30 @@ pub struct MqttMetrics {
     missing_fields: Cell<u64>,
     refused: Cell<u64>,
     logins_refused: Cell<u64>,
-    /// Messages per rule; the last one is the catch-all.
-    rules: RefCell<Vec<(String, u64)>>,
+    /// With the text of each rule; the last one is the catch-all.
+    rules: RefCell<Vec<(String, RuleCounts)>>,
+}
+
+/// What one rule has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RuleCounts {
+    pub(crate) messages: u64,
+    pub(crate) key_fields: Tally,
+    /// Messages that lacked a field which was not expected of them.
+    pub(crate) optional_misses: u64,
+    /// Messages that the ACLs denied.
+    pub(crate) denied: u64,
+}
+
+impl RuleCounts {
+    fn count_fields(&mut self, target: &Target) {
+        if let Some(has_fields) = target.has_key_fields {
+            self.key_fields.count(has_fields);
+        }
+        if target.lacks_field && target.has_key_fields != Some(false) {
+            self.optional_misses += 1;
+        }
+    }
 }
 
 /// What was counted since the start.
@@ -88,7 +111,7 @@ impl MqttMetrics {
         let texts = mapping.rules().iter().map(Rule::text).chain(["catch-all"]);
         let counter = |text: &str| match known.iter().position(|(rule, _)| rule == text) {
             Some(index) => known.remove(index),
-            None => (text.to_owned(), 0),
+            None => (text.to_owned(), RuleCounts::default()),
         };
         self.rules.replace(texts.map(counter).collect());
     }
@@ -106,17 +129,38 @@ impl MqttMetrics {
     /// A message of this quality goes where this rule says.
     #[inline]
     pub fn count_publish(&self, qos: Qos, target: &Target) {
-        if target.lacks_field {
-            add(&self.missing_fields);
-        }
         if let Some(counter) = self.publishes.get(usize::from(qos.level())) {
             add(counter);
         }
+        self.update_rule(target, |counts| {
+            counts.messages += 1;
+            if target.reads_payload {
+                counts.count_fields(target);
+                if target.lacks_field {
+                    add(&self.missing_fields);
+                }
+            }
+        });
+    }
+
+    /// The ACLs have denied a message that would have had this target.
+    pub(crate) fn count_denied(&self, target: &Target) {
+        self.update_rule(target, |counts| counts.denied += 1);
+    }
+
+    #[inline]
+    fn update_rule(&self, target: &Target, change: impl FnOnce(&mut RuleCounts)) {
         let mut rules = self.rules.borrow_mut();
         let catch_all = rules.len().saturating_sub(1);
-        if let Some((_, count)) = rules.get_mut(target.rule.unwrap_or(catch_all)) {
-            *count += 1;
+        if let Some((_, counts)) = rules.get_mut(target.rule.unwrap_or(catch_all)) {
+            change(counts);
         }
+    }
+
+    /// The counts of the rule at this place. The catch-all follows the last.
+    pub(crate) fn of_rule(&self, place: usize) -> RuleCounts {
+        let counts = self.rules.borrow().get(place).map(|(_, counts)| *counts);
+        counts.unwrap_or_default()
     }
 
     /// A message was sent to a subscriber.
@@ -189,7 +233,8 @@ impl MqttMetrics {
 
     /// Messages per rule; the last one is the catch-all.
     pub fn rule_counts(&self) -> Vec<(String, u64)> {
-        self.rules.borrow().clone()
+        let messages = |(rule, counts): &(String, RuleCounts)| (rule.clone(), counts.messages);
+        self.rules.borrow().iter().map(messages).collect()
     }
 
     /// Reports the counters and the gauges as metrics.
@@ -216,8 +261,8 @@ impl MqttMetrics {
         collector.number(&NOT_STORED, &[], self.not_stored.get());
         collector.number(&REFUSED, &[], self.refused.get());
         collector.number(&LOGINS_REFUSED, &[], self.logins_refused.get());
-        for (rule, count) in self.rules.borrow().iter() {
-            collector.number(&RULES, &[("rule", rule.as_str())], *count);
+        for (rule, counts) in self.rules.borrow().iter() {
+            collector.number(&RULES, &[("rule", rule.as_str())], counts.messages);
         }
     }
 }

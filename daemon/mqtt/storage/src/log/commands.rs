@@ -54,6 +54,7 @@ pub fn admit(
     if expiry.is_err() {
         BaseState::of(shard).metrics.count_expired();
         report_expired(shard, stored);
+        super::flows::count_expired(shard, position.0);
     } else if withhold_restored(shard, position, stored) {
         return Err(Expired);
     }

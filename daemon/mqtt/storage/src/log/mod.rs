@@ -3,6 +3,7 @@
 pub mod appender;
 pub mod commands;
 pub mod fetch;
+pub mod flows;
 pub mod forward;
 pub mod leader_reads;
 pub mod messages;
@@ -31,6 +32,7 @@ pub struct LogState {
     pub reads: messages::SharedReads,
     report_gone: ReportGone,
     withheld: commands::Withheld,
+    publish_counts: flows::PublishCounts,
     watches: leader_reads::Watches,
     offsets: offsets::RecentOffsets,
 }
@@ -44,6 +46,7 @@ impl LogState {
             reads: messages::SharedReads::default(),
             report_gone,
             withheld: commands::Withheld::default(),
+            publish_counts: flows::PublishCounts::default(),
             watches: leader_reads::Watches::default(),
             offsets: offsets::RecentOffsets::default(),
         }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub use self::change::TopicEnds;
 use self::order::Cut;
 pub use self::order::Order;
-pub use self::reading::{Decoder, UnnamedRecord, is_dead_letter};
+pub use self::reading::{Decoder, Publication, UnnamedRecord, is_dead_letter};
 pub use self::stored::SPACE;
 use crate::mapping::{CATCH_ALL_TOPIC, Mapping, Outgoing, OutgoingRule, TopicSource};
 use crate::partition::PartitionName;

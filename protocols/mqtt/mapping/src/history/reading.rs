@@ -39,6 +39,15 @@ pub struct Decoder<'a> {
 #[error("its key gives no valid MQTT topic name")]
 pub struct UnnamedRecord;
 
+/// What a publish rule makes of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Publication {
+    /// A message with the intended MQTT topic.
+    Named,
+    /// The rule needs a key, and the record has none that names a topic.
+    Unnamed,
+}
+
 /// Whether a mirror, a bridge or a transform has put this record aside.
 #[must_use]
 pub fn is_dead_letter(topic: &str, record: &Record<'_>) -> bool {
@@ -151,6 +160,20 @@ impl Decoder<'_> {
             }
         };
         Ok(stored.filter(|stored| stored.provenance != Provenance::Repeated))
+    }
+
+    /// `None` unless the present publish rule applies to the record.
+    #[must_use]
+    pub fn publication(&self, batch: &BatchHeader, record: &Record<'_>) -> Option<Publication> {
+        let rule = self.present_rule?;
+        match self.message(batch, record) {
+            Ok(Some(stored)) if self.is_of_local_client(&stored) => None,
+            Ok(None) => None,
+            Ok(Some(stored)) if !rule.is_keyless_name(self.topic, &stored.message.topic) => {
+                Some(Publication::Named)
+            }
+            Ok(Some(_)) | Err(UnnamedRecord) => Some(Publication::Unnamed),
+        }
     }
 
     fn desired_value(

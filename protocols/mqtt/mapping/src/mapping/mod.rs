@@ -57,6 +57,9 @@ pub struct Target {
     pub reads_payload: bool,
     /// The payload lacks a field, so the key is the default one or a header is left out.
     pub lacks_field: bool,
+    /// Whether the payload has the fields of the key. `None` if the key has none, or if the message
+    /// is not expected to have any.
+    pub has_key_fields: Option<bool>,
 }
 
 /// Names and values, in one buffer that the next message can reuse.
@@ -101,9 +104,11 @@ impl Target {
             headers,
             reads_payload,
             lacks_field,
+            has_key_fields,
         } = other;
         self.reads_payload = *reads_payload;
         self.lacks_field = *lacks_field;
+        self.has_key_fields = *has_key_fields;
         self.rule = *rule;
         self.topic.clone_from(topic);
         self.key.clone_from(key);
@@ -180,6 +185,7 @@ impl Mapping {
     pub fn fill(&self, target: &mut Target, topic: &str, publisher: Publisher<'_>, payload: &[u8]) {
         target.reads_payload = false;
         target.lacks_field = false;
+        target.has_key_fields = None;
         target.topic.clear();
         target.key.clear();
         target.partition_key.clear();

@@ -173,9 +173,7 @@ impl Outgoing {
 
 impl From<OutgoingRule> for String {
     fn from(rule: OutgoingRule) -> Self {
-        let (star, qos) = (if rule.is_prefix { "*" } else { "" }, rule.qos.level());
-        let template = rule.fill("{topic}", "{key}");
-        format!("{}{star} -> {template} qos={qos}", rule.kafka_topic)
+        format!("{} qos={}", rule.route(), rule.qos.level())
     }
 }
 
@@ -196,6 +194,24 @@ impl OutgoingRule {
     #[must_use]
     pub fn kafka_topic(&self) -> &str {
         &self.kafka_topic
+    }
+
+    /// Its Kafka topic, which may end with `*`.
+    #[must_use]
+    pub fn pattern(&self) -> String {
+        let star = if self.is_prefix { "*" } else { "" };
+        format!("{}{star}", self.kafka_topic)
+    }
+
+    /// `KAFKA-TOPIC -> MQTT-TOPIC`, without the options.
+    #[must_use]
+    pub fn route(&self) -> String {
+        format!("{} -> {}", self.pattern(), self.fill("{topic}", "{key}"))
+    }
+
+    /// Whether it has a `{key}`, and gives this MQTT topic to a record without one.
+    pub(crate) fn is_keyless_name(&self, kafka_topic: &str, mqtt_topic: &str) -> bool {
+        self.parts.contains(&Part::Key) && self.fill(kafka_topic, "") == mqtt_topic
     }
 
     /// Whether it matches every Kafka topic that `other` does.

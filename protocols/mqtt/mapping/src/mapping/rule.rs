@@ -126,6 +126,10 @@ impl Rule {
             topic.clone_into(&mut target.key);
             target.lacks_field = true;
         }
+        // An empty message deletes a retained one.
+        if target.reads_payload && !payload.is_empty() && self.key_paths().next().is_some() {
+            target.has_key_fields = Some(!target.lacks_field);
+        }
         for (name, template) in &self.headers {
             let write_value = |text: &mut String| template.write(&filling, payload, text);
             target.lacks_field |= !target.headers.push(name, write_value);
@@ -137,6 +141,11 @@ impl Rule {
     pub fn payload_paths(&self) -> impl Iterator<Item = &str> {
         let headers = self.headers.iter().map(|(_, template)| template);
         headers.chain([&self.key]).flat_map(Template::payload_paths)
+    }
+
+    /// Those of the key.
+    pub fn key_paths(&self) -> impl Iterator<Item = &str> {
+        self.key.payload_paths()
     }
 
     /// Whether it has such a path.
@@ -208,6 +217,20 @@ impl Rule {
     #[must_use]
     pub fn filter(&self) -> &str {
         &self.filter
+    }
+
+    /// Its Kafka topic, unless that depends on the message.
+    #[must_use]
+    pub fn fixed_topic(&self) -> Option<String> {
+        self.topic.is_fixed().then(|| self.topic.fixed_text())
+    }
+
+    /// `FILTER -> TOPIC`, without the options.
+    #[must_use]
+    pub fn route(&self) -> String {
+        let rest = self.text.split_once("->").map_or("", |(_, rest)| rest);
+        let topic = rest.split_whitespace().next().unwrap_or_default();
+        format!("{} -> {topic}", self.filter)
     }
 
     /// The rule as it was written.

@@ -1,0 +1,326 @@
+//! Whether the configured work happens.
+//!
+//! A *flow* is one line of the configuration that moves records. Each service reports its flows as
+//! [`Flow`]s, on every shard and also before they have done anything. Then:
+//!
+//! 1. [`sum`] adds the reports of the shards, and of the nodes.
+//! 2. A [`Tracker`] adds what needs the past, so that counting a record reads no clock.
+//! 3. [`find_absent_sources`] compares the names in the configuration with those that exist.
+//! 4. [`judge()`] decides whether a flow has a problem. An idle flow has none.
+//!
+//! Nodes exchange [`Flow`]s as JSON, so a field that is added needs a default.
+
+mod judge;
+mod sources;
+mod spelling;
+mod table;
+mod tracker;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::judge::examine;
+pub use self::judge::{Problem, judge};
+pub use self::sources::{Name, Names, find_absent_sources, needs_mqtt_topics};
+pub use self::table::{Row, table_text};
+pub use self::tracker::Tracker;
+use crate::centre_refusals::Denial;
+
+/// Declares [`Kind`] with its list, so that a new kind cannot be missing from the list.
+macro_rules! kinds {
+    ($($(#[$documentation:meta])* $kind:ident => $word:literal,)*) => {
+        /// What a flow is, in the order of the table.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        pub enum Kind {
+            $($(#[$documentation])* $kind,)*
+        }
+
+        impl Kind {
+            /// Every kind.
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
+            /// Its name in the table and in the metrics.
+            pub const fn word(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $word,)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// A line of `mqtt.rules`, or the catch-all.
+    Rule => "rule",
+    /// A transform.
+    Transform => "transform",
+    /// A topic or pattern of a mirror.
+    Mirror => "mirror",
+    /// The status record of a mirror.
+    Status => "status",
+    /// A topic or pattern of a downlink.
+    Downlink => "downlink",
+    /// A line of `mqtt.publish.rules`.
+    Publish => "publish",
+    /// A filter whose messages a bridge forwards.
+    BridgeForward => "bridge",
+    /// A filter to which a bridge subscribes.
+    BridgeSubscription => "bridge",
+}
+
+/// One flow, as far as a shard, a node or the site knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flow {
+    /// What it is.
+    pub kind: Kind,
+    /// The name of its mirror, bridge or transform; empty for a rule.
+    pub owner: String,
+    /// How the table shows it. With the kind, it identifies the flow.
+    pub name: String,
+    /// The topic, pattern or MQTT filter that it reads.
+    pub source: String,
+    /// The local topics that it is configured to write to.
+    pub targets: Vec<String>,
+    /// Records that have passed.
+    pub passed: u64,
+    /// The time since the last of them, from the [`Tracker`].
+    pub passed_age_seconds: Option<u64>,
+    /// Records that wait; `None` if it has no queue.
+    pub waiting: Option<u64>,
+    /// One entry for each cause and field.
+    pub misses: Vec<Misses>,
+    /// What the other side has refused, and has not accepted since.
+    pub refusal: Option<Refusal>,
+    /// Why its records wait, if the check of a link or a transform judges that.
+    pub delay: Option<String>,
+    /// Nothing has the name of its source.
+    pub absence: Option<Absence>,
+}
+
+/// Why a record did not pass as configured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// The payload lacks the field that the record's key comes from.
+    KeyField,
+    /// It lacks a field that is not expected of it: that of a header, or any in a will.
+    OptionalField,
+    /// The value lacks a member that a built-in transform reads.
+    Member,
+    /// A filter compares with a number, and the value is none.
+    Number,
+    /// A command has no key from which its MQTT topic could be made.
+    CommandKey,
+    /// A command has expired.
+    Expired,
+    /// The ACLs of this broker deny the message.
+    Denied,
+    /// It was rejected, and is a dead letter where those are kept.
+    Rejected,
+    /// It was deleted before it could pass.
+    Lost,
+}
+
+/// The records that a flow has missed for one cause.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Misses {
+    /// The cause.
+    pub cause: Cause,
+    /// The path of the field or member, if the cause has one.
+    pub field: String,
+    /// Their numbers.
+    pub tally: Tally,
+    /// The time since the last of them, from the [`Tracker`].
+    pub age_seconds: Option<u64>,
+}
+
+/// Counts the records that have something, and those that lack it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tally {
+    /// Records that had it.
+    pub hits: u64,
+    /// Records that lacked it.
+    pub misses: u64,
+    /// Misses since the last hit. In a sum it is a lower bound.
+    pub run: u64,
+    /// The longest run that a hit has ended.
+    pub longest_gap: u64,
+}
+
+/// What the other side refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    /// A clause in lower case.
+    pub cause: String,
+    /// What to do.
+    pub advice: String,
+}
+
+/// What is known of a source that does not exist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Absence {
+    /// Nothing suggests a mistake, so it may come later.
+    Awaited,
+    /// This name is almost the same, and nothing takes its records.
+    Similar(String),
+    /// Its mirror forwards nothing at all, although this topic exists.
+    Unrelated(String),
+}
+
+/// The flows of a node or a site.
+#[derive(Debug, Default)]
+pub struct Flows {
+    /// In the order of the table.
+    pub all: Vec<Flow>,
+    /// Nodes of an older release, which report no flows.
+    pub uncounted_nodes: Vec<i32>,
+    /// The reader may not see the settings, and so not the names of flows.
+    pub hides_names: bool,
+    /// The reader may not see the MQTT topics that clients have used.
+    pub hides_mqtt_topics: bool,
+}
+
+impl Tally {
+    /// Counts a record.
+    #[inline]
+    pub fn count(&mut self, is_hit: bool) {
+        if is_hit {
+            self.hits += 1;
+            self.longest_gap = self.longest_gap.max(self.run);
+            self.run = 0;
+        } else {
+            self.misses += 1;
+            self.run += 1;
+        }
+    }
+
+    /// Adds the records of another shard or node. Which of the two had the last hit is unknown.
+    fn add(&mut self, other: Self) {
+        self.run = match (self.hits > 0, other.hits > 0) {
+            (true, true) => self.run.min(other.run),
+            (true, false) => self.run,
+            (false, true) => other.run,
+            (false, false) => self.run.saturating_add(other.run),
+        };
+        self.hits = self.hits.saturating_add(other.hits);
+        self.misses = self.misses.saturating_add(other.misses);
+        self.longest_gap = self.longest_gap.max(other.longest_gap);
+    }
+}
+
+impl Refusal {
+    /// The centre denies the mirror's `user` these rights, as `sluice acl create` names them.
+    pub fn of_centre(topic: &str, rights: &str, user: Option<&str>) -> Self {
+        Self {
+            cause: format!("the centre denies access to topic {topic}"),
+            advice: Denial::new(topic, rights, user).advice(),
+        }
+    }
+}
+
+impl Flow {
+    /// A flow that has done nothing. The table shows it as `description`, after its owner.
+    pub fn new(kind: Kind, owner: &str, source: &str, description: &str) -> Self {
+        let name = match owner.is_empty() {
+            true => description.to_owned(),
+            false => format!("{owner}: {description}"),
+        };
+        Self {
+            kind,
+            owner: owner.to_owned(),
+            name,
+            source: source.to_owned(),
+            targets: Vec::new(),
+            passed: 0,
+            passed_age_seconds: None,
+            waiting: None,
+            misses: Vec::new(),
+            refusal: None,
+            delay: None,
+            absence: None,
+        }
+    }
+
+    /// Adds the records with and without a field.
+    pub fn add_tally(&mut self, cause: Cause, field: &str, tally: Tally) {
+        self.add_misses(Misses {
+            cause,
+            field: field.to_owned(),
+            tally,
+            age_seconds: None,
+        });
+    }
+
+    /// Adds missed records of which only the number is known.
+    pub fn add_missed(&mut self, cause: Cause, count: u64) {
+        if count > 0 {
+            let tally = Tally {
+                misses: count,
+                ..Tally::default()
+            };
+            self.add_tally(cause, "", tally);
+        }
+    }
+
+    /// Adds records that wait.
+    pub fn add_waiting(&mut self, count: u64) {
+        self.waiting = Some(self.waiting.unwrap_or(0).saturating_add(count));
+    }
+
+    /// The MQTT topic of a client that its finding would name.
+    pub fn similar_mqtt_topic(&self) -> Option<&str> {
+        match (self.kind, &self.absence) {
+            (Kind::Rule | Kind::BridgeForward, Some(Absence::Similar(topic))) => Some(topic),
+            _ => None,
+        }
+    }
+
+    fn add_misses(&mut self, added: Misses) {
+        let is_same =
+            |known: &&mut Misses| known.cause == added.cause && known.field == added.field;
+        match self.misses.iter_mut().find(is_same) {
+            Some(known) => {
+                known.tally.add(added.tally);
+                known.age_seconds = youngest(known.age_seconds, added.age_seconds);
+            }
+            None => self.misses.push(added),
+        }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.passed = self.passed.saturating_add(other.passed);
+        self.passed_age_seconds = youngest(self.passed_age_seconds, other.passed_age_seconds);
+        if let Some(count) = other.waiting {
+            self.add_waiting(count);
+        }
+        for misses in other.misses {
+            self.add_misses(misses);
+        }
+        self.refusal = self.refusal.take().or(other.refusal);
+        self.delay = self.delay.take().or(other.delay);
+        self.absence = self.absence.take().or(other.absence);
+    }
+}
+
+fn youngest(first: Option<u64>, second: Option<u64>) -> Option<u64> {
+    first.into_iter().chain(second).min()
+}
+
+/// One flow for each that these reports have, by kind and then in the order of the configuration.
+pub fn sum(reports: Vec<Flow>) -> Vec<Flow> {
+    let mut sums: Vec<Flow> = Vec::new();
+    let mut places = BTreeMap::new();
+    for report in reports {
+        let key = (report.kind, report.name.clone());
+        let place = *places.entry(key).or_insert(sums.len());
+        match sums.get_mut(place) {
+            Some(known) => known.add(report),
+            None => sums.push(report),
+        }
+    }
+    sums.sort_by_key(|flow| flow.kind);
+    sums
+}

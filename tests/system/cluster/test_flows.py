@@ -1,0 +1,22 @@
+"""The table of flows on several nodes."""
+
+from support.flows import wait_for_flow
+from support.kafka import batch
+from support.leadership import wait_for_version
+from support.producers import records_of
+from support.transforms import deploy_builtin
+
+
+def test_each_node_shows_the_sum_and_the_runs_of_all(make_cluster):
+    cluster = make_cluster()
+    wait_for_version(cluster, 3)
+    cluster.create_topic("readings", partitions=3)
+    assert len({cluster.leader("readings", index).node_id for index in range(3)}) > 1
+    deploy_builtin(cluster.nodes[0], "hot", "filter", "-i readings -o alarms --var WHERE=t>80")
+    for index in range(3):
+        cluster.produce("readings", index, batch(records_of(['{"t":95}'] * 10)))
+    for node in cluster.nodes:
+        wait_for_flow(node, "transform", "hot", passed=30, waiting=0, state="ok")
+    cluster.produce("readings", 0, batch(records_of(['{"celsius":95}'] * 1000)))
+    for node in cluster.nodes:
+        wait_for_flow(node, "transform", "hot", missed=1000, state="warning")
