@@ -174,6 +174,7 @@ impl Mirror {
             if records > 0 {
                 let priority = lane.priority;
                 self.count_forwarded(priority, records);
+                self.review_partition_counts(now);
                 self.counters.batches += 1;
                 self.futile_resets = 0;
                 self.idle_checks.handle_forwarded(bytes as u64);

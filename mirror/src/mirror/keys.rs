@@ -7,6 +7,7 @@
 //! crash they would start at its cursor.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use mirror_policy::limits::{KEY_LANES_MAX, WIDE_KEY_LANES_MAX};
 use mirror_policy::time::Now;
@@ -16,10 +17,14 @@ use super::{Mirror, SourceStart, lanes_of};
 use crate::lane::Lane;
 use crate::options::PartitionMapping;
 
+/// Age at which the metadata is requested again while records are placed by key. No response to a
+/// batch shows that its topic has grown.
+const KEY_METADATA_AGE: Duration = Duration::from_secs(900);
+
 /// A target whose keys are not where Kafka's producers put them, in spite of `partitions = "key"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Misplaced {
-    /// The target partitions that a source partition uses.
+    /// The number of partitions for which its keys are placed.
     pub used_count: i32,
     /// Those that the target has.
     pub partition_count: i32,
@@ -47,7 +52,7 @@ impl Mirror {
         self.wide_topics.pop_first()
     }
 
-    /// By target topic. A target that has merely grown is left to the doctor.
+    /// By target topic.
     #[must_use]
     pub fn misplaced_keys(&self) -> BTreeMap<String, Misplaced> {
         let mut all = BTreeMap::new();
@@ -61,9 +66,7 @@ impl Mirror {
         {
             let used_count = lane.progress.lanes;
             let partition_count = self.target_count(lane).unwrap_or(0);
-            let is_limited =
-                used_count == KEY_LANES_MAX || (used_count == 1 && !self.may_rekey(lane));
-            if lane.key.lane == 0 && is_limited && used_count < partition_count {
+            if !self.places_like_producers(lane) && !self.may_rekey(lane) {
                 all.insert(
                     lane.target_topic.clone(),
                     Misplaced {
@@ -74,6 +77,31 @@ impl Mirror {
             }
         }
         all
+    }
+
+    /// Whether all keys of a lane belong in its partition. True while that is unknown.
+    fn places_like_producers(&self, lane: &Lane) -> bool {
+        let Some(partition_count) = self.target_count(lane) else {
+            return true;
+        };
+        let topic = self.link.metadata.topic(&lane.target_topic);
+        // A lane keeps its partition if its topic is created again.
+        let has_other_partition = lane.progress.target.as_ref().is_some_and(|target| {
+            topic.is_some_and(|topic| topic.topic_id == target.topic_id)
+                && target.topic == lane.target_topic
+                && target.cluster_id == self.link.metadata.cluster_id()
+                && target.partition != lane.key.lane % partition_count
+        });
+        let lane_count = lane.progress.lanes;
+        lane_count == 0 || (lane_count % partition_count == 0 && !has_other_partition)
+    }
+
+    /// A batch was acknowledged, so the link is in use anyway.
+    pub(super) fn review_partition_counts(&mut self, now: &Now) {
+        let is_old = self.link.metadata.answered_at + KEY_METADATA_AGE <= now.monotonic;
+        if is_old && self.options.mapping == PartitionMapping::Key {
+            self.link.metadata.refresh_by(now.monotonic);
+        }
     }
 
     fn target_count(&self, lane: &Lane) -> Option<i32> {

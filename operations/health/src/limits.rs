@@ -27,6 +27,12 @@ pub(crate) const MEMBER_MISSES_MIN: u64 = 1000;
 /// Such a run must also be this many times as long as the longest earlier one.
 pub(crate) const MEMBER_GAP_FACTOR: u64 = 10;
 
+/// Sampled keys in the wrong partition that show another partitioner.
+pub(crate) const FOREIGN_KEYS_MIN: u64 = 3;
+
+/// They must also be at least one in this many.
+pub(crate) const FOREIGN_KEYS_ONE_IN: u64 = 20;
+
 /// Seconds for which a quantity must have grown before that is extrapolated.
 pub(crate) const TREND_SECONDS_MIN: f64 = 120.0;
 

@@ -14,7 +14,7 @@ from support.keyed_topic import (
     placed,
     publish_round,
 )
-from support.producers import produce, publish
+from support.producers import deliver, produce, publish
 from support.rules import findings
 
 CHECK = "key placement hq"
@@ -69,6 +69,46 @@ def test_the_doctors_advice_changes_to_keys_and_sends_nothing_again(tmp_path, ce
         assert len(placed(centre, 1)) == len(placed(centre, 2)) == METER_COUNT
         assert doctor(gateway) == []
         gateway.cli("mirror", "verify", "hq")
+
+
+@pytest.mark.parametrize(("partition_count", "is_misplaced"), [(6, True), (3, True), (2, False)])
+def test_a_target_with_another_number_of_partitions_is_a_finding(
+    tmp_path, centre, partition_count, is_misplaced
+):
+    centre.cli("topic", "create", TOPIC, "--partitions", 4)
+    tables = mirror_to(centre, partitions="key")
+    with Broker(tmp_path, {"mqtt.rules": RULE}, tables) as gateway:
+        publish_round(gateway, 1)
+        assert placed(centre, 1) == as_by_java(4) and not findings(gateway, CHECK)
+        gateway.stop()
+        if partition_count > 4:
+            centre.cli("topic", "alter", TOPIC, "--partitions", partition_count)
+        else:
+            centre.cli("topic", "delete", TOPIC)
+            centre.cli("topic", "create", TOPIC, "--partitions", partition_count)
+        gateway.start()
+        publish_round(gateway, 2)
+        assert (placed(centre, 2) != as_by_java(partition_count)) == is_misplaced
+        assert bool(findings(gateway, CHECK)) == is_misplaced
+
+        restart(gateway, mirror_to(centre, partitions="key", name="hq2"))
+        gateway.cli("mirror", "forget", "hq")
+        publish_round(gateway, 3)
+        assert placed(centre, 3) == as_by_java(partition_count)
+        assert not findings(gateway, "key placement hq2")
+
+
+@pytest.mark.parametrize(
+    ("partitioner", "expected"), [("consistent_random", ["warning"]), ("murmur2_random", [])]
+)
+def test_the_doctor_finds_another_partitioner(tmp_path, centre, partitioner, expected):
+    centre.cli("topic", "create", TOPIC, "--partitions", 12)
+    for meter in range(20):
+        deliver(centre, TOPIC, ["other"], {"partitioner": partitioner}, key=f"m-{meter}")
+    with Broker(tmp_path, {"mqtt.rules": RULE}, mirror_to(centre, partitions="key")) as gateway:
+        publish_round(gateway, 1)
+        placed(centre, 1)
+        assert doctor(gateway) == expected
 
 
 def test_keys_use_more_than_64_partitions_also_after_a_crash(tmp_path, centre):

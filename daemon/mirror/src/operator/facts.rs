@@ -4,6 +4,7 @@ use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, StatusTopic};
 use health::keys::MisplacedKeys;
+use mirror::limits::KEY_LANES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
 use node::partition::Partition;
 use node::shard::Shard;
@@ -31,6 +32,7 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
                 used_count: counts.used_count,
                 partition_count: counts.partition_count,
                 is_rekey_off: !config.rekeys,
+                is_limited: counts.partition_count > KEY_LANES_MAX,
             });
         }
         if let Some(runner) = runner.as_ref().filter(|_| config.status_interval.is_some()) {

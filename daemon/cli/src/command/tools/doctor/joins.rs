@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use admin_api::mirror_status::{Lane, Mirror};
 use config::mirror::MirrorConfig;
 use health::Finding;
+use health::keys::PartitionerSample;
+use kafka_lite::partitioner::partition_of;
 use mirror::PartitionMapping;
 use mirror::limits::KEY_LANES_MAX;
 use mirror::options::sticky_partition;
@@ -110,9 +112,10 @@ pub(super) fn misplaced_keys(
     sampler: &mut Sampler<'_>,
 ) -> Option<Finding> {
     let mirror = subject.mirror;
-    let status = subject
-        .status
-        .filter(|_| mirror.mapping != PartitionMapping::Key)?;
+    if mirror.mapping == PartitionMapping::Key {
+        return other_partitioner(mirror, leaders, sampler);
+    }
+    let status = subject.status?;
     let mut suspects = BTreeMap::new();
     for placement in placements(&status.lanes, target_counts).into_values() {
         let keeps_hashes = placement.source_count.checked_rem(placement.target_count) == Some(0);
@@ -149,6 +152,43 @@ pub(super) fn misplaced_keys(
         )
     };
     Some(finding.advise(health::keys::REKEY_ADVICE))
+}
+
+/// The mirror places keys like Kafka's Java producer, but librdkafka's default does not.
+fn other_partitioner(
+    mirror: &MirrorConfig,
+    leaders: &Leaders,
+    sampler: &mut Sampler<'_>,
+) -> Option<Finding> {
+    let targets = leaders.iter().filter(|(_, leaders)| leaders.len() > 1);
+    sampler.plan(targets.clone().map(|(_, leaders)| leaders.len()).sum());
+    let mut topics = Vec::new();
+    for (topic, leaders) in targets {
+        let partition_count = leaders.keys().last()?.saturating_add(1);
+        let mut sample = PartitionerSample::default();
+        for (&partition, leader) in leaders {
+            let only_this = BTreeMap::from([(partition, leader.clone())]);
+            let sampled = sampler.read(topic, &only_this, &mut |record| {
+                if let (Some(key), None) = (record.key, origins(record.headers).next()) {
+                    sample.add(partition, partition_count, |count| partition_of(key, count));
+                }
+                true
+            });
+            // The check of the rights reports that.
+            if sampled.is_err() {
+                break;
+            }
+        }
+        topics.extend(sample.has_other_partitioner().then(|| topic.clone()));
+    }
+    let detail = format!(
+        "another producer puts keys into other partitions of {} than the mirror and Kafka's Java \
+         producer do: joins and the order by key fail",
+        list(topics)?
+    );
+    let advice = "give that producer Kafka's partitioner; for librdkafka, set \
+                  partitioner=murmur2_random. The warning ends when its newer records prevail";
+    Some(Finding::warning(&format!("key placement {}", mirror.name), detail).advise(advice))
 }
 
 fn broken_joins(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Finding> {
