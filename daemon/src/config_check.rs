@@ -37,7 +37,7 @@ fn check_as_start() -> Result<Config, String> {
     let variables = environment::as_text(std::env::vars_os()).map_err(|error| error.to_string())?;
     let names = variables.iter().map(|(name, _)| name.clone());
     let unknown = environment::unknown_variables(names);
-    let loaded = load::load(&Flags::default(), variables.into_iter());
+    let loaded = load::load(&Flags::default(), variables.iter().cloned());
     let config = loaded.map_err(|error| error.to_string())?;
     let (memory_bytes, shards) = choose_memory_and_shards(&config);
     check_memory(&config, memory_bytes, shards)
@@ -46,6 +46,10 @@ fn check_as_start() -> Result<Config, String> {
     Uplink::check_all(&config)?;
     check_access(&config, true)?;
     ignored_files(&config).into_iter().for_each(complain);
+    let overridden = load::overridden_values(&config.files, variables.into_iter());
+    for line in overridden.map_err(|error| error.to_string())? {
+        complain(line);
+    }
     if let Some(names) = unknown {
         complain(format!("ignoring unknown environment variables: {names}"));
     }

@@ -224,6 +224,22 @@ pub fn overridden_keys(
     overridden.collect()
 }
 
+/// A line for each value of these files that a later file or a variable replaces with another.
+///
+/// # Errors
+/// As [`load`].
+pub fn overridden_values(
+    files: &[PathBuf],
+    environment: impl Iterator<Item = (String, String)>,
+) -> Result<Vec<String>, ConfigError> {
+    let mut values = Values::default();
+    for file in files {
+        values.add_file(file)?;
+    }
+    values.add_environment(environment);
+    Ok(values.overridden_values())
+}
+
 /// Reads a file of site settings as valid TOML.
 ///
 /// # Errors

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::test_directory::TestDirectory;
 
-use super::{Flags, check_file, default_files, load};
+use super::{Flags, check_file, default_files, load, overridden_values};
 use crate::Config;
 
 fn check(text: &str, expected: &str) {
@@ -310,4 +310,30 @@ fn quoted_names_and_sections_are_the_same() {
     );
     assert_eq!(config.max_connections, Some(9));
     assert_eq!(config.max_connections_per_ip, 3);
+}
+
+#[test]
+fn a_value_that_a_later_source_replaces_with_another_is_reported() {
+    let directory = TestDirectory::new("overridden-values");
+    let main = "memory = '130M'\nshards = 1\nstorage.bytes.max = '8G'\nmqtt.rules = 'a -> b'";
+    let later = "memory = '130M'\nstorage.bytes.max = 'auto'\nmqtt.rules = []";
+    let files = [("main.toml", main), ("later.toml", later)].map(|(name, text)| {
+        let file = directory.path().join(name);
+        std::fs::write(&file, text).unwrap();
+        file
+    });
+    let variables = [("SLUICE_SHARDS".to_owned(), "2".to_owned())];
+    let lines = overridden_values(&files, variables.into_iter()).unwrap();
+    let prefix = format!("{}/", directory.path().display());
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(|line| line.replace(&prefix, ""))),
+        [
+            "storage.bytes.max in file main.toml line 3 is not in force, because file later.toml \
+             line 2 overrides it",
+            "mqtt.rules in file main.toml line 4 is not in force, because file later.toml line 3 \
+             overrides it",
+            "shards in file main.toml line 2 is not in force, because variable SLUICE_SHARDS \
+             overrides it",
+        ]
+    );
 }

@@ -24,6 +24,10 @@ use crate::{Config, ConfigError, cluster, hint};
 #[derive(Debug, Default)]
 pub(super) struct Values {
     pub(super) by_key: BTreeMap<&'static str, (String, String)>,
+    /// The values that a later source has replaced or removed, with their keys and places.
+    replaced: Vec<(&'static str, (String, String))>,
+    /// Where an empty list has removed each key.
+    removed: BTreeMap<&'static str, String>,
     files: Vec<PathBuf>,
     pub(super) mirrors: Vec<MirrorConfig>,
     pub(super) bridges: Vec<BridgeConfig>,
@@ -36,7 +40,24 @@ pub(super) struct Values {
 
 impl Values {
     pub(super) fn add(&mut self, key: &'static Key, value: String, place: String) {
-        self.by_key.insert(key.name, (value, place));
+        let earlier = self.by_key.insert(key.name, (value, place));
+        self.replaced
+            .extend(earlier.map(|written| (key.name, written)));
+    }
+
+    /// Names no value, which may be a secret.
+    pub(super) fn overridden_values(&self) -> Vec<String> {
+        let describe = |(key, (value, place)): &(&str, (String, String))| {
+            let winner = match self.by_key.get(*key) {
+                Some((in_force, _)) if in_force == value => return None,
+                Some((_, winner)) => winner,
+                None => self.removed.get(*key)?,
+            };
+            Some(format!(
+                "{key} in {place} is not in force, because {winner} overrides it"
+            ))
+        };
+        self.replaced.iter().filter_map(describe).collect()
     }
 
     pub(super) fn add_file(&mut self, file: &Path) -> Result<(), ConfigError> {
@@ -103,7 +124,10 @@ impl Values {
             }
             // An export has an empty list once its last rule is deleted.
             if key.is_of_site() && value.as_ref().is_some_and(Vec::is_empty) {
-                self.by_key.remove(key.name);
+                let earlier = self.by_key.remove(key.name);
+                self.replaced
+                    .extend(earlier.map(|written| (key.name, written)));
+                self.removed.insert(key.name, place);
                 continue;
             }
             let value =
