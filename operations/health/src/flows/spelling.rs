@@ -8,9 +8,8 @@ const EDITS_MAX: usize = 2;
 
 /// Whether they differ at most in letter case, punctuation, and a character or two of long words.
 pub(super) fn is_similar(first: &str, second: &str) -> bool {
-    // Each edit changes at most two letters of the sets. This rejects most pairs cheaply.
-    let different_letters = (letter_set(first) ^ letter_set(second)).count_ones() as usize;
-    if different_letters > 2 * EDITS_MAX || !numbers(first).eq(numbers(second)) {
+    // Each edit causes at most two of them. This rejects most pairs without an allocation.
+    if unpaired_letters(first, second) > 2 * EDITS_MAX || !numbers(first).eq(numbers(second)) {
         return false;
     }
     let first = words(first);
@@ -68,11 +67,18 @@ fn typing_edits(first: &str, second: &str) -> Option<usize> {
     Some(strsim::osa_distance(first, second)).filter(|edits| *edits <= edits_max)
 }
 
-fn letter_set(name: &str) -> u32 {
-    let letters = name.bytes().filter(u8::is_ascii_alphabetic);
-    letters.fold(0, |set, letter| {
-        set | (1 << (letter.to_ascii_lowercase() - b'a'))
-    })
+/// The ASCII letters that one name has more often than the other, in any case and order.
+fn unpaired_letters(first: &str, second: &str) -> usize {
+    let mut surpluses = [0_isize; 26];
+    for (name, step) in [(first, 1), (second, -1)] {
+        for byte in name.bytes() {
+            let place = byte.to_ascii_lowercase().wrapping_sub(b'a');
+            if let Some(surplus) = surpluses.get_mut(usize::from(place)) {
+                *surplus += step;
+            }
+        }
+    }
+    surpluses.into_iter().map(isize::unsigned_abs).sum()
 }
 
 fn numbers(name: &str) -> impl Iterator<Item = &str> {
