@@ -80,7 +80,11 @@ struct PartitionStatus {
 }
 
 /// Serves the calls of other nodes.
-#[expect(clippy::expect_used, reason = "it cannot fail")]
+#[expect(
+    clippy::expect_used,
+    clippy::missing_panics_doc,
+    reason = "it cannot fail"
+)]
 pub fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, call: StatusCall, _| async move {
         let shards = of_node(&shard, &call).await;
