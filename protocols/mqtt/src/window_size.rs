@@ -7,6 +7,7 @@
 //! | Acknowledgements | Window |
 //! |---|---|
 //! | None, and the window is full | Doubles at intervals |
+//! | Out of order | The largest |
 //! | About as prompt as its fastest one | Grows to its pace |
 //! | Steady and in order, but much later than that | Shrinks to its pace |
 //!
@@ -83,6 +84,10 @@ impl WindowSize {
         };
         if self.sent.is_empty() {
             self.sent.shrink_to(SEND_WINDOW_OWN);
+        }
+        // Its workers run side by side, so no response waits for them.
+        if !is_oldest {
+            self.size = SEND_WINDOW_MAX;
         }
         if !is_oldest || now_ms >= self.silent_at_ms {
             self.steady_since_ms = now_ms;
@@ -215,6 +220,21 @@ mod tests {
         let latency_ms = |now_ms| if now_ms < 5000 { 10 } else { 10_000 };
         let seconds = run(|now_ms, in_flight| older_than(latency_ms(now_ms), now_ms, in_flight));
         assert!(seconds[599].1 - seconds[499].1 >= 9 * SEND_WINDOW_MAX);
+    }
+
+    #[test]
+    fn a_client_that_acknowledges_out_of_order_gets_the_whole_window() {
+        let mut window = WindowSize::default();
+        for _ in 0..SEND_WINDOW_START {
+            window.handle_sent(0);
+        }
+        window.handle_acknowledged(5000, false);
+        let mut in_flight = SEND_WINDOW_START - 1;
+        while !window.is_full() {
+            window.handle_sent(5000);
+            in_flight += 1;
+        }
+        assert_eq!(in_flight, SEND_WINDOW_MAX);
     }
 
     #[test]
