@@ -19,8 +19,9 @@ use kafka_lite::order::CollectByInsert;
 use kafka_lite::random::Random;
 use mirror_policy::fault::FailedStep;
 use mirror_policy::limits::{
-    CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE, REQUESTS_PER_CONNECTION_MAX,
-    SLOWEST_LINK_BYTES, SMALL_FETCH_BYTES, SMALL_REQUESTS_PER_CONNECTION_MAX,
+    COMMAND_RECONNECT_PAUSE, CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE,
+    REQUESTS_PER_CONNECTION_MAX, SLOWEST_LINK_BYTES, SMALL_FETCH_BYTES,
+    SMALL_REQUESTS_PER_CONNECTION_MAX,
 };
 use mirror_policy::time::Now;
 use mirror_policy::warnings::{Kind, Warnings};
@@ -53,6 +54,7 @@ const API_VERSIONS_VERSION: i16 = 3;
 #[derive(Debug)]
 struct Connection<P> {
     address: Address,
+    dialled_at: Duration,
     is_ready: bool,
     versions: BTreeMap<i16, (i16, i16)>,
     pending: VecDeque<Pending<P>>,
@@ -104,8 +106,6 @@ pub struct Link<P> {
     next_connection: u64,
     logins: Option<Logins>,
     silence: Silence,
-    /// A bound on the pause between two attempts to connect to a centre that cannot be reached.
-    pub outage_pause_max: Option<Duration>,
     /// The cluster ids that a broker's is compared with.
     pub clusters: Clusters,
     /// The centre's brokers and topics.
@@ -142,7 +142,6 @@ impl<P> Link<P> {
             next_connection: 0,
             logins: login.map(Logins::new),
             silence: Silence::new(Duration::ZERO),
-            outage_pause_max: None,
             clusters: Clusters::new(own_cluster_id),
             metadata: Metadata::new(creates_topics, None),
             outputs: VecDeque::new(),
@@ -213,9 +212,13 @@ impl<P> Link<P> {
             // A broker that closes an idle connection does nothing wrong.
             if !was_idle {
                 let (first, longest) = RECONNECT_PAUSE;
-                let bound = self.outage_pause_max.filter(|_| failed_step.is_none());
-                let pause = dial.backoff.fail(random, first, bound.unwrap_or(longest));
-                dial.not_before = now.monotonic + pause;
+                dial.not_before = if self.silence.is_urgent && failed_step.is_none() {
+                    // An attempt that has waited for a timeout has had its pause.
+                    let pause = dial.backoff.fail(random, first, COMMAND_RECONNECT_PAUSE);
+                    connection.dialled_at + pause
+                } else {
+                    now.monotonic + dial.backoff.fail(random, first, longest)
+                };
                 dial.fault.clone_from(&fault);
             }
         }
@@ -467,6 +470,7 @@ impl<P> Link<P> {
         dial.connection = Some(id);
         let connection = Connection {
             address: address.clone(),
+            dialled_at: now.monotonic,
             is_ready: false,
             versions: BTreeMap::new(),
             pending: VecDeque::new(),

@@ -1,7 +1,7 @@
 //! Which partitions an input drives, and the stop.
 
 use mirror_client::indexed::{Queues, Summary};
-use mirror_policy::limits::{COMMAND_RECONNECT_PAUSE, DOWNLINK_APPENDS_MAX};
+use mirror_policy::limits::DOWNLINK_APPENDS_MAX;
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 
@@ -41,9 +41,9 @@ impl Downlink {
         self.drive(now);
     }
 
-    /// An urgent downlink tries more often to reach the centre during an outage.
+    /// An urgent downlink notices an outage sooner, and tries more often to reach the centre.
     pub fn set_urgent(&mut self, is_urgent: bool) {
-        self.link.outage_pause_max = is_urgent.then_some(COMMAND_RECONNECT_PAUSE);
+        self.link.set_urgent(is_urgent);
     }
 
     /// Replaces the size of local batches, which depends on the number of mirrors.

@@ -185,6 +185,10 @@ pub const METADATA_AGE_DEFAULT: Duration = Duration::from_secs(300);
 /// Long, because on an idle link each answer and the next question cost some 300 bytes.
 pub const FETCH_WAIT_DEFAULT: Duration = Duration::from_secs(60);
 
+/// That default for a downlink whose commands expire. With the timeout after it, a connection that
+/// a router has forgotten is replaced within an expiry of 30 seconds.
+pub const COMMAND_FETCH_WAIT: Duration = Duration::from_secs(20);
+
 /// Time for a connection to open and to answer the first question.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 

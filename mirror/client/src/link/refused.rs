@@ -47,7 +47,7 @@ impl<P> Link<P> {
         } else if !connection.versions.is_empty() || cause == CloseCause::Tls {
             Some(HANDSHAKE_BYTES)
         } else {
-            (may_be_outage && self.outage_pause_max.is_none()).then_some(2 * EXCHANGE_BYTES)
+            (may_be_outage && !self.silence.is_urgent).then_some(2 * EXCHANGE_BYTES)
         };
         if let Some(bytes) = bytes {
             let pause = dial.refused.streak.fail(now.monotonic, bytes * addresses);

@@ -7,7 +7,10 @@
 use std::time::Duration;
 
 use kafka_lite::api::ApiKey;
-use mirror_policy::limits::{ANSWER_TIMEOUT, CONNECT_TIMEOUT, LINK_PROOF_TIME, SILENCE_TIMEOUT};
+use mirror_policy::limits::{
+    ANSWER_TIMEOUT, COMMAND_FETCH_WAIT, CONNECT_TIMEOUT, FETCH_WAIT_DEFAULT, LINK_PROOF_TIME,
+    SILENCE_TIMEOUT,
+};
 use mirror_policy::nat::{self, IDLE_TIME, LongPoll};
 use mirror_policy::time::Now;
 
@@ -21,6 +24,8 @@ pub(super) struct Silence {
     /// When a broker of the centre last sent something.
     heard_at: Option<Duration>,
     poll: LongPoll,
+    /// See [`Link::set_urgent`].
+    pub(super) is_urgent: bool,
 }
 
 /// What the rules of [`nat`] need to know of one connection.
@@ -62,6 +67,7 @@ impl Silence {
             timeout: SILENCE_TIMEOUT,
             heard_at: None,
             poll: LongPoll::default(),
+            is_urgent: false,
         }
     }
 
@@ -79,16 +85,17 @@ impl Silence {
         };
         // With the short timeout before it, a silent link is still found in the usual time.
         let is_greeting = first.api == ApiKey::ApiVersions && self.timeout == SILENCE_TIMEOUT;
-        let timeout = if is_greeting {
+        let timeout = if is_greeting || (self.is_urgent && !connection.is_ready) {
             CONNECT_TIMEOUT
         } else {
             self.timeout
         };
-        let usual = (timeout + sending).min(ANSWER_TIMEOUT) + self.patience;
-        activity.wait = match first.api == ApiKey::Fetch {
-            true => self.fetch_wait(activity),
-            false => Duration::ZERO,
-        };
+        let mut usual = (timeout + sending).min(ANSWER_TIMEOUT);
+        activity.wait = Duration::ZERO;
+        if first.api == ApiKey::Fetch {
+            usual += self.patience;
+            activity.wait = self.fetch_wait(activity);
+        }
         let idle = now.monotonic.saturating_sub(activity.heard_at) + activity.wait;
         let applies = connection.is_ready && connection.arrived_bytes == 0;
         let short = nat::timeout(idle, activity.response_time)
@@ -103,7 +110,15 @@ impl Silence {
     fn fetch_wait(&self, activity: &Activity) -> Duration {
         match self.poll.is_lost() && !activity.has_fetched {
             true => Duration::ZERO,
-            false => self.poll.wait(self.patience),
+            false => self.poll.wait(self.longest_wait()),
+        }
+    }
+
+    /// A lost connection shows only when its fetch is overdue. A configured wait stays in force.
+    fn longest_wait(&self) -> Duration {
+        match self.is_urgent && self.patience == FETCH_WAIT_DEFAULT {
+            true => COMMAND_FETCH_WAIT,
+            false => self.patience,
         }
     }
 
@@ -155,6 +170,12 @@ impl Silence {
 }
 
 impl<P> Link<P> {
+    /// An urgent link spends more bytes, so that it works again within half a minute of an outage's
+    /// end, whether that outage has refused connections or has dropped their packets.
+    pub fn set_urgent(&mut self, is_urgent: bool) {
+        self.silence.is_urgent = is_urgent;
+    }
+
     /// Connections whose time is over; the caller closes them. If a NAT has forgotten one, it has
     /// probably forgotten all idle ones.
     pub fn overdue(&mut self, now: &Now) -> Vec<ConnectionId> {
@@ -182,7 +203,7 @@ impl<P> Link<P> {
         let connection = self
             .ready_connection(address)
             .and_then(|id| self.connections.get(&id));
-        connection.map_or(self.silence.patience, |one| {
+        connection.map_or(self.silence.longest_wait(), |one| {
             self.silence.fetch_wait(&one.activity)
         })
     }
