@@ -356,6 +356,7 @@ impl Mirror {
             lane.source_partitions = start.partitions;
             lane.kind = start.kind;
             lane.take_over(start.own_offset, start.high_watermark, shared_end);
+            lane.inheritance.others_end = start.end_of_others(&lane.progress);
             if let Some(replay) = start.replays.get(&number) {
                 lane.resume_replay(*replay);
             }

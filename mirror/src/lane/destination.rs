@@ -206,7 +206,9 @@ impl Lane {
         self.adaptations.clear_batch_limit();
         (self.must_recut, self.checks) = (false, 0);
         (self.retry_at, self.last_fault) = (None, None);
+        let others_end = self.inheritance.others_end;
         self.inheritance = Inheritance::default();
+        self.inheritance.others_end = others_end;
         self.take_over(self.own_offset, self.high_watermark, None);
         let state = &mut self.receipt_state;
         (state.confirmed_on, state.check, state.absent_since) = (None, None, None);

@@ -36,7 +36,9 @@ pub(crate) struct Inheritance {
     /// The offset at the target after what earlier leaderships are known to have sent.
     pub(crate) target_end: i64,
     /// The directory may have sent the source offsets below this one before the lane began.
-    pub(crate) accounted_end: i64,
+    accounted_end: i64,
+    /// The same for the directory's other mirrors, such as this one under another name.
+    pub(crate) others_end: i64,
     /// The producer ids and epochs that this leadership has obtained.
     own_producer_count: u32,
 }
@@ -61,6 +63,16 @@ impl Lane {
             self.inheritance.is_unverified = true;
             self.inheritance.producer_end = Some(shared_end.unwrap_or(i64::MIN));
         }
+    }
+
+    /// Whether stored state explains that the centre has the record with this source offset.
+    pub(crate) fn accounts_for(&self, offset: i64) -> bool {
+        offset < self.inheritance.accounted_end || offset < self.inheritance.others_end
+    }
+
+    /// Whether its next records are ones that another mirror of this directory has sent.
+    pub(crate) fn repeats_other_mirror(&self) -> bool {
+        self.progress.cursor < self.inheritance.others_end
     }
 
     /// The progress was truncated from `sent_end` to what the source log still has. An intent that

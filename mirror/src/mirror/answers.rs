@@ -332,10 +332,13 @@ impl Mirror {
         self.finish_check(now, lane, &landed);
     }
 
-    /// The target has records of this lane that this directory has not sent.
+    /// The target has records of this lane that this mirror has not sent from this directory.
     fn handle_conflict(&mut self, now: &Now, lane: &mut Lane) {
-        self.counters.conflicts += 1;
         lane.handle_conflict(now);
+        if lane.repeats_other_mirror() {
+            return;
+        }
+        self.counters.conflicts += 1;
         let text = format!(
             "the centre has records of topic {} that were sent from another copy of this data \
              directory, as after a restore, a promotion or cloning; new records are forwarded, and \

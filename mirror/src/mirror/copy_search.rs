@@ -153,7 +153,7 @@ impl Mirror {
         let mut is_over = false;
         let next_offset = visit_records(&answer.read().ok()?, offset, |batch, record| {
             let source_offset = site.own_offset(&lane.key.source, record.headers);
-            is_over = source_offset.is_some_and(|offset| offset >= lane.inheritance.accounted_end);
+            is_over = source_offset.is_some_and(|offset| !lane.accounts_for(offset));
             if is_over && !lane.may_have_sent_under(batch.producer_id) {
                 *found_ms = Some(record.timestamp).max(*found_ms);
             }

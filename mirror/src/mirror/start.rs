@@ -43,6 +43,8 @@ pub struct SourceStart {
     pub receipts: BTreeMap<i32, Receipts>,
     /// Later progress may have been lost to damage.
     pub may_be_outdated: bool,
+    /// See [`mirror_state::progress::Claimed::sent_by_others`].
+    pub sent_by_others: Vec<(String, i64)>,
     /// The mirror was started by a change of settings, so the progress may be of this leadership.
     pub is_reloaded: bool,
 }
@@ -81,6 +83,14 @@ impl SourceStart {
             .get(&epoch)
             .filter(|_| !planted!(IgnoresEpochEnd));
         end.map_or(self.own_offset, |end| self.own_offset.min(*end))
+    }
+
+    /// Exclusive end of what other mirrors may have sent to the centre of this progress.
+    pub(super) fn end_of_others(&self, progress: &Progress) -> i64 {
+        let centre = progress.target.as_ref().map(|target| &target.cluster_id);
+        let ends = self.sent_by_others.iter();
+        let ends = ends.filter(|(cluster_id, _)| centre.is_none_or(|centre| centre == cluster_id));
+        ends.map(|(_, end)| *end).max().unwrap_or(0)
     }
 
     /// Truncates the progress to the log; returns how far the lanes were that were ahead of it.

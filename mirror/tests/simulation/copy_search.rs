@@ -82,3 +82,26 @@ fn an_image_is_found_also_after_new_records_and_a_reload() {
         assert!(finds_copy(&mut world), "reloaded: {is_reloaded}");
     }
 }
+
+fn rename(world: &mut World, name: &str) {
+    world.reload(100, |options| name.clone_into(&mut options.name));
+}
+
+#[test]
+fn a_renamed_mirror_accounts_for_what_it_has_sent_under_each_name() {
+    let mut world = with_ten_records();
+    let mut first_name = String::new();
+    world.reload(100, |options| first_name.clone_from(&options.name));
+    world.restart();
+    rename(&mut world, "second");
+    world.append(0, 5);
+    world.run_until(world.now_ms + 60_000);
+    assert_eq!(world.centre.seen(TOPIC).len(), 10 + 15);
+    assert_eq!(world.mirror.status().counters.conflicts, 0);
+
+    world.go_offline(30_000);
+    rename(&mut world, &first_name);
+    assert!(!finds_copy(&mut world));
+    world.run_until(world.now_ms + 60_000);
+    assert_eq!(world.mirror.status().counters.conflicts, 0);
+}

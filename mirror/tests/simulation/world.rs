@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
 use mirror::{
     ConnectionId, LaneKey, LinkOutput, Marks, Mirror, Now, Options, Output, Progress, Site,
-    SourceKey, SourceStart, StateKey, Usage,
+    SourceKey, SourceStart, StateKeeper, StateKey, Usage,
 };
 
 use crate::centre::Centre;
@@ -294,6 +294,10 @@ impl World {
         let now = self.now();
         self.mirror = Mirror::new(&now, self.options.clone(), Usage::default(), self.life);
         self.follow_clock();
+        let mut keeper = StateKeeper::default();
+        for (key, value) in &self.journal {
+            keeper.load(key, Some(value));
+        }
         let partitions = i32::try_from(self.sources.len()).expect("few");
         for partition in 0..partitions {
             let source = &self.sources[&partition];
@@ -301,6 +305,11 @@ impl World {
             let (mut replays, mut receipts) = (BTreeMap::new(), BTreeMap::new());
             for (key, value) in &self.journal {
                 match StateKey::decode(key) {
+                    Ok(
+                        StateKey::Lane(name, _)
+                        | StateKey::Marks(name, _)
+                        | StateKey::Receipts(name, _),
+                    ) if name != self.options.name => {}
                     Ok(StateKey::Lane(_, lane)) if lane.source == Self::key(partition) => {
                         progress.insert(lane.lane, Progress::decode(value).expect("progress"));
                     }
@@ -332,6 +341,7 @@ impl World {
                 marks,
                 replays,
                 receipts,
+                sent_by_others: keeper.sent_by_others(&self.options.name, Self::key(partition)),
                 ..SourceStart::default()
             };
             let start = start.with_epoch_ends(|epoch| source.stored.end_of(epoch));

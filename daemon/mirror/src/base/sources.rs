@@ -98,10 +98,12 @@ impl Source {
                 records,
                 is_downlink,
                 may_be_outdated,
+                sent_by_others,
             }) = response
             {
                 let claimed = Claimed {
                     may_be_outdated,
+                    sent_by_others,
                     ..Claimed::decode(&records, is_downlink)
                 };
                 for fault in &claimed.faults {

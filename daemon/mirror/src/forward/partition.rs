@@ -79,6 +79,7 @@ impl Runner {
             replays: claimed.replays,
             receipts: claimed.receipts,
             may_be_outdated: claimed.may_be_outdated,
+            sent_by_others: claimed.sent_by_others,
             is_reloaded: self.is_reloaded.get(),
             ..SourceStart::default()
         };

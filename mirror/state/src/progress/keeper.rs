@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use kafka_lite::primitive::Uuid;
 use mirror_policy::limits::ACTIVE_WRITER_TIMEOUT;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::key::{KIND_DOWNLINK, KIND_EARLIER_CURSOR, KIND_REGISTRATION};
 use super::{
@@ -112,6 +112,9 @@ pub enum StateResponse {
         /// Later progress may have been lost to damage. Not sent between nodes, which repair it.
         #[serde(skip)]
         may_be_outdated: bool,
+        /// See [`Claimed::sent_by_others`]. Release 0.6.0 neither sends nor reads it.
+        #[serde(deserialize_with = "if_present")]
+        sent_by_others: Vec<(String, i64)>,
     },
     /// To `Write` and `SetPaused`.
     Stored,
@@ -124,6 +127,12 @@ pub enum StateResponse {
         /// What the other shards of the cluster use.
         share: Share,
     },
+}
+
+/// Decodes a field at the end of a response.
+#[expect(clippy::unnecessary_wraps, reason = "the signature that serde calls")]
+fn if_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(String, i64)>, D::Error> {
+    Ok(Vec::deserialize(deserializer).unwrap_or_default())
 }
 
 /// What to do with a request.
@@ -154,6 +163,8 @@ pub struct StateKeeper {
     written_since_loss: Option<BTreeSet<Vec<u8>>>,
     /// The local topics that a downlink fills or has filled.
     filled: BTreeSet<Uuid>,
+    /// The mirrors that have stored progress, configured or not.
+    mirrors: BTreeSet<String>,
 }
 
 impl StateKeeper {
@@ -174,6 +185,9 @@ impl StateKeeper {
             && let Some(Ok(cursor)) = value.map(Cursor::decode)
         {
             self.filled.insert(cursor.local_topic_id);
+        }
+        if let Ok(StateKey::Lane(mirror, _)) = StateKey::decode(key) {
+            self.mirrors.insert(mirror);
         }
         self.found.remove(key);
         self.table.load(key, value);
@@ -362,11 +376,7 @@ impl StateKeeper {
             StateKey::Replay(name(), first),
             StateKey::Receipts(name(), first),
         ];
-        let of_lanes = of_lanes.into_iter().flat_map(|key| {
-            let mut prefix = key.encode();
-            prefix.truncate(prefix.len() - size_of::<i32>());
-            self.table.starting_with(prefix)
-        });
+        let of_lanes = of_lanes.iter().flat_map(|key| self.of_all_lanes(key));
         let cursor = centre.map(|one| StateKey::Downlink(name(), one.to_owned(), source.partition));
         let single = cursor
             .into_iter()
@@ -379,7 +389,33 @@ impl StateKeeper {
             records: of_lanes.chain(single).collect(),
             may_be_outdated: self.may_be_outdated(mirror, source),
             is_downlink: self.filled.contains(&source.topic_id),
+            sent_by_others: self.sent_by_others(mirror, source),
         }
+    }
+
+    /// The records that differ from `key` only in the number of the lane.
+    fn of_all_lanes(&self, key: &StateKey) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
+        let mut prefix = key.encode();
+        prefix.truncate(prefix.len() - size_of::<i32>());
+        self.table.starting_with(prefix)
+    }
+
+    /// See [`Claimed::sent_by_others`].
+    #[must_use]
+    pub fn sent_by_others(&self, mirror: &str, source: SourceKey) -> Vec<(String, i64)> {
+        let mut ends = BTreeMap::new();
+        for other in self.mirrors.iter().filter(|other| *other != mirror) {
+            let first = StateKey::Lane(other.clone(), LaneKey { source, lane: 0 });
+            for (_, value) in self.of_all_lanes(&first) {
+                if let Ok(progress) = Progress::decode(value)
+                    && let Some(target) = &progress.target
+                {
+                    let end = ends.entry(target.cluster_id.clone()).or_insert(0);
+                    *end = progress.next_offset().max(*end);
+                }
+            }
+        }
+        ends.into_iter().collect()
     }
 
     fn spelling(&self, mirror: &str, site: &str) -> (SiteSpelling, Option<(StateKey, Vec<u8>)>) {
@@ -449,6 +485,9 @@ pub struct Claimed {
     pub cursor: Option<Cursor>,
     /// Whether some downlink has filled the topic.
     pub is_downlink: bool,
+    /// How far other mirrors have sent the source, as before a mirror was renamed: the cluster id of
+    /// each centre, and the exclusive end of the offsets.
+    pub sent_by_others: Vec<(String, i64)>,
     /// Why records were passed over.
     pub faults: Vec<String>,
 }
