@@ -103,6 +103,9 @@ pub struct Metadata {
     is_listing: bool,
     /// Until then, only the known topics of a selection are requested.
     list_at: Duration,
+    /// The last list lacked a full name of the selection. Only a request by name tells whether
+    /// that topic is missing or denied.
+    is_follow_up: bool,
 }
 
 impl Metadata {
@@ -136,6 +139,7 @@ impl Metadata {
             exchange_bytes: 0,
             is_listing: false,
             list_at: Duration::ZERO,
+            is_follow_up: false,
         }
     }
 
@@ -237,6 +241,7 @@ impl Metadata {
         self.is_asked = false;
         self.is_stale = true;
         self.is_current = false;
+        self.is_follow_up = false;
         self.not_before = self.not_before.max(now.monotonic);
     }
 
@@ -283,12 +288,18 @@ impl Metadata {
                 is_complete &= self.take_topic(name, topic);
             }
         }
-        self.settle_refresh(now, random);
+        if self.is_follow_up {
+            // The search for absent names has its own pauses.
+            is_complete = true;
+        } else {
+            self.settle_refresh(now, random);
+        }
+        self.is_follow_up = self.is_listing && is_complete && self.absent_names().next().is_some();
         if is_complete {
             if !had_doubt {
                 self.end_rest();
             }
-            self.is_stale = self.has_unrequested;
+            self.is_stale = self.has_unrequested || self.is_follow_up;
             self.backoff.reset();
             self.not_before = now.monotonic;
         } else {
@@ -518,7 +529,8 @@ impl Metadata {
 
     /// The question for all topics that are wanted or looked for.
     pub(super) fn next_question(&mut self, now: &Now) -> MetadataRequest<'static> {
-        self.is_listing = self.asks_for_all() && self.list_at <= now.monotonic;
+        self.is_listing =
+            self.asks_for_all() && self.list_at <= now.monotonic && !self.is_follow_up;
         let selected = self.selection.iter().flat_map(|selection| {
             let names = selection.patterns.iter().filter(|one| !one.contains('*'));
             names.chain(self.topics.keys().map(String::as_str))
