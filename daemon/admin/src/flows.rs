@@ -14,6 +14,7 @@ use node::readers::{self, ReaderKind};
 use node::shard::Shard;
 use runtime::lock::lock;
 use runtime::metrics::{self, Collector, Family, Sample};
+use tokio::task::spawn_blocking;
 
 use crate::Admin;
 use crate::access::Caller;
@@ -60,8 +61,7 @@ pub(crate) async fn of_site(admin: &Admin, mut own: Vec<Flow>, others: Vec<Flow>
         own = flows::sum(own);
         lock(&SITE_TRACKER).handle_sample(uptime(admin), &mut own);
     }
-    find_absent_sources(admin, &mut own).await;
-    own
+    with_absences(admin, own).await
 }
 
 /// Why a bridge moves nothing now.
@@ -108,9 +108,9 @@ fn of_forwarding(bridge: &BridgeStatus, lags: &readers::Report) -> Vec<Flow> {
     flows
 }
 
-async fn find_absent_sources(admin: &Admin, all: &mut [Flow]) {
+async fn with_absences(admin: &Admin, mut all: Vec<Flow>) -> Vec<Flow> {
     let Ok(topics) = admin.control.ask(0, |shard| topic_names(shard)).await else {
-        return;
+        return all;
     };
     let topics = Names {
         all: topics,
@@ -120,11 +120,16 @@ async fn find_absent_sources(admin: &Admin, all: &mut [Flow]) {
         all: Vec::new(),
         matches: mqtt::filter::matches,
     };
-    if flows::needs_mqtt_topics(all) {
+    if flows::needs_mqtt_topics(&all) {
         let listed = admin.control.ask_async(activity::SHARD, mqtt_topic_names);
         mqtt_topics.all = listed.await.unwrap_or_default();
     }
-    flows::find_absent_sources(all, &topics, &mqtt_topics);
+    // Its time grows with flows times topics, and must not delay the other admin requests.
+    let search = spawn_blocking(move || {
+        flows::find_absent_sources(&mut all, &topics, &mqtt_topics);
+        all
+    });
+    search.await.unwrap_or_default()
 }
 
 fn topic_names(shard: &Shard) -> Vec<Name> {

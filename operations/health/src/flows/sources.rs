@@ -1,5 +1,7 @@
 //! Finds the flows whose source does not exist, and the names that they may have meant.
 
+use std::collections::BTreeMap;
+
 use super::spelling::{is_similar, is_similar_to_filter, is_similar_to_pattern};
 use super::{Absence, Flow, Kind};
 
@@ -22,6 +24,9 @@ pub struct Names {
     pub matches: fn(&str, &str) -> bool,
 }
 
+/// The MQTT topics that no flow of a kind and owner takes, once a flow has needed them.
+type Untaken = BTreeMap<(Kind, String), Vec<String>>;
+
 impl Names {
     fn has_match(&self, source: &str) -> bool {
         let mut names = self.all.iter();
@@ -43,9 +48,10 @@ pub fn needs_mqtt_topics(flows: &[Flow]) -> bool {
 
 /// Sets the absence of each flow that has passed nothing.
 pub fn find_absent_sources(flows: &mut [Flow], topics: &Names, mqtt_topics: &Names) {
+    let mut untaken = Untaken::new();
     let find = |flow: &Flow| match flow.kind {
         _ if flow.passed > 0 => None,
-        Kind::Rule | Kind::BridgeForward => of_filter(flow, flows, mqtt_topics),
+        Kind::Rule | Kind::BridgeForward => of_filter(flow, flows, mqtt_topics, &mut untaken),
         Kind::Transform | Kind::Mirror | Kind::Publish => of_topic(flow, flows, topics),
         Kind::Downlink => of_downlink(flow, flows, topics),
         // The names at the other side are not known here.
@@ -69,18 +75,23 @@ fn is_written(source: &str, flows: &[Flow], topics: &Names) -> bool {
     targets.any(|target| (topics.matches)(source, target))
 }
 
-fn of_filter(flow: &Flow, flows: &[Flow], names: &Names) -> Option<Absence> {
+fn of_filter(flow: &Flow, flows: &[Flow], names: &Names, untaken: &mut Untaken) -> Option<Absence> {
+    if names.has_match(&flow.source) {
+        return None;
+    }
     // The catch-all gets what no rule takes.
     let is_taken = |name: &str| {
         let mut others = siblings(flow, flows).filter(|other| other.source != "#");
         others.any(|other| (names.matches)(&other.source, name))
     };
-    let is_meant = |name: &&str| is_similar_to_filter(&flow.source, name) && !is_taken(name);
-    if names.has_match(&flow.source) {
-        return None;
-    }
-    let similar = names.candidates().find(is_meant)?;
-    Some(Absence::Similar(similar.to_owned()))
+    let find_untaken = || {
+        let candidates = names.candidates().filter(|name| !is_taken(name));
+        candidates.map(str::to_owned).collect()
+    };
+    let key = (flow.kind, flow.owner.clone());
+    let mut candidates = untaken.entry(key).or_insert_with(find_untaken).iter();
+    let similar = candidates.find(|name| is_similar_to_filter(&flow.source, name))?;
+    Some(Absence::Similar(similar.clone()))
 }
 
 fn of_topic(flow: &Flow, flows: &[Flow], topics: &Names) -> Option<Absence> {
@@ -130,7 +141,7 @@ fn of_downlink(flow: &Flow, flows: &[Flow], topics: &Names) -> Option<Absence> {
     let is_reader = |other: &&Flow| matches!(other.kind, Kind::Publish | Kind::Transform);
     let waits_in_vain = |reader: &&Flow| {
         is_similar(copy, &reader.source)
-            && !topics.has_match(&reader.source)
+            && reader.passed == 0
             && !is_written(&reader.source, flows, topics)
             && !(topics.matches)(copy, &reader.source)
     };

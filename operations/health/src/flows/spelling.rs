@@ -7,19 +7,18 @@
 const EDITS_MAX: usize = 2;
 
 /// Whether they differ at most in letter case, punctuation, and a character or two of long words.
+/// Each idle flow is compared with each topic, so most pairs must cost no allocation.
 pub(super) fn is_similar(first: &str, second: &str) -> bool {
-    // Each edit causes at most two of them. This rejects most pairs without an allocation.
+    // Each edit causes at most two of them.
     if unpaired_letters(first, second) > 2 * EDITS_MAX || !numbers(first).eq(numbers(second)) {
         return false;
     }
-    let first = words(first);
-    let second = words(second);
-    if first.concat() == second.concat() {
-        return !first.is_empty();
+    if letters(first).eq(letters(second)) {
+        return letters(first).next().is_some();
     }
-    let pairs = first.iter().zip(&second);
+    let pairs = words(first).zip(words(second));
     let edits: Option<usize> = pairs.map(|(left, right)| typing_edits(left, right)).sum();
-    first.len() == second.len() && edits.is_some_and(|edits| edits <= EDITS_MAX)
+    edits.is_some_and(|edits| edits <= EDITS_MAX) && words(first).count() == words(second).count()
 }
 
 /// The same for a topic and a pattern, which may end with `*`.
@@ -56,15 +55,29 @@ pub(super) fn is_similar_to_filter(filter: &str, topic: &str) -> bool {
 
 /// The edits between two words, unless they are too many for a typing error.
 fn typing_edits(first: &str, second: &str) -> Option<usize> {
-    let length = first.len().max(second.len());
-    let has_same_initial = first.chars().next() == second.chars().next();
-    let edits_max = match length {
-        8.. if has_same_initial => 2,
-        4.. if has_same_initial => 1,
-        6.. if first.len() != second.len() => 1,
-        _ => 0,
+    let Some(difference) = first_difference(first, second) else {
+        return Some(0);
     };
-    Some(strsim::osa_distance(first, second)).filter(|edits| *edits <= edits_max)
+    let first_length = letters(first).count();
+    let second_length = letters(second).count();
+    let edits_max = match first_length.max(second_length) {
+        // As in `TANKA` and `TANKB`, or `state` and `stats`.
+        length if first_length == second_length && difference + 1 == length => return None,
+        8.. if difference > 0 => 2,
+        4.. if difference > 0 => 1,
+        6.. if first_length != second_length => 1,
+        _ => return None,
+    };
+    let edits = strsim::osa_distance(&first.to_lowercase(), &second.to_lowercase());
+    (edits <= edits_max).then_some(edits)
+}
+
+/// The index of the first letter in which two words differ, apart from its case.
+fn first_difference(first: &str, second: &str) -> Option<usize> {
+    let pairs = letters(first).zip(letters(second));
+    let common_length = pairs.take_while(|(left, right)| left == right).count();
+    let has_more = |word| letters(word).nth(common_length).is_some();
+    (has_more(first) || has_more(second)).then_some(common_length)
 }
 
 /// The ASCII letters that one name has more often than the other, in any case and order.
@@ -86,21 +99,26 @@ fn numbers(name: &str) -> impl Iterator<Item = &str> {
     pieces.filter(|piece| !piece.is_empty())
 }
 
-/// Its words of letters, in lower case. A capital after a small letter begins a word.
-fn words(name: &str) -> Vec<String> {
-    let mut words: Vec<String> = Vec::new();
-    let mut previous = ' ';
-    for character in name.chars() {
-        let is_in_word =
-            previous.is_alphabetic() && !(previous.is_lowercase() && character.is_uppercase());
-        match words.last_mut() {
-            _ if !character.is_alphabetic() => {}
-            Some(word) if is_in_word => word.extend(character.to_lowercase()),
-            Some(_) | None => words.push(character.to_lowercase().collect()),
-        }
-        previous = character;
-    }
-    words
+/// Its letters, in lower case.
+fn letters(name: &str) -> impl Iterator<Item = char> {
+    let letters = name.chars().filter(|character| character.is_alphabetic());
+    letters.flat_map(char::to_lowercase)
+}
+
+/// Its words of letters. A capital after a small letter begins a word.
+fn words(mut name: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        name = name.trim_start_matches(|character: char| !character.is_alphabetic());
+        let mut previous = ' ';
+        let end = name.find(|character: char| {
+            let is_new_word = previous.is_lowercase() && character.is_uppercase();
+            previous = character;
+            is_new_word || !character.is_alphabetic()
+        });
+        let (word, rest) = name.split_at(end.unwrap_or(name.len()));
+        name = rest;
+        (!word.is_empty()).then_some(word)
+    })
 }
 
 #[cfg(test)]
@@ -115,6 +133,8 @@ mod tests {
             ("line-2*", "line-1.power"),
             ("line-1", "line-10"),
             ("tankA", "tankB"),
+            ("TANKA", "TANKB"),
+            ("state", "stats"),
             ("plant-north", "plant-south"),
             ("northern", "southern"),
             ("temperatureMin", "temperatureMax"),
@@ -146,6 +166,7 @@ mod tests {
         for (pattern, topic) in [
             ("alrams", "alarms"),
             ("alarm", "alarms"),
+            ("alarns", "alarms"),
             ("mqtt", "mqt"),
             ("Sensor-Data", "sensor_data"),
             ("sensorData", "sensor.data"),
