@@ -18,7 +18,7 @@ pub(crate) const REPEATED_REFUSALS_MIN: u64 = 3;
 pub(crate) const LAG_WARNING_SECONDS: u64 = 3600;
 
 /// Records in a row without a key's field, or without a member that has never occurred, that are a
-/// warning. Birth messages have no fields, but come in shorter runs.
+/// warning. A few other messages between the readings are none.
 pub(crate) const FIELD_MISSES_MIN: u64 = 100;
 
 /// Records in a row without a member that has occurred before, that are a warning.

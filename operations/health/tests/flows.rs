@@ -103,6 +103,15 @@ fn a_shard_with_only_misses_is_no_run_while_another_has_hits() {
 }
 
 #[test]
+fn a_shard_that_has_never_had_a_member_adds_no_run() {
+    let mut flow = Counted::new(Cause::Member);
+    assert!(flow.count(1, false, 100).warns());
+    assert!(!flow.count(0, true, 1).warns());
+    assert!(!flow.count(1, false, 100_000).warns());
+    assert!(flow.count(0, false, 1000).warns());
+}
+
+#[test]
 fn the_last_record_has_the_age_of_the_sample_that_showed_it() {
     let mut flow = Counted::new(Cause::Member);
     assert_eq!(flow.sample().passed_age_seconds, None);
@@ -176,6 +185,7 @@ fn a_source_with_almost_the_name_of_another_warns() {
         (&[(Mirror, "sensr.*"), (Mirror, "mqtt")], "mqtt sensor.7"),
         (&[(Mirror, "plant")], "readings"),
         (&[(Downlink, "ordres>ordres"), (Publish, "orders")], ""),
+        (&[(Downlink, "oders>oders"), (Publish, "orders")], "orders"),
     ];
     for (configured, topics) in cases {
         assert!(is_mistyped(configured, topics), "{configured:?}");
@@ -188,8 +198,10 @@ fn the_table_has_only_the_names_that_its_reader_may_see() {
     rule.absence = Some(Absence::Similar("secret/door\u{1b}".to_owned()));
     let mut downlink = flow(Kind::Downlink, "orders");
     downlink.refusal = Some(Refusal::of_centre("orders", "read", Some("plant")));
+    let mut mirror = flow(Kind::Mirror, "plant");
+    mirror.absence = Some(Absence::Unrelated("salaries".to_owned()));
     let mut flows = Flows {
-        all: vec![rule, downlink],
+        all: vec![rule, downlink, mirror],
         ..Flows::default()
     };
     let text = table_text(&flows.rows());
@@ -200,11 +212,14 @@ fn the_table_has_only_the_names_that_its_reader_may_see() {
         text.contains("Secret/#") && !text.contains("door"),
         "{text}"
     );
+    assert!(text.contains("salaries"));
+    flows.hides_kafka_topics = true;
+    assert!(!table_text(&flows.rows()).contains("salaries"));
     flows.hides_names = true;
     let text = table_text(&flows.rows());
     assert!(
         !text.contains("Secret") && !text.contains("orders"),
         "{text}"
     );
-    assert_eq!(text.matches("warning").count(), 2);
+    assert_eq!(text.matches("warning").count(), 3);
 }

@@ -315,3 +315,29 @@ def test_a_flow(tmp_path, kind, situation):
         situation(setup, kind)
         output = setup.gateway.cli("status", "--flows", "--output=json", check=False).stdout
         assert any(NAME in row["name"] for row in json.loads(output)["flows"])
+
+
+def test_a_pattern_does_not_hide_the_denial_of_a_named_topic(tmp_path):
+    def configure(setup, name):
+        return {}, setup.mirror(**{"downlink.topics": [name, "settings.*"]})
+
+    with contextlib.ExitStack() as stack:
+        denied_then_repaired(Setup(tmp_path, stack), KINDS["Downlink"]._replace(configure=configure))
+
+
+def test_devices_that_announce_themselves_are_no_run(tmp_path):
+    settings, _ = KINDS["Rule"].configure(None, NAME)
+    with Broker(tmp_path, settings) as gateway:
+        for number in range(120):
+            publish(gateway.mqtt_port, [(f"{NAME}/{number}", "online")], retain=True)
+        wait_for_flow(gateway, "rule", NAME, passed=120, state="ok")
+
+
+def test_a_filter_on_a_mixed_topic_is_quiet_while_its_device_is_off(tmp_path):
+    _, tables = configure_transform(None, "mqtt")
+    with Broker(tmp_path, {}, tables) as gateway:
+        publish_readings(gateway)
+        publish(gateway.mqtt_port, [("hall/door", '{"open":true}')] * 2000)
+        wait_for_flow(gateway, "transform", "hot", passed=1, waiting=0, state="ok")
+        publish_readings(gateway, RENAMED, 1000)
+        wait_for_flow(gateway, "transform", "hot", missed=1000, state="warning")

@@ -23,7 +23,8 @@ use node::verdict::Scope;
 use runtime::io::mount::{self, Mount};
 use runtime::lock::lock;
 use runtime::sys::memory::ResidentMemory;
-use security::access::ReadableTopics;
+use security::access::{ReadableTopics, Resource};
+use security::acl::Operation;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tier_service::TierStatus;
@@ -72,6 +73,10 @@ pub(super) fn restrict(facts: &mut Facts, caller: &Caller) -> bool {
     let readable = ReadableTopics::of(caller.access());
     let mut topics = facts.flows.all.iter().filter_map(Flow::similar_mqtt_topic);
     facts.flows.hides_mqtt_topics |= topics.any(|topic| !readable.contains(topic));
+    let may_describe =
+        |topic| (caller.access()).allows(Operation::Describe, Resource::topic(topic));
+    let mut topics = facts.flows.all.iter().filter_map(Flow::other_kafka_topic);
+    facts.flows.hides_kafka_topics = !topics.all(may_describe);
     is_allowed
 }
 

@@ -204,6 +204,19 @@ impl<'a> Intake<'a> {
         Ok(place)
     }
 
+    fn count(&self, message: &MessageView<'_>, target: &Target) {
+        let connection = self.connection;
+        let is_birth = !connection.has_published.replace(true)
+            && (message.retain || connection.will_topic.borrow().is_some());
+        if is_birth && target.has_key_fields == Some(false) {
+            // The end of a power cut causes a long run of birth messages without fields.
+            let mut target = target.clone();
+            target.has_key_fields = None;
+            return self.base.metrics.count_publish(message.qos, &target);
+        }
+        self.base.metrics.count_publish(message.qos, target);
+    }
+
     fn store(
         &mut self,
         (token, exact_id): (Option<PublishToken>, Option<u16>),
@@ -231,7 +244,7 @@ impl<'a> Intake<'a> {
             }
             admitted = admission.into_admitted();
         }
-        self.base.metrics.count_publish(message.qos, target);
+        self.count(&message, target);
         // Only what outlives its batch, or waits for its intent, is copied.
         let packer = &StoredState::of(shard).packer;
         let copy = || packer.borrow_mut().pack(&message, Some(client_id), now_ms);

@@ -156,12 +156,14 @@ impl Flows {
     /// [`judge`], with only the names that the reader may see.
     pub(super) fn visible_problem(&self, flow: &Flow) -> Option<Problem> {
         let mut problem = judge(flow)?;
-        let has_mqtt_topic = flow.refusal.is_none() && flow.similar_mqtt_topic().is_some();
+        let hides_mqtt_topic = self.hides_mqtt_topics && flow.similar_mqtt_topic().is_some();
+        let hides_kafka_topic = self.hides_kafka_topics && flow.other_kafka_topic().is_some();
         if self.hides_names {
             problem.cause = "it does not work as configured".to_owned();
             problem.advice = "ask as a user with `describe-configs` on the cluster".to_owned();
-        } else if self.hides_mqtt_topics && has_mqtt_topic {
-            problem.cause = format!("{}, but a similar topic has some", describe_absence(flow));
+        } else if flow.refusal.is_none() && (hides_mqtt_topic || hides_kafka_topic) {
+            let absence = describe_absence(flow);
+            problem.cause = format!("{absence}, and a topic that you may not see goes unread");
         }
         Some(problem)
     }

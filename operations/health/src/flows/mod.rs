@@ -105,7 +105,7 @@ pub struct Flow {
 pub enum Cause {
     /// The payload lacks the field that the record's key comes from.
     KeyField,
-    /// It lacks a field that is not expected of it: that of a header, or any in a will.
+    /// It lacks a field that is not expected of it: that of a header, or any in a will or a birth.
     OptionalField,
     /// The value lacks a member that a built-in transform reads.
     Member,
@@ -181,6 +181,14 @@ pub struct Flows {
     pub hides_names: bool,
     /// The reader may not see the MQTT topics that clients have used.
     pub hides_mqtt_topics: bool,
+    /// The reader may not describe a Kafka topic that a finding would name.
+    pub hides_kafka_topics: bool,
+}
+
+impl Misses {
+    fn has_hits(&self) -> bool {
+        self.tally.hits > 0
+    }
 }
 
 impl Tally {
@@ -278,10 +286,25 @@ impl Flow {
         }
     }
 
+    /// The Kafka topic that its finding would name, although the settings do not.
+    pub fn other_kafka_topic(&self) -> Option<&str> {
+        let reads_topic = matches!(self.kind, Kind::Transform | Kind::Mirror | Kind::Publish);
+        match self.absence.as_ref().filter(|_| reads_topic)? {
+            Absence::Similar(topic) | Absence::Unrelated(topic) => Some(topic),
+            Absence::Awaited => None,
+        }
+    }
+
     fn add_misses(&mut self, added: Misses) {
         let is_same =
             |known: &&mut Misses| known.cause == added.cause && known.field == added.field;
         match self.misses.iter_mut().find(is_same) {
+            // A partition that has never had a member holds the records of other devices.
+            Some(known) if known.cause == Cause::Member && known.has_hits() != added.has_hits() => {
+                if added.has_hits() {
+                    *known = added;
+                }
+            }
             Some(known) => {
                 known.tally.add(added.tally);
                 known.age_seconds = youngest(known.age_seconds, added.age_seconds);

@@ -20,12 +20,14 @@ use std::sync::Arc;
 use json_fields::limits::JSON_DEPTH_MAX;
 use json_fields::members::Members;
 use json_fields::reader::JsonError;
+use kafka_lite::partitioner::murmur2;
 use kafka_lite::record_batch::Record;
 use serde::{Deserialize, Serialize};
 
 use self::filter::Filter;
 use self::key_table::KeyTable;
 pub use self::occurrences::Occurrences;
+use self::presence::MemberPresence;
 pub use self::presence::Presence;
 use self::redact::Rewrite;
 pub use self::redactor::{Redaction, Redactor};
@@ -258,7 +260,7 @@ pub(crate) struct Native {
     rule: Rule,
     records_count: u64,
     /// One for each member of the rule.
-    members: Vec<Presence>,
+    members: Vec<MemberPresence>,
     has_reported_members: bool,
     has_reported_overflow: bool,
 }
@@ -278,7 +280,7 @@ impl Native {
         Ok(Self {
             builtin,
             rule,
-            members: vec![Presence::default(); member_count],
+            members: vec![MemberPresence::default(); member_count],
             records_count: 0,
             has_reported_members: false,
             has_reported_overflow: false,
@@ -310,9 +312,15 @@ impl Native {
     fn decide(&mut self, partition: i32, record: &Record<'_>, buffer: &mut Vec<u8>) -> Decision {
         let decision = self.rule.decide(partition, record, buffer);
         let has_value = record.value.is_some_and(|value| !value.is_empty());
-        if has_value && let Some(members) = self.rule.members() {
+        // Such a record counts as rejected.
+        let is_not_json = matches!(decision, Decision::Reject(Refusal::NotJson));
+        if has_value
+            && !is_not_json
+            && let Some(members) = self.rule.members()
+        {
+            let key_hash = murmur2(record.key.unwrap_or_default());
             for (presence, is_present) in self.members.iter_mut().zip(members.take_presence()) {
-                presence.count(is_present);
+                presence.count(key_hash, is_present);
             }
         }
         decision
@@ -320,7 +328,7 @@ impl Native {
 
     pub(crate) fn member_presence(&mut self) -> Vec<(String, Presence)> {
         let paths = self.rule.members().map(|members| members.paths().to_vec());
-        let counts = self.members.iter().copied();
+        let counts = self.members.iter().map(|member| member.counts);
         paths.into_iter().flatten().zip(counts).collect()
     }
 

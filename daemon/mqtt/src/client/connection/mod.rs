@@ -107,6 +107,8 @@ pub(crate) struct MqttConnection {
     pub(crate) admission: RefCell<Option<Box<Admission>>>,
     /// Raising the size limit of its topic was just tried.
     pub(crate) has_raised_limit: Cell<bool>,
+    /// One of its messages has been stored.
+    pub(crate) has_published: Cell<bool>,
     /// The topic of the held publish cannot be made.
     pub(crate) falls_back: Cell<bool>,
     /// It is listed in [`responses::Responses`].
@@ -152,6 +154,7 @@ impl MqttConnection {
             granted: RefCell::default(),
             admission: RefCell::default(),
             has_raised_limit: Cell::new(false),
+            has_published: Cell::new(false),
             falls_back: Cell::new(false),
             has_deferred_responses: Cell::new(false),
             is_busy: Cell::new(false),
