@@ -48,3 +48,13 @@ def test_an_expiry_of_0_is_none(port):
     assert live.payloads(subscriber(port), 1) == ["2"]
     button.close()
     assert live.payloads(panel, 1) == ["3"]
+
+
+@pytest.mark.parametrize("odd", [{"response_topic": ""}, {"subscription_identifier": 7}])
+def test_a_property_without_a_meaning_ends_no_connection(port, odd):
+    panel = subscriber(port)
+    relay = Client5(port)
+    relay.publish("room/temperature", "21", 1, 1, **odd)
+    assert relay.acknowledged(PUBACK, 1) == 0
+    message = panel.message()
+    assert message.payload == b"21" and "subscription_identifier" not in message.properties

@@ -496,7 +496,7 @@ fn raw_connect(level: u8, flags: u8, properties: &[u8], tail: &[&[u8]]) -> Vec<u
 
 #[test]
 fn a_malformed_connect_opens_no_session() {
-    let (nul, text, empty) = (string("a\0b"), string("x"), string(""));
+    let (nul, text) = (string("a\0b"), string("x"));
     let will = |properties: &[&[u8]], topic: &str| {
         raw_connect(5, 0x04, &[], &[&sized(properties), &string(topic), &text])
     };
@@ -518,7 +518,6 @@ fn a_malformed_connect_opens_no_session() {
         ("problem information", with(&[&[0x17, 2]])),
         ("no CONNACK fits", with(&[&[0x27, 0, 0, 0, 4]])),
         ("only a refusal fits", with(&[&[0x27, 0, 0, 0, 15]])),
-        ("response topic", will(&[&[0x08], &empty], "w")),
         ("response wildcard", will(&[&[0x08], &string("#")], "w")),
         ("content type", will(&[&[0x03], &nul], "w")),
         ("will property", will(&[&[0x26], &string("\0"), &text], "w")),

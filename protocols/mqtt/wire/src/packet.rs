@@ -315,7 +315,7 @@ fn will_from_v5(will: v5::LastWill) -> Result<Will, FramingError> {
         payload_is_utf8: properties.payload_is_utf8,
         expiry_seconds: effective_expiry(properties.message_expiry_interval),
         content_type: properties.content_type,
-        response_topic: properties.response_topic.map(|topic| (*topic).into()),
+        response_topic: response_topic(properties.response_topic.as_deref()),
         correlation_data: properties.correlation_data,
         user_properties: user_properties(&properties.user_properties),
     };
@@ -357,17 +357,12 @@ impl Publish {
         if !publish.topic_name.is_empty() || properties.topic_alias.is_none() {
             check_name(&publish.topic_name)?;
         }
-        if properties.subscription_id.is_some() {
-            return Err(FramingError::Rule(
-                "a client sends no subscription identifier in PUBLISH",
-                ReasonCode::ProtocolError,
-            ));
-        }
+        // A client that passes a received message on may keep its subscription identifier.
         let message_properties = MessageProperties {
             payload_is_utf8: properties.payload_is_utf8,
             expiry_seconds: effective_expiry(properties.message_expiry_interval),
             content_type: properties.content_type,
-            response_topic: properties.response_topic.map(|topic| (*topic).into()),
+            response_topic: response_topic(properties.response_topic.as_deref()),
             correlation_data: properties.correlation_data,
             user_properties: user_properties(&properties.user_properties),
         };
@@ -519,6 +514,11 @@ fn check_strings<'a>(strings: impl IntoIterator<Item = &'a str>) -> Result<(), F
         ));
     }
     Ok(())
+}
+
+/// Some clients send an empty one for none, and Mosquitto delivers their messages.
+fn response_topic(topic: Option<&str>) -> Option<Arc<str>> {
+    topic.filter(|topic| !topic.is_empty()).map(Arc::from)
 }
 
 /// Checks the properties that are passed on to subscribers.

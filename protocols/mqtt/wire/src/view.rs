@@ -219,6 +219,7 @@ fn read_properties<'a>(
     visit: &mut dyn FnMut(&'a str, &'a str),
 ) -> Option<SingleProperties<'a>> {
     let (mut found, rest) = (SingleProperties::default(), &mut bytes);
+    let mut subscription_id = None;
     while let Some([identifier]) = take(rest) {
         match identifier {
             0x01 => {
@@ -229,12 +230,14 @@ fn read_properties<'a>(
             0x03 => set_once(&mut found.content_type, take_string(rest)?)?,
             0x08 => set_once(&mut found.response_topic, take_string(rest)?)?,
             0x09 => set_once(&mut found.correlation_data, take_binary(rest)?)?,
+            0x0b => set_once(&mut subscription_id, take_length(rest)?)?,
             0x23 => set_once(&mut found.topic_alias, u16::from_be_bytes(take(rest)?))?,
             0x26 => visit(take_string(rest)?, take_string(rest)?),
             _ => return None,
         }
     }
     found.expiry_seconds = effective_expiry(found.expiry_seconds);
+    found.response_topic.take_if(|topic| topic.is_empty());
     Some(found)
 }
 
