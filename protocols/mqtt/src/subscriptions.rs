@@ -14,6 +14,7 @@ use crate::live::CutId;
 use crate::message::Qos;
 use crate::routing::FilterIndex;
 use crate::session::{Begin, PartitionName, Session, Subscription, subscriptions_before};
+use crate::store::Kept;
 use crate::sys::is_in_tree;
 
 /// How a message is delivered under all subscriptions that match it.
@@ -43,6 +44,8 @@ pub struct Subscriptions {
     cuts: Vec<CutId>,
     /// Below this position nothing has changed since the last snapshot.
     unchanged_end: usize,
+    /// Nor from this position on, if the list has not grown.
+    unchanged_start: Option<usize>,
     /// Their `earlier` is a position, and becomes a count in a session.
     begins: Vec<Begin>,
     /// Filters that were removed since the last one was added. A client that subscribes to `a/+`
@@ -139,13 +142,14 @@ impl Subscriptions {
             && let Some(earlier) = self.list.get_mut(position)
         {
             *earlier = Some(subscription);
-            self.unchanged_end = self.unchanged_end.min(position);
+            self.handle_changed(position);
         } else if self.count() < count_max {
             if let Some(index) = self.index.get_mut() {
                 index.insert(&subscription.filter.as_str().into(), self.list.len());
             }
             self.sys_count += usize::from(is_in_tree(&subscription.filter));
             self.list.push(Some(subscription));
+            self.unchanged_start = None;
             self.replaced = Vec::new();
         } else {
             return false;
@@ -164,7 +168,7 @@ impl Subscriptions {
         if let Some(slot) = self.list.get_mut(position) {
             *slot = None;
             self.hole_count += 1;
-            self.unchanged_end = self.unchanged_end.min(position);
+            self.handle_changed(position);
             self.sys_count -= usize::from(is_in_tree(filter));
         }
         if let Some(index) = self.index.get_mut() {
@@ -174,6 +178,11 @@ impl Subscriptions {
             self.close_holes();
         }
         true
+    }
+
+    fn handle_changed(&mut self, position: usize) {
+        self.unchanged_end = self.unchanged_end.min(position);
+        self.unchanged_start = self.unchanged_start.map(|start| start.max(position + 1));
     }
 
     /// Whether a newer filter overlaps this one, and does not cover all waiting messages.
@@ -192,7 +201,7 @@ impl Subscriptions {
         self.active = self.active().count();
         self.list.retain(Option::is_some);
         self.hole_count = 0;
-        self.unchanged_end = 0;
+        self.forget_snapshot();
         self.index.take();
     }
 
@@ -292,26 +301,28 @@ impl Subscriptions {
     /// The next snapshot has to have all subscriptions.
     pub fn forget_snapshot(&mut self) {
         self.unchanged_end = 0;
+        self.unchanged_start = None;
     }
 
-    /// Writes the subscriptions into a session whose cursors are set. It leaves out the first ones
-    /// as far as they are those of the last snapshot, and returns their number.
-    pub fn snapshot(&mut self, session: &mut Session) -> usize {
+    /// Writes the subscriptions into a session whose cursors are set. It leaves out the first and
+    /// the last ones as far as they are those of the last snapshot, and returns their numbers.
+    pub fn snapshot(&mut self, session: &mut Session) -> Kept {
         let start = std::mem::replace(&mut self.unchanged_end, self.active);
+        let end = self.unchanged_start.unwrap_or(self.active).max(start);
+        self.unchanged_start = (self.active == self.list.len()).then_some(0);
         let new = self.between(self.active..self.list.len());
         // A shared subscription has cursors of its own.
         let new = new.filter(|one| one.is_shared());
-        session.subscriptions = self
-            .between(start..self.active)
-            .chain(new)
-            .cloned()
-            .collect();
+        session.subscriptions = self.between(start..end).chain(new).cloned().collect();
         self.begins.retain(|begin| {
             let mut cursors = session.cursors.iter();
             cursors.any(|cursor| cursor.name == begin.name && cursor.offset < begin.offset)
         });
         session.begins = self.counted_begins();
-        self.between(0..start).count()
+        Kept {
+            first_count: self.between(0..start).count(),
+            last_count: self.between(end..self.active).count(),
+        }
     }
 }
 
@@ -320,7 +331,7 @@ mod tests {
     use super::{Subscription, Subscriptions, UNINDEXED_SUBSCRIPTIONS_MAX, matches};
     use crate::session::{Cursor, Session};
     use crate::simulation::{Random, partition, random_filter, random_topic};
-    use crate::store::SessionStore;
+    use crate::store::{Kept, SessionStore};
 
     #[test]
     fn a_long_list_matches_like_a_short_one() {
@@ -378,8 +389,10 @@ mod tests {
                 expiry_seconds: 60,
                 ..Session::default()
             };
-            let kept_count = subscriptions.snapshot(&mut session);
-            for (key, value) in store.save_rest("c", kept_count, session).unwrap().records {
+            let kept = subscriptions.snapshot(&mut session);
+            let is_whole = kept == Kept::default();
+            assert!(session.subscriptions.len() <= 1 || is_whole);
+            for (key, value) in store.save_rest("c", kept, session).unwrap().records {
                 reloaded.load(&key, value.as_deref()).unwrap();
             }
             for store in [&store, &reloaded] {

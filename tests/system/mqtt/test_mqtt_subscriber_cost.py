@@ -105,7 +105,7 @@ def test_a_device_that_slept_through_a_restart_needs_no_scan_for_its_command(tmp
 
 
 def cpu_seconds_for_tags(directory, count, per_packet, options):
-    """A client subscribes to tags that have retained values, and unsubscribes in reverse."""
+    """A client subscribes to tags that have retained values, and unsubscribes from both ends."""
     tags = [f"plant/line-{number % 10}/tag-{number}" for number in range(count)]
     packets = [tags[first : first + per_packet] for first in range(0, count, per_packet)]
     directory.mkdir()
@@ -126,7 +126,8 @@ def cpu_seconds_for_tags(directory, count, per_packet, options):
         for filters in packets:
             assert historian.subscribe(1, *((tag, 0) for tag in filters)) == [0] * per_packet
             assert [historian.message().topic for _ in filters] == filters
-        for filters in reversed(packets):
+        half = len(packets) // 2
+        for filters in packets[:half] + packets[half:][::-1]:
             assert historian.unsubscribe(1, *filters) == [0] * per_packet
         return cpu_seconds() - before
 

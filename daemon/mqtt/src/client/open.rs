@@ -13,7 +13,7 @@ use mqtt::ordering::closing::{self, Closed};
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
-use mqtt::store::Resumed;
+use mqtt::store::{Kept, Resumed};
 use node::controller;
 use node::losses::Cause;
 use node::shard::Shard;
@@ -307,14 +307,16 @@ async fn save(
     if is_forgotten || ended_at_ms.is_some() {
         forget_snapshot();
     }
-    let kept_count = connection
+    let kept = connection
         .deliveries_if_any()
-        .map_or(0, |deliveries| deliveries.snapshot(&mut session));
+        .map_or_else(Kept::default, |deliveries| {
+            deliveries.snapshot(&mut session)
+        });
     if is_forgotten {
         offline::record_backlog(shard, &connection.client_id(), &session, Cause::Forgotten);
         session.expiry_seconds = 0;
     }
-    let is_saved = save_session(shard, &connection.client_id(), kept_count, session, urgency).await;
+    let is_saved = save_session(shard, &connection.client_id(), kept, session, urgency).await;
     if !is_saved {
         forget_snapshot();
     }
@@ -322,11 +324,11 @@ async fn save(
 }
 
 /// Has the owner keep a session, or forget one that does not outlive its connection. The session
-/// lacks its first `kept_count` subscriptions, which the owner has.
+/// lacks the `kept` subscriptions, which the owner has.
 async fn save_session(
     shard: &Rc<Shard>,
     client_id: &Arc<str>,
-    kept_count: usize,
+    kept: Kept,
     mut session: Session,
     urgency: Urgency,
 ) -> bool {
@@ -339,7 +341,7 @@ async fn save_session(
             if store.shared_window_count() > stored_max {
                 session.release_shared_window();
             }
-            let change = store.save_rest(&client_id, kept_count, session)?;
+            let change = store.save_rest(&client_id, kept, session)?;
             drop(store);
             // Boxed, because the task would otherwise have space for six copies of it.
             Some(Box::pin(sessions::commit_unless_stalled(
@@ -403,8 +405,14 @@ impl Closed for Ended<'_> {
                 session.expiry_seconds = 0;
             }
             // If it cannot be stored, the session has no end until its client comes again.
-            let _saved: bool =
-                save_session(shard, &self.client_id, 0, session, Urgency::Prompt).await;
+            let _saved: bool = save_session(
+                shard,
+                &self.client_id,
+                Kept::default(),
+                session,
+                Urgency::Prompt,
+            )
+            .await;
         }
     }
 

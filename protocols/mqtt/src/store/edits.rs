@@ -12,6 +12,15 @@ use super::Client;
 use crate::limits::{SESSION_EDITED_SUBSCRIPTIONS_MAX, SESSION_REWRITTEN_SUBSCRIPTIONS_MAX};
 use crate::session::{Begin, SendWindow, Session, Subscription, decode, encode};
 
+/// The stored subscriptions that a save leaves out, because they have not changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Kept {
+    /// At the beginning of the list.
+    pub first_count: usize,
+    /// At its end.
+    pub last_count: usize,
+}
+
 /// A range of the list of subscriptions that is replaced.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Edit {
@@ -23,16 +32,16 @@ pub(super) struct Edit {
 }
 
 impl Edit {
-    /// The smallest edit that turns `old` into `new`, which both follow `skipped_count` others.
-    fn between(skipped_count: usize, old: &[Subscription], new: &[Subscription]) -> Self {
+    /// The smallest edit that turns `old` into `new`, which both lie between the `kept` ones.
+    fn between(kept: Kept, old: &[Subscription], new: &[Subscription]) -> Self {
         let is_equal = |(old, new): &(&Subscription, &Subscription)| old == new;
         let start = old.iter().zip(new).take_while(is_equal).count();
         let (old_rest, new_rest) = (old.split_at(start).1, new.split_at(start).1);
         let from_end = old_rest.iter().rev().zip(new_rest.iter().rev());
         let kept_count = from_end.take_while(is_equal).count();
         Self {
-            length: skipped_count + old.len(),
-            start: skipped_count + start,
+            length: kept.first_count + old.len() + kept.last_count,
+            start: kept.first_count + start,
             removed_count: old_rest.len() - kept_count,
             inserted: new_rest.split_at(new_rest.len() - kept_count).0.to_vec(),
         }
@@ -65,16 +74,16 @@ fn are_worth_writing(edits: &[Edit], subscription_count: usize) -> bool {
 }
 
 impl Client {
-    /// Moves the first `kept_count` stored subscriptions in front of those of `next`. Returns the
-    /// edit from the stored list to that one; `None` if there are fewer.
-    pub(super) fn complete(&mut self, kept_count: usize, next: &mut Session) -> Option<Edit> {
+    /// Moves the `kept` stored subscriptions around those of `next`. Returns the edit from the
+    /// stored list to that one; `None` if there are fewer.
+    pub(super) fn complete(&mut self, kept: Kept, next: &mut Session) -> Option<Edit> {
         let stored = self.session.as_mut().map(|it| &mut it.subscriptions);
         let mut none = Vec::new();
         let stored = stored.unwrap_or(&mut none);
-        let edit = Edit::between(kept_count, stored.get(kept_count..)?, &next.subscriptions);
-        if kept_count > 0 {
-            stored.truncate(kept_count);
-            stored.append(&mut next.subscriptions);
+        let changed = kept.first_count..stored.len().checked_sub(kept.last_count)?;
+        let edit = Edit::between(kept, stored.get(changed.clone())?, &next.subscriptions);
+        if kept != Kept::default() {
+            stored.splice(changed, next.subscriptions.drain(..));
             next.subscriptions = std::mem::take(stored);
         }
         Some(edit)

@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::edits::Edit;
+pub use self::edits::Kept;
 pub use self::intents::Intents;
 pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
@@ -308,22 +309,23 @@ impl SessionStore {
 
     /// Stores a session, or deletes it if its expiry is 0.
     pub fn save(&mut self, client_id: &str, session: Session) -> Change {
-        self.save_rest(client_id, 0, session).unwrap_or_default()
+        self.save_rest(client_id, Kept::default(), session)
+            .unwrap_or_default()
     }
 
-    /// As [`SessionStore::save`], for a session that lacks its first `kept_count` subscriptions
+    /// As [`SessionStore::save`], for a session that lacks the `kept` subscriptions
     /// because they are stored already. `None` if they are not; nothing has changed then.
     pub fn save_rest(
         &mut self,
         client_id: &str,
-        kept_count: usize,
+        kept: Kept,
         mut session: Session,
     ) -> Option<Change> {
         if session.expiry_seconds == 0 {
             return Some(self.discard(client_id));
         }
         self.update(client_id, |client| {
-            let edit = client.complete(kept_count, &mut session)?;
+            let edit = client.complete(kept, &mut session)?;
             if client.take_progress(edit, &mut session) {
                 let (in_flight, exact) = (session.in_flight, session.exact);
                 return Some(client.save_window(client_id, SendWindow { in_flight, exact }));

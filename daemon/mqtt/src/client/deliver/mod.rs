@@ -38,6 +38,7 @@ use mqtt::ordering::Turns;
 use mqtt::outbound::{Outbound, ReceiveLimits};
 use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
+use mqtt::store::Kept;
 use mqtt::subscriptions::{Match, Subscriptions};
 use node::append::Location;
 use node::losses::{Cause, Certainty};
@@ -326,10 +327,10 @@ impl Deliveries {
         self.give_room();
     }
 
-    /// What is kept of the subscriber. Returns the count of [`Subscriptions::snapshot`].
-    pub(crate) fn snapshot(&self, session: &mut Session) -> usize {
+    /// What is kept of the subscriber. Returns the counts of [`Subscriptions::snapshot`].
+    pub(crate) fn snapshot(&self, session: &mut Session) -> Kept {
         session.cursors = self.current_cursors();
-        let kept_count = self.subscriptions.borrow_mut().snapshot(session);
+        let kept = self.subscriptions.borrow_mut().snapshot(session);
         let version_max = self
             .registration
             .get()
@@ -340,7 +341,7 @@ impl Deliveries {
             .min(version_max);
         session.retained = self.owed.backlog.borrow().snapshot();
         session.set_window(self.outbound.borrow().window());
-        kept_count
+        kept
     }
 
     fn current_cursors(&self) -> Vec<Cursor> {
