@@ -268,6 +268,12 @@ impl Writer {
         }
     }
 
+    /// The bytes that TLS holds because the socket was full. They have not been counted as sent.
+    #[must_use]
+    pub fn encrypted_bytes(&self) -> usize {
+        self.tls.as_ref().map_or(0, |tls| tls.encrypted_bytes())
+    }
+
     /// Writes at least one byte, waiting for the socket, and returns the count.
     pub async fn write<B: IoBuf + AsRef<[u8]>>(&mut self, buffer: B) -> BufResult<usize, B> {
         match &mut self.tls {

@@ -265,6 +265,10 @@ impl Sending {
         }
     }
 
+    pub(super) const fn encrypted_bytes(&self) -> usize {
+        self.encrypted_bytes
+    }
+
     pub(super) fn try_send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.encrypt(slices)?;
         self.session.try_flush()?;

@@ -25,6 +25,8 @@ pub(crate) struct ChargedSockets(RefCell<VecDeque<Rc<Socket>>>);
 pub(super) struct Socket {
     descriptor: Cell<Option<RawFd>>,
     queue: Cell<SocketQueue>,
+    /// See [`Writer::encrypted_bytes`].
+    encrypted_bytes: Cell<usize>,
     memory: RefCell<Option<Reservation>>,
     /// It is among the [`ChargedSockets`].
     is_listed: Cell<bool>,
@@ -35,6 +37,7 @@ impl Socket {
         Rc::new(Self {
             descriptor: Cell::new(Some(descriptor)),
             queue: Cell::default(),
+            encrypted_bytes: Cell::new(0),
             memory: RefCell::default(),
             is_listed: Cell::new(false),
         })
@@ -48,6 +51,7 @@ impl Socket {
     /// The socket is about to be closed.
     pub(super) fn release(&self) {
         self.descriptor.set(None);
+        self.encrypted_bytes.set(0);
         self.memory.take();
     }
 
@@ -57,9 +61,10 @@ impl Socket {
         let own_bytes = self.memory.borrow().as_ref().map_or(0, Reservation::bytes);
         let free_bytes = budget.limit_bytes() - budget.used_bytes() + own_bytes;
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
-        self.queue
-            .get()
-            .writable_bytes(size(free_bytes), size(budget.limit_bytes()))
+        let queue = self.queue.get();
+        let writable_bytes = queue.writable_bytes(size(free_bytes), size(budget.limit_bytes()));
+        // These have their part of the budget already.
+        writable_bytes.max(self.encrypted_bytes.get())
     }
 
     /// Asks the kernel what it holds. Where it does not say, only its own limit applies.
@@ -93,6 +98,7 @@ impl Socket {
                 allowed_bytes = self.writable_bytes(shard);
             }
             let count = send_start(half, (head, body), allowed_bytes)?;
+            self.encrypted_bytes.set(half.encrypted_bytes());
             if count == 0 {
                 break;
             }
@@ -102,6 +108,10 @@ impl Socket {
             sent_bytes += count;
             body = body.split_at(count.saturating_sub(head.len())).1;
             head = head.split_at(count.min(head.len())).1;
+        }
+        if self.encrypted_bytes.get() > 0 {
+            // The kernel may have taken a part of them.
+            self.measure();
         }
         shard.metrics().count_sent(sent_bytes);
         if self.charge(shard) && !self.is_listed.replace(true) {
@@ -116,7 +126,7 @@ impl Socket {
 
     /// Adjusts its part of the budget. False if it needs none.
     fn charge(&self, shard: &Shard) -> bool {
-        let bytes = self.queue.get().shared_bytes() as u64;
+        let bytes = (self.queue.get().shared_bytes() + self.encrypted_bytes.get()) as u64;
         self.memory.take();
         if bytes > 0 {
             self.memory
