@@ -83,6 +83,10 @@ class Machine:
         if self._init.returncode is None:
             self._init.communicate()
 
+    def is_on(self) -> bool:
+        """False after `close`."""
+        return self._init.poll() is None
+
     def path(self, absolute: str) -> Path:
         """A file of the machine, as this process reaches it."""
         return Path(f"/proc/{self._init.pid}/root{absolute}")

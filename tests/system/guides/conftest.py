@@ -1,6 +1,7 @@
 """The machines on which the guides of the manual run. They reach only each other."""
 
 import contextlib
+import json
 import shutil
 
 import pytest
@@ -15,6 +16,13 @@ CENTRE = "kafka.example.com"
 NEW_CENTRE = "kafka.example.net"
 NAMES = ["gw1", "gw2", "gw3", "gw4", CENTRE]
 AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
+
+
+def flow_warnings(booted):
+    """Empty if its broker does not respond."""
+    output = booted.attempt("sluice status --flows --output json").stdout
+    rows = json.loads(output or "{}").get("flows", [])
+    return [row for row in rows if row["state"] == "warning"]
 
 
 @pytest.fixture
@@ -32,9 +40,14 @@ def machine(tmp_path, request):
         def boot(name):
             directory = tmp_path / f"{len(list(tmp_path.iterdir()))}-{name}"
             booted = Machine(directory, name, network.prefix(names.index(name)), hosts)
+            machines.append(booted)
             return stack.enter_context(contextlib.closing(booted))
 
+        machines = []
         yield boot
+        for booted in machines:
+            if booted.is_on():
+                assert not flow_warnings(booted), f"the guide leaves {booted.name} with a warning"
 
 
 @pytest.fixture
