@@ -155,6 +155,7 @@ impl Outbound {
     #[must_use]
     pub fn window(&self) -> SendWindow {
         let mut window = SendWindow::default();
+        window.in_flight.reserve_exact(self.unacknowledged_count());
         let exact: &mut ExactDeliveries = &mut window.exact;
         exact.awaiting_pubcomp.clone_from(&self.awaiting_pubcomp);
         for one in self.unacknowledged() {

@@ -27,12 +27,14 @@ use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Registry;
 use node::shard::{CallAnswer, ConnectionId, Shard};
+use runtime::memory_budget::MemoryBudget;
 
 use self::connection::MqttConnection;
 use self::connection::responses::Responses;
 use self::deliver::{Deliveries, SharedWindow, Unsaved};
 use crate::base::limits::{
-    MQTT_FURTHER_SUBSCRIPTION_BYTES, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX,
+    MQTT_FURTHER_SUBSCRIPTION_BYTES, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_LOG_READERS_MAX,
+    MQTT_SUBSCRIPTIONS_MAX,
 };
 use crate::state::owner::Holder;
 
@@ -55,6 +57,8 @@ pub(crate) struct ClientState {
     route_cache: Cell<Option<Box<publish::RouteCache>>>,
     bridge_states: sys::BridgeStates,
     unsaved: Unsaved,
+    /// Counts the subscribers that wait for a read of the log, not bytes.
+    log_readers: Rc<MemoryBudget>,
     shared_window: SharedWindow,
     charged_sockets: sender::ChargedSockets,
     held_payloads: sender::HeldPayloads,
@@ -85,6 +89,7 @@ impl ClientState {
             route_cache: Cell::new(None),
             bridge_states: sys::BridgeStates::default(),
             unsaved: Unsaved::default(),
+            log_readers: MemoryBudget::new("turn", MQTT_LOG_READERS_MAX),
             shared_window: SharedWindow::new(shard),
             charged_sockets: sender::ChargedSockets::default(),
             held_payloads: sender::HeldPayloads::default(),

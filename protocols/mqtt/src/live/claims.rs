@@ -189,6 +189,12 @@ impl Claims {
         self.open.is_empty() && self.stored.keys().all(|&(name, end)| is_passed(name, end))
     }
 
+    /// No further batch will be claimed for some time.
+    pub(super) fn shrink(&mut self) {
+        self.examine_all();
+        self.open.shrink_to_fit();
+    }
+
     /// An open ticket is counted by its publisher.
     pub(super) fn size_bytes(&self) -> usize {
         self.open.len() * size_of::<Arc<Ticket>>()

@@ -206,6 +206,7 @@ impl<M> LiveQueue<M> {
         if mode == Mode::Log {
             self.entries = VecDeque::new();
             self.entry_bytes = 0;
+            self.claims.shrink();
         }
     }
 

@@ -78,6 +78,9 @@ impl Drop for Turn {
             queue.places.pop_front();
             queue.first = queue.first.wrapping_add(1);
         }
+        if queue.places.is_empty() {
+            queue.places.shrink_to_fit();
+        }
         let next = queue
             .places
             .front_mut()

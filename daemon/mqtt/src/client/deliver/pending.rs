@@ -24,6 +24,7 @@ use runtime::task;
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
 use crate::base::limits::MQTT_READ_AHEAD_TIME;
 use crate::base::partitions::name_of;
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::log::commands;
 use crate::log::fetch::{Unreadable, wait_until_retry};
@@ -236,10 +237,11 @@ impl Context<'_> {
                 continue;
             }
             let turn = self.deliveries.turn.reserve(1).await;
-            // Boxed, so that its state takes no memory while other partitions have the turn.
-            let served = Box::pin(self.read_turn()).await;
+            let served = self.read_unless_socket_is_full().await;
             if let Ok(TurnEnd::WaitsForClient { needs_window }) = served {
-                self.wait_for_client(needs_window).await;
+                let progress = Box::pin(self.wait_for_client(needs_window));
+                let live = &self.deliveries.live;
+                live.while_stalled(self.shard, progress).await;
             }
             drop(turn);
             match &served {
@@ -270,8 +272,20 @@ impl Context<'_> {
         }
     }
 
+    async fn read_unless_socket_is_full(self) -> Result<TurnEnd, Unreadable> {
+        if self.connection.sender.is_behind() && !self.connection.is_closed() {
+            return Ok(TurnEnd::WaitsForClient {
+                needs_window: false,
+            });
+        }
+        let readers = &ClientState::of(self.shard).log_readers;
+        let admission = readers.reserve(1).await;
+        // Boxed, so that its state takes no memory before.
+        Box::pin(self.read_turn(Some(admission))).await
+    }
+
     /// Sends all that one read has decoded: after other partitions' turns it would be read again.
-    async fn read_turn(self) -> Result<TurnEnd, Unreadable> {
+    async fn read_turn(self, mut admission: Option<Reservation>) -> Result<TurnEnd, Unreadable> {
         let (client_id, name) = (self.connection.client_id(), self.name());
         let is_wanted = |offset, stored: &StoredMessage| {
             let is_own = stored.client_id.as_deref() == Some(&*client_id);
@@ -295,6 +309,8 @@ impl Context<'_> {
             let Some(read) = read.await? else {
                 return Ok(TurnEnd::Downloading);
             };
+            // No other subscriber waits for this client.
+            admission.take();
             turn_end = turn_end.min(read.decoded_end);
             if let Some(waiting) = self.send_all(&read.messages, read.end).await {
                 return Ok(waiting);

@@ -1,25 +1,39 @@
 //! Stores the cursors of persistent sessions a second after they have moved.
 //!
-//! All sessions of a shard are stored at the same moment, so that they share a flush.
+//! The sessions of a shard are stored at the same moment, so that they share a flush.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use node::shard::Shard;
+use runtime::memory_budget::MemoryBudget;
 use runtime::task;
 use storage::Urgency;
 
 use super::Deliveries;
-use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use crate::base::limits::{MQTT_CURSOR_SAVE_INTERVAL, MQTT_CURSOR_SAVES_MAX};
 use crate::base::stall;
 use crate::client::connection::MqttConnection;
 use crate::client::{ClientState, open};
 use crate::state::owner::owner_of;
 use crate::state::sessions;
 
-/// The connections of one shard whose sessions have changed. A task runs while there are any.
-#[derive(Default)]
-pub(crate) struct Unsaved(RefCell<Vec<Weak<MqttConnection>>>);
+/// The sessions of one shard that have changed.
+pub(crate) struct Unsaved {
+    /// A task runs while there are any.
+    connections: RefCell<Vec<Weak<MqttConnection>>>,
+    /// Counts the saves under way, not bytes.
+    turns: Rc<MemoryBudget>,
+}
+
+impl Default for Unsaved {
+    fn default() -> Self {
+        Self {
+            connections: RefCell::default(),
+            turns: MemoryBudget::new("turn", MQTT_CURSOR_SAVES_MAX),
+        }
+    }
+}
 
 /// A message was sent, skipped or acknowledged.
 pub(crate) fn schedule_save(shard: &Rc<Shard>, deliveries: &Deliveries) {
@@ -31,7 +45,7 @@ pub(crate) fn schedule_save(shard: &Rc<Shard>, deliveries: &Deliveries) {
         return;
     };
     deliveries.is_unsaved.set(true);
-    let mut unsaved = ClientState::of(shard).unsaved.0.borrow_mut();
+    let mut unsaved = ClientState::of(shard).unsaved.connections.borrow_mut();
     unsaved.push(Rc::downgrade(&connection));
     if unsaved.len() == 1 {
         task::spawn(save_later(Rc::clone(shard)));
@@ -58,8 +72,12 @@ async fn save_later(shard: Rc<Shard>) {
     task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
     // The writes would only pile up.
     stall::wait_for_end(&shard).await;
-    let unsaved = ClientState::of(&shard).unsaved.0.take();
-    for connection in unsaved.iter().filter_map(Weak::upgrade) {
+    let unsaved = &ClientState::of(&shard).unsaved;
+    for connection in unsaved.connections.take() {
+        let turn = unsaved.turns.reserve(1).await;
+        let Some(connection) = connection.upgrade() else {
+            continue;
+        };
         let shard = Rc::clone(&shard);
         task::spawn(async move {
             let deliveries = connection.deliveries(&shard);
@@ -76,6 +94,7 @@ async fn save_later(shard: Rc<Shard>) {
             if !open::save_with(&shard, &connection, urgency).await {
                 schedule_save(&shard, &deliveries);
             }
+            drop(turn);
         });
     }
 }

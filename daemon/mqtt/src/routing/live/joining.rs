@@ -41,7 +41,8 @@ fn spawn(shard: &Rc<Shard>, receiver: Rc<dyn Receiver>, mut must_pause: bool) {
     let shard = Rc::clone(shard);
     task::spawn(async move {
         let live = receiver.live();
-        while live.receiver().is_some() && live.mode() != Mode::Live && is_enabled(&shard) {
+        let may_join = || live.mode() != Mode::Live && !live.is_stalled.get();
+        while live.receiver().is_some() && may_join() && is_enabled(&shard) {
             if must_pause {
                 let ended = live.changed.until(|| live.receiver().is_none());
                 let _elapsed: Result<(), _> = task::timeout(MQTT_LIVE_RETRY_PAUSE, ended).await;

@@ -49,6 +49,8 @@ pub(crate) struct LiveSubscriber {
     is_listening: Cell<bool>,
     is_draining: Cell<bool>,
     pub(super) is_joining: Cell<bool>,
+    /// See [`Self::while_stalled`].
+    pub(super) is_stalled: Cell<bool>,
     /// It gets no message from before this cut.
     pub(super) first_cut: Cell<CutId>,
     /// Its [`super::cut::Cut`]s.
@@ -110,6 +112,23 @@ impl LiveSubscriber {
     pub(crate) fn fall_back(&self, shard: &Rc<Shard>) {
         self.stop_listening();
         joining::catch_up(shard, self);
+    }
+
+    /// Makes no attempt to become live until `progress` ends: each would take memory in vain.
+    pub(crate) async fn while_stalled(
+        &self,
+        shard: &Rc<Shard>,
+        progress: impl Future<Output = ()>,
+    ) {
+        self.is_stalled.set(true);
+        if self.mode() != Mode::Live {
+            self.stop_listening();
+        }
+        progress.await;
+        self.is_stalled.set(false);
+        if self.mode() == Mode::Log {
+            joining::catch_up(shard, self);
+        }
     }
 
     /// Changes to the log, and stays there.

@@ -47,6 +47,10 @@ pub(crate) const MQTT_FETCH_WAIT: Duration = Duration::from_secs(60);
 /// was acknowledged meanwhile again.
 pub const MQTT_CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Sessions of a shard whose cursors are being stored, at about 6 kB each. The others follow with
+/// the next flush.
+pub const MQTT_CURSOR_SAVES_MAX: u64 = 1000;
+
 /// Time between two samples of the backlog of a subscriber that lags.
 pub const MQTT_LAG_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -146,6 +150,9 @@ pub const MQTT_EARLIER_STALL_MAX: Duration = Duration::from_secs(3);
 /// Bytes of messages that may wait for each subscriber without a budget. A larger payload is not
 /// copied for its socket.
 pub const MQTT_COPIED_BYTES_MAX: usize = 2 * 1024;
+
+/// Subscribers of a shard that have begun a read of the log, at about 2.5 kB each. Others wait.
+pub const MQTT_LOG_READERS_MAX: u64 = 512;
 
 /// Time for which messages that were read wait for their subscriber. Then they are read again.
 pub const MQTT_READ_AHEAD_TIME: Duration = Duration::from_secs(1);
