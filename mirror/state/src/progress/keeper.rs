@@ -485,8 +485,8 @@ pub struct Claimed {
     pub cursor: Option<Cursor>,
     /// Whether some downlink has filled the topic.
     pub is_downlink: bool,
-    /// How far other mirrors have sent the source, as before a mirror was renamed: the cluster id of
-    /// each centre, and the exclusive end of the offsets.
+    /// How far other mirrors have sent the source, as before a mirror was renamed: the cluster id
+    /// of each centre, and the exclusive end of the offsets.
     pub sent_by_others: Vec<(String, i64)>,
     /// Why records were passed over.
     pub faults: Vec<String>,
