@@ -145,6 +145,20 @@ def test_a_lost_segment_costs_no_large_batch_that_the_head_does_not_cover(site, 
     site.assert_nothing_is_lost()
 
 
+def test_a_lost_segment_and_a_reverted_head_together_cost_the_large_batch(site):
+    """A known limit (docs/internals/behaviour/repair.md). Change that page when this fails."""
+    site.write(b"late", b"last" + LARGE)
+    site.intact.kill()
+    wait_until(lambda: report(site.victim)["health"]["leaderless"], "the victim to be alone")
+    site.victim.kill()
+    damage(site.path("head"), "older", older=site.image / HEAD)
+    damage(site.path("segment"), "empty")
+    site.cluster.start(site.victim, site.lagging)
+    site.values.pop()
+    site.write(b"instead")
+    site.assert_nothing_is_lost()
+
+
 @pytest.mark.parametrize("also", [RING, "journal"])
 def test_a_missing_head_does_not_hide_another_loss(site, also):
     site.write(*(b"late-%d" % number for number in range(20)))
