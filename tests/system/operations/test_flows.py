@@ -322,7 +322,9 @@ def test_a_pattern_does_not_hide_the_denial_of_a_named_topic(tmp_path):
         return {}, setup.mirror(**{"downlink.topics": [name, "settings.*"]})
 
     with contextlib.ExitStack() as stack:
-        denied_then_repaired(Setup(tmp_path, stack), KINDS["Downlink"]._replace(configure=configure))
+        denied_then_repaired(
+            Setup(tmp_path, stack), KINDS["Downlink"]._replace(configure=configure)
+        )
 
 
 def test_devices_that_announce_themselves_are_no_run(tmp_path):
