@@ -13,7 +13,7 @@ use super::table::{Value, Version};
 use super::{Activity, Topic};
 
 /// How the ids begin that the broker assigns. Such a client never returns under its id.
-const ASSIGNED_PREFIX: &str = "auto-";
+pub(crate) const ASSIGNED_PREFIX: &str = "auto-";
 
 /// How soon after its CONNECT a device announces itself.
 const ANNOUNCEMENT_DELAY_MS_MAX: i64 = 2000;

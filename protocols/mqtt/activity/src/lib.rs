@@ -1,5 +1,7 @@
 //! When each MQTT topic last had a message, and when and why each client left.
 //!
+//! [`events`] has the records of `mqtt.events.topic`. The rest of the crate has two tables.
+//!
 //! Topics are found by reading the log, so publishing does no work for them, and nothing is known
 //! that a transform on ingest has removed. The tables hold no payloads, only offsets.
 //!
@@ -18,6 +20,7 @@
 mod cadence;
 mod clients;
 mod cursor;
+pub mod events;
 mod stored;
 mod table;
 #[cfg(test)]
