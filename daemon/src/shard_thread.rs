@@ -298,6 +298,7 @@ pub(crate) async fn drain(shard: Rc<Shard>) {
 
 /// Closes a shard. All shards must [`drain`] first: their connections store sessions in its logs.
 pub(crate) async fn stop(shard: Rc<Shard>) {
+    mqtt_server::events::flush(&shard).await;
     mqtt_server::activity::stop(&shard).await;
     audit::flush(&shard).await;
     node::peers::stop(&shard);

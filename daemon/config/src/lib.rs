@@ -30,6 +30,7 @@ pub mod mirror;
 pub mod mirror_change;
 pub mod mirror_text;
 pub mod mqtt_bridge;
+mod mqtt_events;
 pub mod mqtt_forward;
 pub mod new_mirror;
 pub mod oauth;
@@ -150,6 +151,8 @@ pub struct Config {
     pub mqtt_rules: mqtt::mapping::Mapping,
     /// `mqtt.live.delivery`; `None` is what the cluster was created with.
     pub mqtt_live_delivery: Option<bool>,
+    /// `mqtt.events.topic`; `None` is off.
+    pub mqtt_events_topic: Option<String>,
     /// `mqtt.publish.rules`
     pub mqtt_publish_rules: mqtt::mapping::Outgoing,
     /// `mqtt.topics.max`

@@ -92,9 +92,10 @@ impl Config {
             self.mqtt_will_grace_ms.is_some(),
             self.mqtt_uses_added_partitions,
         );
-        // Nothing without it, so that the checksum stays that of earlier releases.
+        // Nothing without them, so that the checksum stays that of earlier releases.
         let live = self.mqtt_live_delivery.map(|is_on| is_on.to_string());
-        let mqtt = format!("{mqtt:?}{}", live.unwrap_or_default());
+        let events = self.mqtt_events_topic.as_deref().unwrap_or_default();
+        let mqtt = format!("{mqtt:?}{}{events}", live.unwrap_or_default());
         let storage = format!("{storage:?}");
         let parts = [sorted(mirrors), mqtt, transforms, defaults, storage];
         parts.map(|text| crc32c::crc32c(text.as_bytes()))

@@ -28,7 +28,8 @@ pub(crate) fn authorize(
         let checked = session.check_topic(shard, operation, topic, Some(name));
         checked.map_err(|_| denied(operation, name))?;
     }
-    if operation == Operation::Write && is_internal(name) {
+    let has_events = || shard.settings().mqtt_events_topic.as_deref() == Some(name);
+    if operation == Operation::Write && (is_internal(name) || has_events()) {
         return Err(Refusal::new(
             403,
             format!("only the broker writes to {name}"),

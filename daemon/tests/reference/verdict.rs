@@ -127,6 +127,7 @@ const HARMLESS_LIMITS: &[&str] = &[
     "fetch_sessions",
     "mqtt_bridge_skipped",
     "mqtt_command_restored",
+    "mqtt_events",
     "mqtt_shard_filters",
     "mqtt_subscription_start",
     "not_caught_up",

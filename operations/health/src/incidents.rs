@@ -109,6 +109,8 @@ const LIMITS: &[(&str, Kind)] = &[
     ("mqtt_subscription_start", Kind::Harmless),
     // The finding about held commands lasts until the owner has decided.
     ("mqtt_command_restored", Kind::Harmless),
+    // The flow of the events warns if it lasts.
+    ("mqtt_events", Kind::Harmless),
     // Only slower.
     ("mqtt_shard_filters", Kind::Harmless),
     ("quota", Kind::Harmless),

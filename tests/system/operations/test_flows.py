@@ -137,6 +137,8 @@ class Kind(NamedTuple):
     notices_typo: bool = True
     # False if it sends by itself.
     can_be_idle: bool = True
+    # False if it reads no name that could be mistyped.
+    has_source: bool = True
     # Sends a record that the gateway itself denies.
     send_denied: Callable | None = None
     broker: type = Broker
@@ -151,6 +153,15 @@ KINDS = {
         lose_field=lambda setup: publish_readings(setup.gateway, RENAMED, 100),
         send_denied=publish_without_the_right,
         broker=Site,
+    ),
+    "Events": Kind(
+        "events",
+        configure=lambda _, name: ({"mqtt.events.topic": name}, ""),
+        send=lambda setup: publish_readings(setup.gateway),
+        allow=None,
+        lose_field=None,
+        can_be_idle=False,
+        has_source=False,
     ),
     "Transform": Kind(
         "transform",
@@ -280,7 +291,7 @@ def field_disappears_then_repaired(setup, kind):
 # Each with whether a kind can meet it.
 SITUATIONS = {
     idle_then_works: lambda kind: True,
-    mistyped_then_repaired: lambda kind: True,
+    mistyped_then_repaired: lambda kind: kind.has_source,
     denied_then_repaired: lambda kind: kind.allow or kind.send_denied,
     field_disappears_then_repaired: lambda kind: kind.lose_field,
 }

@@ -3,7 +3,7 @@
 use mqtt::filter::{matches, overlap};
 use mqtt::mapping::{OutgoingRule, Rule};
 
-use super::{false_wildcard, may_have_mqtt_messages};
+use super::{false_wildcard, may_have_mqtt_clients, may_have_mqtt_messages};
 use crate::Config;
 
 pub(super) fn examine(config: &Config) -> Vec<String> {
@@ -31,6 +31,10 @@ pub(super) fn examine(config: &Config) -> Vec<String> {
                 "{key} has no effect without an MQTT listener or a bridge; set mqtt.listen"
             ));
         }
+    }
+    if config.mqtt_events_topic.is_some() && !may_have_mqtt_clients(config) {
+        let line = "mqtt.events.topic has no effect without an MQTT listener; set mqtt.listen";
+        lines.push(line.to_owned());
     }
     lines
 }

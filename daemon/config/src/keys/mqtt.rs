@@ -6,6 +6,7 @@ use mqtt::mapping::{Mapping, Outgoing};
 
 use super::values::{boolean, number, set, size, unless};
 use super::{Change, Key};
+use crate::mqtt_events::parse_topic;
 use crate::value::{
     MQTT, WEBSOCKET, clean, expected, list, listen_address, milliseconds, one_of, path,
 };
@@ -106,6 +107,10 @@ pub(super) static KEYS: &[Key] = &[
         "Whether connected subscribers get QoS 0 and 1 messages before they are flushed; auto is \
          yes in a new cluster, and no upgrade changes it",
         |config, text| set(&mut config.mqtt_live_delivery, unless("auto", text, boolean)))
+        .with_change(Change::Site),
+    Key::new("mqtt.events.topic", "off", "TOPIC|off",
+        "Kafka topic that gets a JSON record when an MQTT client connects or disconnects",
+        |config, text| set(&mut config.mqtt_events_topic, unless("off", text, parse_topic)))
         .with_change(Change::Site),
     Key::new("mqtt.topics.max", "1000", "N",
         "Number of topics from which rules create no more; their messages then go to the topic \

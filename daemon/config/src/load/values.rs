@@ -14,6 +14,7 @@ use crate::keys::{self, Key, find};
 use crate::listener::{ListenerConfig, check_listeners};
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::{BridgeConfig, check_bridges};
+use crate::mqtt_events::check_events_topic;
 use crate::new_mirror::{self, Centre, LISTEN_BESIDE_CENTRE};
 use crate::site::SiteText;
 use crate::tables::{self, Origin, Source, Table as _};
@@ -236,6 +237,7 @@ impl Values {
         check_bridges(&config).map_err(locate)?;
         config.transforms = self.transforms;
         check_declared(&config).map_err(locate)?;
+        check_events_topic(&config).map_err(locate)?;
         (config.reveal_variables(&Config::default())).map_err(ConfigError)?;
         check_listeners(&config).map_err(ConfigError)?;
         if config.is_witness {

@@ -19,6 +19,7 @@ use self::text::{BRIDGE, MIRROR, Section};
 pub use self::text::{SiteText, is_site_key};
 use crate::downlink::settle_directions;
 use crate::mqtt_bridge::check_bridges;
+use crate::mqtt_events::check_events_topic;
 use crate::tables::Table;
 use crate::transform::{check_declared, read_module};
 use crate::value::{HIDDEN, is_address_key};
@@ -68,6 +69,7 @@ impl Config {
             mqtt_rules: source.mqtt_rules.clone(),
             mqtt_publish_rules: source.mqtt_publish_rules.clone(),
             mqtt_live_delivery: source.mqtt_live_delivery,
+            mqtt_events_topic: source.mqtt_events_topic.clone(),
             transforms: source.transforms.clone(),
             site_text: source.site_text.clone(),
             ..self.clone()
@@ -124,6 +126,7 @@ impl Config {
             ));
         }
         let checked = check_bridges(self).and_then(|()| check_declared(self));
+        let checked = checked.and_then(|()| check_events_topic(self));
         checked.map_err(|error| self.site_text.locate(error))
     }
 

@@ -19,7 +19,7 @@ use crate::base::limits::{MQTT_HAND_OVER_WAIT, MQTT_HOME_RETRY_PAUSE, MQTT_LEADE
 use crate::base::{BaseState, refusals, role};
 use crate::client::{ClientState, wills};
 use crate::log::LogState;
-use crate::service::MqttService;
+use crate::service::{MqttService, events};
 use crate::state::{StoredState, retained, sessions};
 
 pub use crate::base::role::{is_here, is_loaded, term};
@@ -81,6 +81,7 @@ pub async fn prepare_hand_over(shard: Rc<Shard>) {
     {
         warn!("timeout while storing the MQTT sessions; clients may get their last messages again");
     }
+    events::flush(&shard).await;
 }
 
 struct SessionsLeader {

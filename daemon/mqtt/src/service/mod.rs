@@ -3,6 +3,7 @@
 pub mod activity;
 pub mod bridging;
 pub mod clients;
+pub mod events;
 pub mod home;
 pub mod relay;
 mod rule_switch;
@@ -46,6 +47,7 @@ pub struct MqttService {
     log: Rc<LogState>,
     clients: Rc<ClientState>,
     activity: activity::ActivityState,
+    events: events::EventState,
     bridge_cursors: Rc<dyn bridging::CursorStore>,
     /// Orders loading and dropping the home's state, on the shard of `__mqtt_sessions`.
     home_changes: Turns,
@@ -65,8 +67,9 @@ impl MqttService {
         let service = Rc::new(Self {
             base: Rc::default(),
             log: Rc::new(LogState::new(router::misses::handle_read)),
-            clients: Rc::new(ClientState::new(shard, activity::report)),
+            clients: Rc::new(ClientState::new(shard, report_connection)),
             activity: activity::ActivityState::new(shard),
+            events: events::EventState::new(shard),
             bridge_cursors,
             home_changes: Turns::default(),
             relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
@@ -158,10 +161,13 @@ impl Service for MqttService {
 
     fn report_flows(&self, shard: &Shard, reports: &mut Vec<health::flows::Flow>) {
         flows::report(shard, reports);
+        events::report_flow(shard, reports);
     }
 
     /// Starts what runs for all connections.
     fn start(&self, shard: &Rc<Shard>) {
+        // Also without a listener, because the topic may still list clients as connected.
+        events::start(shard);
         if shard.is_clustered() {
             // Without a listener of its own a node may still lead partitions, or be the home.
             leader_reads::register(shard);
@@ -259,6 +265,16 @@ impl Service for MqttService {
         deliver::handle_topic_created(shard, topic);
         shares::handle_topic_created(shard, topic);
     }
+}
+
+/// A client has been accepted or, with a reason, has left.
+fn report_connection(
+    shard: &Rc<Shard>,
+    connection: &connection::MqttConnection,
+    reason: Option<ReasonCode>,
+) {
+    activity::report(shard, connection, reason);
+    events::report(shard, connection, reason);
 }
 
 /// Deletes expired sessions and retained messages, periodically.

@@ -614,6 +614,24 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["command-history.tar.xz"],
     },
     Feature {
+        version: "1.58",
+        change: "Applied site settings with `mqtt.events.topic`",
+        compatibility: Compatibility::Required(Requirement {
+            name: "connection-events",
+            release: [0, 7, 0],
+            condition: Condition::SiteKeys(&["mqtt.events.topic"]),
+        }),
+        rollback: "0.6.0 would run without mirrors, bridges and MQTT rules, so it exits with 2",
+        fixtures: &["connection-events.tar.xz"],
+    },
+    Feature {
+        version: "1.58",
+        change: "[MQTT](mqtt-sessions.md#roster-of-connection-events) `O`",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.6.0 ignores it, and writes no events",
+        fixtures: &["connection-events.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",

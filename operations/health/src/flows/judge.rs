@@ -35,6 +35,7 @@ pub fn judge(flow: &Flow) -> Option<Problem> {
 fn check_name(flow: &Flow) -> String {
     match flow.owner.as_str() {
         "" if flow.kind == Kind::Rule => "mqtt rules".to_owned(),
+        "" if flow.kind == Kind::Events => "mqtt events".to_owned(),
         "" => format!("{} rules", flow.kind.word()),
         owner => format!("{} {owner}", flow.kind.word()),
     }
@@ -71,6 +72,8 @@ fn of_run(flow: &Flow, misses: &Misses) -> Option<Problem> {
             "give each record the device's name as its key, or remove {key} from the rule"
                 .to_owned(),
         ),
+        // Each client's last state is kept.
+        Cause::Storm => return None,
         // These need no action, or the checks of refusals and losses report them.
         Cause::OptionalField | Cause::Expired | Cause::Denied | Cause::Rejected | Cause::Lost => {
             return None;
@@ -99,6 +102,7 @@ pub(super) fn describe_misses(misses: &Misses, number: u64) -> String {
         Cause::Denied => format!("{messages} denied by the ACLs"),
         Cause::Rejected => format!("{records} rejected"),
         Cause::Lost => format!("{records} lost"),
+        Cause::Storm => format!("{records} left out in a storm of reconnects"),
     }
 }
 
@@ -109,6 +113,7 @@ pub(super) fn describe_absence(flow: &Flow) -> String {
         Kind::Rule | Kind::BridgeForward | Kind::BridgeSubscription => {
             format!("no message has matched {source}")
         }
+        Kind::Events => "no client has connected".to_owned(),
         Kind::Downlink | Kind::Status => format!("no topic of the centre has matched {source}"),
         Kind::Transform | Kind::Mirror | Kind::Publish => format!("no topic matches {source}"),
     }
@@ -125,6 +130,7 @@ fn of_absence(flow: &Flow) -> Option<Problem> {
     };
     let source = &flow.source;
     let advice = match flow.kind {
+        Kind::Events => return None,
         Kind::Rule | Kind::BridgeForward | Kind::BridgeSubscription => {
             "correct the filter, or the topic to which the device publishes".to_owned()
         }

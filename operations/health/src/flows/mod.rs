@@ -54,6 +54,8 @@ macro_rules! kinds {
 kinds! {
     /// A line of `mqtt.rules`, or the catch-all.
     Rule => "rule",
+    /// The connection events of `mqtt.events.topic`.
+    Events => "events",
     /// A transform.
     Transform => "transform",
     /// A topic or pattern of a mirror.
@@ -121,6 +123,8 @@ pub enum Cause {
     Rejected,
     /// It was deleted before it could pass.
     Lost,
+    /// More connection events waited than the queue takes.
+    Storm,
 }
 
 /// The records that a flow has missed for one cause.

@@ -56,6 +56,8 @@ pub fn find_absent_sources(flows: &mut [Flow], topics: &Names, mqtt_topics: &Nam
         Kind::Downlink => of_downlink(flow, flows, topics),
         // The names at the other side are not known here.
         Kind::Status | Kind::BridgeSubscription => None,
+        // It reads no topic.
+        Kind::Events => None,
     };
     let absences = Vec::from_iter(flows.iter().map(find));
     for (flow, absence) in flows.iter_mut().zip(absences) {

@@ -16,7 +16,7 @@ use crate::command::terminal::stdout;
 
 const EXAMPLES: &str = "\
 The site settings are [[mirror]], [[mqtt.bridge]], mqtt.rules, mqtt.publish.rules,
-mqtt.live.delivery and [[transform]].
+mqtt.live.delivery, mqtt.events.topic and [[transform]].
 An applied file replaces all of them, on all nodes and without a restart.
 
 Examples:

@@ -47,6 +47,8 @@ limits! {
         "check the client's credentials, mqtt.password.file and mqtt.anonymous";
     NO_HOME = "mqtt_no_home", "no node of the cluster can serve MQTT",
         "check `sluice cluster health`";
+    EVENTS = "mqtt_events", "connection events cannot be stored",
+        "check the topic that mqtt.events.topic names";
     RELAYED_LOGIN = "mqtt_relayed_login",
         "refusing an MQTT client of a node whose login settings differ from this one's",
         "give all nodes the same mqtt.password.file and mqtt.anonymous";

@@ -44,7 +44,7 @@ pub fn append(
 }
 
 /// Appends to this node's replica of `__mqtt_sessions`, only in the term that is loaded.
-pub(crate) fn append_sessions(
+pub fn append_sessions(
     shard: &Rc<Shard>,
     place: Option<Location>,
     (batch, urgency): (Vec<u8>, Urgency),

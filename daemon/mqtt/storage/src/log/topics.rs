@@ -27,6 +27,9 @@ use crate::log::LogState;
 /// The topic config that must allow the largest packet.
 const SIZE_LIMIT: &str = "max.message.bytes";
 
+/// The number of partitions that stands for `num.partitions`.
+const DEFAULT_PARTITIONS: i32 = -1;
+
 /// What is known of the topic of a message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found {
@@ -34,13 +37,16 @@ pub enum Found {
     Place(Location),
     /// It can be made, or is being made.
     Missing,
-    /// It may not be made: the message goes to the catch-all.
+    /// It may not be made or written: the message goes to the catch-all.
     Refused,
 }
 
 /// Finds the partition of a message.
 pub fn find(shard: &Rc<Shard>, target: &Target) -> Found {
     let (catalog, name) = (shard.catalog(), target.topic.as_str());
+    if shard.settings().mqtt_events_topic.as_deref() == Some(name) {
+        return Found::Refused;
+    }
     let Some(topic) = catalog.topic(name) else {
         let may_make = name == CATCH_ALL_TOPIC || !is_internal(name) && has_room(shard);
         return if may_make {
@@ -99,16 +105,28 @@ fn has_room(shard: &Rc<Shard>) -> bool {
 /// Why the controller has refused.
 pub async fn make(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
     let known_version = shard.catalog().version();
-    create(shard, name).await?;
+    create(shard, name, DEFAULT_PARTITIONS, size_limit(shard)).await?;
     // After a start, the controller has applied no change yet.
     let applied_version = &shard.process().applied_catalog_version;
     applied_version.fetch_max(known_version, Ordering::AcqRel);
     Ok(())
 }
 
-async fn create(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
+/// As [`make`], for small records that have one order.
+///
+/// # Errors
+/// Why the controller has refused.
+pub async fn make_with_one_partition(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
+    create(shard, name, 1, None).await
+}
+
+async fn create(
+    shard: &Rc<Shard>,
+    name: String,
+    partitions_count: i32,
+    size_limit: Option<String>,
+) -> Result<(), ErrorCode> {
     let topic_id = uuid::Uuid::new_v4().into_bytes();
-    let size_limit = size_limit(shard);
     controller::change(shard, move |catalog, context| {
         let layers = catalog
             .view()
@@ -116,7 +134,7 @@ async fn create(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
         let config = size_limit.as_deref().map(|bytes| (SIZE_LIMIT, Some(bytes)));
         let new = NewTopic {
             name: &name,
-            partitions_count: -1,
+            partitions_count,
             replication_factor: -1,
             assignments: &[],
             configs: config.as_slice(),

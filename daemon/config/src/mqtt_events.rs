@@ -1,0 +1,57 @@
+//! `mqtt.events.topic`, which must be a topic that nothing else is configured to write to.
+
+use kafka_lite::catalog::{check_topic_name, is_internal};
+use mqtt::mapping::CATCH_ALL_TOPIC;
+
+use crate::Config;
+use crate::downlink::topics_of;
+use crate::value::{clean, expected};
+
+/// Reads the value of the key.
+pub(crate) fn parse_topic(text: &str) -> Result<String, String> {
+    let name = clean(text);
+    // These would be valid names, but whoever writes them means a switch.
+    let is_switch = matches!(name, "on" | "true" | "false");
+    if check_topic_name(name).is_err() || is_switch {
+        let what = "a topic name of letters, digits, `.`, `_` and `-`, such as mqtt-events";
+        return Err(expected(what, text));
+    }
+    if is_internal(name) || name == CATCH_ALL_TOPIC {
+        let what = "a topic of its own, such as mqtt-events";
+        return Err(expected(what, text));
+    }
+    Ok(name.to_owned())
+}
+
+/// Checks the topic against the rules, the declared transforms and the downlinks.
+pub(crate) fn check_events_topic(config: &Config) -> Result<(), String> {
+    let Some(topic) = &config.mqtt_events_topic else {
+        return Ok(());
+    };
+    match other_writer(config, topic) {
+        Some(writer) => Err(format!(
+            "mqtt.events.topic: {writer} also writes to {topic}; give the events a topic of their \
+             own"
+        )),
+        None => Ok(()),
+    }
+}
+
+fn other_writer(config: &Config, topic: &str) -> Option<String> {
+    for rule in config.mqtt_rules.rules() {
+        if rule.fixed_topic().as_deref() == Some(topic) {
+            return Some(format!("the rule `{}`", rule.route()));
+        }
+    }
+    for definition in config.transforms.iter().map(|it| &it.definition) {
+        if definition.output_topics.iter().any(|name| name == topic) {
+            return Some(format!("transform {}", definition.name));
+        }
+    }
+    for mirror in &config.mirrors {
+        if topics_of(mirror).is_some_and(|topics| topics.centre_of(topic).is_some()) {
+            return Some(format!("the downlink of mirror {}", mirror.name));
+        }
+    }
+    None
+}

@@ -1,0 +1,67 @@
+//! Creates the topic of the events, and reads which clients it lists as connected.
+
+use std::rc::Rc;
+
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
+use kafka_lite::record_batch::Record;
+use mqtt::activity::events::Roster;
+use node::append::Location;
+use node::controller;
+use node::shard::Shard;
+
+use crate::base::partitions::locate;
+use crate::log::fetch::{Unreadable, scan};
+use crate::log::{leader_reads, topics};
+
+/// The partitions of the events and of their checkpoint.
+#[derive(Clone, Copy)]
+pub(super) struct Places {
+    pub(super) events: Location,
+    pub(super) checkpoint: Location,
+}
+
+/// Finds both partitions. The error is the cause, for the operator.
+pub(super) async fn create_topics(shard: &Rc<Shard>, topic: &str) -> Result<Places, String> {
+    let failed = |name: &str, cause: &str| format!("failed to create topic {name}: {cause}");
+    let created = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC).await;
+    created.map_err(|code| failed(MQTT_SESSIONS_TOPIC, code.name()))?;
+    // If the topic exists, this waits until its partitions take records.
+    let created = topics::make_with_one_partition(shard, topic.to_owned()).await;
+    let first_partition = |name: &str| {
+        let catalog = shard.catalog();
+        let place = catalog.topic(name).and_then(|it| locate(shard, it, 0));
+        let cause = created.err().map_or("not found", |code| code.name());
+        place.ok_or_else(|| failed(name, cause))
+    };
+    Ok(Places {
+        events: first_partition(topic)?,
+        checkpoint: first_partition(MQTT_SESSIONS_TOPIC)?,
+    })
+}
+
+/// Reads the checkpoint, and the events after it.
+pub(super) async fn read_roster(
+    shard: &Rc<Shard>,
+    topic: &str,
+    places: Places,
+) -> Result<Roster, String> {
+    let failed = |name: &str| format!("failed to read topic {name}");
+    let mut roster = Roster::new(topic, places.events.topic_id.0);
+    let load_checkpoint = |record: &Record<'_>| {
+        roster.load_checkpoint(record.key.unwrap_or_default(), record.value);
+        false
+    };
+    let scanned = scan(shard, places.checkpoint, 0, load_checkpoint).await;
+    scanned.map_err(|Unreadable| failed(MQTT_SESSIONS_TOPIC))?;
+    // An event of the previous home could otherwise arrive after this read.
+    let fenced = leader_reads::fence_if_clustered(shard, places.events).await;
+    fenced.map_err(|Unreadable| failed(topic))?;
+    let first_offset = roster.offset();
+    let load_event = |record: &Record<'_>| {
+        roster.load_event(record.key.unwrap_or_default(), record.value);
+        false
+    };
+    let scanned = scan(shard, places.events, first_offset, load_event).await;
+    roster.set_offset(scanned.map_err(|Unreadable| failed(topic))?);
+    Ok(roster)
+}
