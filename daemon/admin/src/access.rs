@@ -19,7 +19,7 @@ use access::limits::CHANGE_WITHOUT_QUORUM;
 use access::{Client, Listener, Session};
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
@@ -37,6 +37,7 @@ use security::limits::LOGIN_FRAME_BYTES_MAX;
 
 use super::Admin;
 use super::listener::Peer;
+use super::local_socket::LocalSocket;
 
 /// The routes for probes, which cannot log in and learn only whether the broker is well.
 const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
@@ -54,6 +55,8 @@ pub(super) struct Guard {
     control: Arc<Control>,
     /// `admin.remote.changes`
     allows_remote_changes: bool,
+    /// The name of the listener's Unix socket, if it has one.
+    local_socket: Option<HeaderValue>,
 }
 
 /// The client of a request, as an extension of that request.
@@ -62,6 +65,8 @@ pub(crate) struct Caller {
     client: Client,
     access: Access,
     control: Arc<Control>,
+    /// It has proved that it runs on this machine.
+    pub(crate) is_on_local_socket: bool,
     /// Method and path.
     request: String,
     /// What the audit record of a change says instead of the query.
@@ -82,11 +87,16 @@ enum Proof {
 }
 
 impl Guard {
-    pub(super) fn new(listener: Arc<Listener>, admin: &Admin) -> Arc<Self> {
+    pub(super) fn new(
+        listener: Arc<Listener>,
+        admin: &Admin,
+        socket: Option<&LocalSocket>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             listener,
             control: Arc::clone(&admin.control),
             allows_remote_changes: admin.process.config.admin_allows_remote_changes,
+            local_socket: socket.and_then(|socket| HeaderValue::from_str(socket.name()).ok()),
         })
     }
 
@@ -179,10 +189,17 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = serve(guard, peer.clone(), request, next).await;
+    let mut response = serve(Arc::clone(&guard), peer.clone(), request, next).await;
+    if response.status() == StatusCode::FORBIDDEN
+        && let Some(name) = guard.local_socket.clone()
+    {
+        response
+            .headers_mut()
+            .insert(admin_api::local_socket::HEADER, name);
+    }
     // A browser keeps six idle connections, so three browsers would make all other clients wait.
     if peer.is_crowded() {
-        let close = header::HeaderValue::from_static("close");
+        let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
     response
@@ -222,6 +239,7 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
         client,
         access,
         control: Arc::clone(&guard.control),
+        is_on_local_socket: peer.is_on_local_socket,
         request: format!("{} {path}", request.method()),
         detail: Arc::default(),
     };
@@ -276,6 +294,7 @@ impl Caller {
             client: Client::logged_in(listener, nowhere, signer),
             access: Access::Everything,
             control: Arc::clone(control),
+            is_on_local_socket: false,
             request: format!("{} {}", order.method, order.path),
             detail: Arc::default(),
         }

@@ -17,6 +17,7 @@ mod flows;
 mod group_lag;
 mod limits;
 mod listener;
+mod local_socket;
 mod losses;
 mod mirror_commands;
 mod mirror_replay;
@@ -61,6 +62,7 @@ use tracing::{error, warn};
 
 pub use self::bundle_users::{BundleProblems, import_bundle_users};
 use self::listener::{AdminListener, Peer};
+use self::local_socket::LocalSocket;
 pub use self::mqtt::serve_mqtt_status;
 pub use self::orders::{OrderStatus, OwnFiles, take_orders};
 pub use self::page::keep_warning;
@@ -139,10 +141,12 @@ impl Admin {
 pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -> io::Result<()> {
     socket.set_nonblocking(true)?;
     process_info::set_cluster_id(&admin.process.identity.cluster_id);
-    let guard = access::Guard::new(Arc::clone(&listener), admin);
     let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
+    let local_socket = site.is_open().then(LocalSocket::bind).flatten();
+    let guard = access::Guard::new(Arc::clone(&listener), admin, local_socket.as_ref());
     let served = Some((listener, Arc::clone(&admin.control)));
-    let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);
+    let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served)
+        .with_local_socket(local_socket);
     let routes = api_routes()
         // A layer covers only the routes above it.
         .layer(middleware::from_fn_with_state(

@@ -9,6 +9,9 @@ pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 16;
 /// Those of one address whose first request is being read or authenticated. Later ones wait.
 pub(crate) const ADMIN_LOGINS_PER_ORIGIN_MAX: usize = 12;
 
+/// Further connections that a listener serves on its Unix socket; later ones wait.
+pub(crate) const LOCAL_CONNECTIONS_MAX: usize = 4;
+
 /// Connections that have not authenticated, including those that wait. Above it, one is evicted.
 /// Each takes two descriptors, so a low limit on open files lowers it.
 pub(crate) const ADMIN_PLACES_MAX: usize = 256;

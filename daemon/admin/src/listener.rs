@@ -11,7 +11,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,11 +28,12 @@ use node::limit_events::Limit;
 use node::shard::control::Control;
 use runtime::sys::process::open_files_max;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep, timeout};
 use web::guard::is_same_machine;
 
+use super::local_socket::LocalSocket;
 use super::transport::Transport;
 use crate::limits::{
     ADMIN_CONNECTION_TIMEOUT, ADMIN_CONNECTIONS_MAX, ADMIN_LOGINS_PER_ORIGIN_MAX, ADMIN_PLACES_MAX,
@@ -50,11 +51,15 @@ static ADMIN_TIMEOUT: Limit = Limit::new(
     "the timeout is fixed, check what connects to admin.listen",
 );
 
+/// Stands for a client of the [`LocalSocket`].
+const LOCAL_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
 /// A listener that keeps the limits.
 pub(super) struct AdminListener {
     listener: TcpListener,
     /// See [`access::loopback`].
     other_loopback: Option<TcpListener>,
+    local_socket: Option<LocalSocket>,
     /// `None` while the broker has no shards.
     served: Option<(Arc<access::Listener>, Arc<Control>)>,
     admission: Arc<Admission>,
@@ -76,6 +81,8 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// It is a program on this machine.
     pub(super) is_local: bool,
+    /// It has connected to the [`LocalSocket`], which no proxy of the TCP port does.
+    pub(super) is_on_local_socket: bool,
     /// Of its certificate; set by the handshake.
     pub(super) common_name: Arc<OnceLock<String>>,
     standing: Arc<Mutex<Standing>>,
@@ -140,11 +147,45 @@ impl AdminListener {
         let affordable = usize::try_from(open_files_max() >> 4).unwrap_or(usize::MAX);
         Self {
             other_loopback: bind_other_loopback(&listener),
+            local_socket: None,
             listener,
             served,
             admission: Admission::new(&ADMIN_CONNECTIONS, slots, per_origin),
             places_max: affordable.clamp(ADMIN_CONNECTIONS_MAX, ADMIN_PLACES_MAX),
             permits: Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX)),
+        }
+    }
+
+    /// Also serves the connections of this socket.
+    pub(super) fn with_local_socket(mut self, socket: Option<LocalSocket>) -> Self {
+        self.local_socket = socket;
+        self
+    }
+
+    /// Audit records and the checks by address take it for a client on loopback.
+    fn local_connection(
+        &self,
+        stream: UnixStream,
+        permit: OwnedSemaphorePermit,
+    ) -> AdminConnection {
+        let standing = Standing::Served {
+            _permit: Arc::new(permit),
+        };
+        AdminConnection {
+            stream: Transport::Open(Box::new(stream)),
+            peer: Peer {
+                address: LOCAL_ADDRESS,
+                is_local: true,
+                is_on_local_socket: true,
+                common_name: Arc::default(),
+                standing: Arc::new(Mutex::new(standing)),
+                last_login: Arc::default(),
+                is_extended: Arc::default(),
+                permits: Arc::clone(&self.permits),
+            },
+            unserved_peer: Some(LOCAL_ADDRESS),
+            end: Box::pin(sleep(ADMIN_CONNECTION_TIMEOUT)),
+            revoked: Fuse::terminated(),
         }
     }
 }
@@ -161,9 +202,13 @@ impl Listener for AdminListener {
 
     async fn accept(&mut self) -> (AdminConnection, SocketAddr) {
         let other = OptionFuture::from(self.other_loopback.as_mut().map(Listener::accept));
+        let unix = OptionFuture::from(self.local_socket.as_mut().map(LocalSocket::accept));
         let (stream, address) = tokio::select! {
             accepted = Listener::accept(&mut self.listener) => accepted,
             Some(accepted) = other => accepted,
+            Some(Some((stream, permit))) = unix => {
+                return (self.local_connection(stream, permit), LOCAL_ADDRESS);
+            }
         };
         let local = stream.local_addr();
         let applicant = (self.admission).accept(self.places_max, address, stream.as_raw_fd());
@@ -171,6 +216,7 @@ impl Listener for AdminListener {
         let peer = Peer {
             address,
             is_local: local.is_ok_and(|local| is_same_machine(address.ip(), local.ip())),
+            is_on_local_socket: false,
             common_name: Arc::default(),
             standing: Arc::new(Mutex::new(Standing::Unauthenticated {
                 _applicant: Arc::clone(&applicant),

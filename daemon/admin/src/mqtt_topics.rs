@@ -62,7 +62,7 @@ pub(super) async fn list(
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Refusal> {
-    site.allow_contents(&headers)?;
+    site.allow_contents(&caller, &headers)?;
     let query = Query::parse(uri.query().unwrap_or_default().as_bytes());
     if let Some(filter) = query.get("filter") {
         check_filter(filter)?;

@@ -44,7 +44,7 @@ pub(super) async fn logs(
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refusal) = site.allow_contents(&headers) {
+    if let Err(refusal) = site.allow_contents(&caller, &headers) {
         return refusal.into_response();
     }
     let wanted = name.clone();

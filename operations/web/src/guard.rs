@@ -12,8 +12,8 @@ pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'
 
 /// Why [`Exposure::Network`] gets no records and no actions.
 pub const OPEN_LISTENER: &str = "Other machines reach this listener without a login, so it shows \
-    no record contents and the page takes no actions. Use an admin listener on loopback or one \
-    with authentication.";
+    no record contents and the page takes no actions. Use the command line on the gateway, an \
+    admin listener on loopback, or one with authentication.";
 
 /// Domains that the public DNS does not delegate, so that no web site can own a name in them.
 const PRIVATE_DOMAINS: [&str; 5] = [".local", ".lan", ".internal", ".home", ".home.arpa"];

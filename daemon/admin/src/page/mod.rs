@@ -139,6 +139,11 @@ impl Site {
         })
     }
 
+    /// Whether other machines reach it without a login.
+    pub(super) fn is_open(&self) -> bool {
+        self.exposure == Exposure::Network
+    }
+
     /// Refuses DNS rebinding on the JSON routes. Only browsers are checked, so that other clients
     /// may use any name.
     ///
@@ -163,8 +168,15 @@ impl Site {
     /// For a route outside the page that may return the contents of records.
     ///
     /// Errors: the response that refuses the request.
-    pub(super) fn allow_contents(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let checked = match self.exposure == Exposure::Network {
+    pub(super) fn allow_contents(
+        &self,
+        caller: &Caller,
+        headers: &HeaderMap,
+    ) -> Result<(), Refusal> {
+        if caller.is_on_local_socket {
+            return Ok(());
+        }
+        let checked = match self.is_open() {
             true => Err(OPEN_LISTENER.to_owned()),
             false => source(headers).check_host(self.exposure, &self.own_names),
         };
@@ -279,7 +291,7 @@ async fn handle(
 impl Visit {
     fn new(admin: Arc<Admin>, site: &Site, caller: Caller, uri: &Uri) -> Self {
         let config = &admin.process.config;
-        let is_open = site.exposure == Exposure::Network;
+        let is_open = site.is_open();
         let context = Context {
             host: config::machine_name(),
             node: i32::try_from(config.node_id)

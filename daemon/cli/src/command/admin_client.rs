@@ -1,9 +1,13 @@
 //! One question to the admin listener of a running broker.
 
 use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use admin_api::local_socket;
 use clap::Args;
 use config::HostPort;
 use config::value::{ADMIN, printable, remote_address, url};
@@ -21,6 +25,9 @@ use crate::client::login::{Login, explain, is_tls_failure, secure};
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Set once the listener has refused a request that its Unix socket then served.
+static HAS_USED_SOCKET: AtomicBool = AtomicBool::new(false);
+
 /// Where the broker's admin listener is.
 #[derive(Debug, Args)]
 pub(super) struct AdminOptions {
@@ -36,13 +43,16 @@ pub(super) struct AdminOptions {
 }
 
 impl AdminOptions {
-    /// The address of a page, for a browser.
-    pub(super) fn url(&self, path: &str) -> String {
+    /// The address of a page with record contents; `None` if a browser would be refused.
+    pub(super) fn url(&self, path: &str) -> Option<String> {
+        if HAS_USED_SOCKET.load(Ordering::Relaxed) {
+            return None;
+        }
         let scheme = Login::current()
             .admin_tls
             .as_ref()
             .map_or("http", |_| "https");
-        format!("{scheme}://{}{path}", self.admin)
+        Some(format!("{scheme}://{}{path}", self.admin))
     }
 
     /// One HTTP request; returns the body of a good answer.
@@ -168,7 +178,27 @@ fn response_to(
         body,
     };
     let tls = Login::current().admin_tls.clone();
-    Ok(exchange(&request, tls, &remote))
+    let response = exchange(&request, tls, &remote);
+    // Whoever has named the socket gets neither a password nor a change through it.
+    let read = response.as_ref().ok().filter(|_| method == "GET");
+    let Some(stream) = read.and_then(connect_locally) else {
+        return Ok(response);
+    };
+    HAS_USED_SOCKET.store(true, Ordering::Relaxed);
+    let anonymous = Request {
+        headers: &[],
+        ..request
+    };
+    Ok(anonymous.send(stream, ADMIN_RESPONSE_BYTES_MAX))
+}
+
+/// Connects to the Unix socket that a refusal names; `None` on any machine but the broker's.
+fn connect_locally(refusal: &Response) -> Option<UnixStream> {
+    let name = refusal.local_socket.as_deref();
+    let name = name.filter(|name| local_socket::is_name(name))?;
+    let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
+    Some(stream)
 }
 
 pub(super) fn exchange(

@@ -113,7 +113,9 @@ impl TopicsArguments {
             [only] if only.plot_field.is_some() => ("Plot", only.link.clone().unwrap_or_default()),
             _ => ("Plots", page_path(self.filter.as_deref().unwrap_or(""))),
         };
-        show(format_args!("\n{label}: {}\n", self.admin.url(&path)));
+        if let Some(url) = self.admin.url(&path) {
+            show(format_args!("\n{label}: {url}\n"));
+        }
         Ok(())
     }
 }

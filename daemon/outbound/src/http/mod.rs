@@ -39,6 +39,8 @@ pub struct Response {
     pub status: u16,
     /// The text after the status.
     pub reason: String,
+    /// The header `Sluice-Local-Socket`, which only an admin listener sends.
+    pub local_socket: Option<String>,
     /// Without its transfer encoding.
     pub body: Vec<u8>,
 }

@@ -63,6 +63,7 @@ impl Request<'_> {
         let is_delimited = head.is_delimited() && reader.buffer().is_empty();
         Ok(Exchange {
             response: Response {
+                local_socket: None,
                 status: head.status,
                 reason: head.reason,
                 body,

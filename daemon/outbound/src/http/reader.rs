@@ -14,6 +14,7 @@ pub(super) struct Head {
     pub(super) date: Option<String>,
     pub(super) content_range: Option<String>,
     pub(super) bucket_region: Option<String>,
+    local_socket: Option<String>,
     /// The server takes no further request on this connection (RFC 9112, section 9.3).
     pub(super) is_last: bool,
 }
@@ -53,6 +54,7 @@ impl Head {
             date: header("date").map(str::to_owned),
             content_range: header("content-range").map(str::to_owned),
             bucket_region: header("x-amz-bucket-region").map(str::to_owned),
+            local_socket: header("sluice-local-socket").map(str::to_owned),
             is_chunked: header("transfer-encoding").is_some(),
             content_length: header("content-length").and_then(|text| text.trim().parse().ok()),
         }))
@@ -74,6 +76,7 @@ impl Response {
             Ok(head) => read_body(&mut reader, &head, body_bytes_max).map(|body| Self {
                 status: head.status,
                 reason: head.reason,
+                local_socket: head.local_socket,
                 body,
             }),
         };
