@@ -7,10 +7,18 @@ import pytest
 
 from support.command import binary
 from support.guide import blocks
-from support.guide_site import arrives, move_to_a_card, publish
+from support.guide_site import (
+    arrives,
+    change_by_orders,
+    move_to_a_card,
+    publish,
+    renew_by_orders,
+)
 from support.old_releases import old_binary
 
 THREE = ("gw1", "gw2", "gw3")
+RENEWAL_GUIDE = "docs/features/fleet/renew-a-site.md"
+SERVED_KEY = "openssl s_client -connect gw1:8883 < /dev/null | openssl x509 -pubkey -noout"
 
 
 def on_each(gateways, guide, heading):
@@ -31,6 +39,36 @@ def test_a_backup_is_restored_on_another_machine(site, centre, new_gateway):
     publish(spare, "23")
     arrives(spare, "21.5", "23", topic="mqtt")
     arrives(centre, "21.5", "22", "23")
+
+
+@pytest.mark.parametrize("was_renewed", [False, True])
+def test_the_only_gateway_is_stolen(site, centre, new_gateway, was_renewed):
+    """The replacement has the sensors' users of the backup, and none of its secrets."""
+    arrives(centre, "21.5")
+    if was_renewed:
+        change_by_orders(site, centre)
+        renew_by_orders(site, centre, with_password=True)
+    else:
+        (centre.home / "plant-7").symlink_to(site.home / "plant-7")
+    site.follow("back-up", "Back up")
+    site.run("sluice doctor --ready --wait 1m")
+    stolen_key = site.run(SERVED_KEY)
+    site.close()
+
+    replace_secrets, _ = blocks(RENEWAL_GUIDE, "sh", "If a gateway is stolen")
+    steps = centre.step(replace_secrets.replaced({"gw2": "gw1"}))
+    assert steps.index("restore the backup") < steps.index("site join gw1.tar")
+    centre.follow("renew-a-site", "Delete the old user")
+    spare = new_gateway("gw1")
+    spare.run("systemctl start sluice")
+    shutil.copy(site.home / "gw1-backup.tar.gz", spare.home)
+    (spare.home / "plant-7").symlink_to(site.home / "plant-7")
+    spare.follow("back-up", "Restore")
+    spare.follow("renew-a-site", "Replace the stolen gateway")
+
+    assert spare.run(SERVED_KEY) != stolen_key
+    publish(spare, "23")
+    arrives(centre, "21.5", "23")
 
 
 def test_the_data_moves_to_a_card(site, centre):

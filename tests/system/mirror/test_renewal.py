@@ -337,7 +337,9 @@ def test_the_directory_keeps_every_login_and_a_theft_reuses_none(operator):
         result = run_sluice("site", "init", site.directory, *flags, check=False)
         assert result.returncode == 2 and error in result.stderr
     stolen = (site.directory / "gw1.order.secret").read_text()
-    site.init("--stolen", "gw1", "--centre-username", "new", *password_flags(operator, "unused"))
+    flags = ("--stolen", "gw1", "--centre-username", "new", *password_flags(operator, "unused"))
+    *_, restore, join = run_sluice("site", "init", site.directory, *flags).stdout.splitlines()
+    assert "restore the backup" in restore and "`sudo sluice site join gw1.tar`" in join
     [kept_secret] = site.directory.glob("previous/*/gw1.order.secret")
     assert kept_secret.read_text() == stolen != (site.directory / "gw1.order.secret").read_text()
 
@@ -350,6 +352,7 @@ def test_a_second_theft_names_every_earlier_user_and_the_first_node(operator):
     result = run_sluice("site", "init", site.directory, *flags)
     assert all(f"the ACLs of {user} " in result.stdout for user in (SITE, "b"))
     assert "gw2 was stolen before" in result.stderr
+    assert "install gw3.tar" in result.stdout and "backup" not in result.stdout
 
 
 def test_a_password_arrives_beside_a_listener_for_future_cards(site):

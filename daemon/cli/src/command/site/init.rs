@@ -49,6 +49,10 @@ Examples:
   sluice site init plant-7 --centre-password-file new-password
   sluice site init plant-7 --stolen gw2 --centre-username plant-7-b --centre-admin admin";
 
+/// No other node can give the replacement of a site's only gateway its users and topics.
+const RESTORE_STEP: &str = "restore the backup on the replacement, for the sensors' users: \
+    docs/guides/back-up.md#restore";
+
 /// Arguments of `sluice site init`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -223,7 +227,8 @@ impl InitArguments {
 
     fn steps_after_theft(&self, plan: &Plan, last: &Bundle, shared: &Bundle) -> String {
         let mut steps = Vec::new();
-        if plan.is_cluster {
+        let is_alone = plan.nodes().count() == 1;
+        if !is_alone {
             steps.push(match plan.fleet_keys.is_empty() {
                 true => "install the other nodes' bundles with `sluice site join --force`".into(),
                 false => "run `sluice fleet join` until the other gateways are `proven`".into(),
@@ -237,7 +242,17 @@ impl InitArguments {
             .iter()
             .filter(|name| !self.remove.contains(name))
         {
-            steps.push(format!("install {name}.tar on the replacement"));
+            if is_alone {
+                // The last node of a cluster has the previous cluster secret in its backup.
+                let force = if plan.is_cluster { " --force" } else { "" };
+                steps.push(RESTORE_STEP.to_owned());
+                steps.push(format!(
+                    "then run `sudo sluice site join {name}.tar{force}` there, because the backup \
+                     has the stolen secrets"
+                ));
+            } else {
+                steps.push(format!("install {name}.tar on the replacement"));
+            }
         }
         format!(
             "\nThe bundles have new secrets. Now:\n  {}\n",
