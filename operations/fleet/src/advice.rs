@@ -70,10 +70,19 @@ pub fn find(line: &str) -> Option<(Remote, &str)> {
     })
 }
 
-/// Replaces each command in backticks by its order, or adds that it needs a visit.
+/// Puts advice that consists of one command in backticks, as commands within a sentence are.
+pub fn quote_command(text: &str) -> String {
+    match text.starts_with("sluice ") && !text.contains('`') {
+        true => format!("`{text}`"),
+        false => text.to_owned(),
+    }
+}
+
+/// Replaces each command by its order, or adds that it needs a visit.
 pub fn for_centre(text: &str, site: &str) -> String {
+    let quoted = quote_command(text);
     let mut reworded = String::new();
-    let mut rest = text;
+    let mut rest = quoted.as_str();
     while let Some((before, after)) = rest.split_once("`sluice ")
         && let Some((line, after)) = after.split_once('`')
     {
@@ -101,6 +110,10 @@ mod tests {
             for_centre(local, "plant-7"),
             "`sluice fleet accept plant-7 'a'`, `sluice site init` or `sluice later` (needs a \
              visit); `sluice cut"
+        );
+        assert_eq!(
+            for_centre("sluice mirror resume hq", "plant-7"),
+            "`sluice fleet resume plant-7 hq`"
         );
     }
 }
