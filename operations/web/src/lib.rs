@@ -2,12 +2,13 @@
 //!
 //! The daemon gathers facts and passes them to [`pages`]. [`guard`] decides which requests are
 //! served, [`history`] keeps what the plots show, and [`search`] finds records in batches.
-//! The command line shares [`csv`] and [`mqtt_tree`], so that both show the same.
+//! The command line shares [`csv`], [`fleet_site`] and [`mqtt_tree`], so that both show the same.
 
 #![forbid(unsafe_code)]
 
 pub mod csv;
 mod display;
+pub mod fleet_site;
 pub mod guard;
 pub mod history;
 pub mod limits;

@@ -23,6 +23,16 @@ pub const WARM_UP_SECONDS: f64 = 60.0;
 /// Rows of a table; the rest is on further pages.
 pub const ROWS_MAX: usize = 100;
 
+/// Problems, versions or orders that the fleet's overview counts at first. A link shows up to
+/// [`ROWS_MAX`].
+pub const FLEET_GROUPS_MAX: usize = 6;
+
+/// Bytes of a problem in the fleet's table. The site's page has all of it.
+pub const FLEET_PROBLEM_BYTES_MAX: usize = 140;
+
+/// Bytes of a version there, so that one site cannot widen the table for all.
+pub const FLEET_VERSION_BYTES_MAX: usize = 20;
+
 /// Rows of each list of clients on the MQTT pages, which have several lists.
 pub const CLIENT_ROWS_MAX: usize = 25;
 

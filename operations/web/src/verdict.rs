@@ -30,6 +30,15 @@ fn without_error_numbers(text: &str) -> String {
 /// A text that was written for a terminal. Commands in backticks become code, and `sluice doctor`
 /// at the start of a clause becomes a link to its page.
 pub(crate) fn prose(text: &str) -> Markup {
+    marked_up(text, Some("/ui/doctor"))
+}
+
+/// As [`prose`], for a text from another machine, whose Doctor page cannot be linked.
+pub(crate) fn remote_prose(text: &str) -> Markup {
+    marked_up(text, None)
+}
+
+fn marked_up(text: &str, doctor_path: Option<&str>) -> Markup {
     let text = visible(&without_error_numbers(text));
     let pieces = Vec::from_iter(text.split('`'));
     html! {
@@ -37,8 +46,10 @@ pub(crate) fn prose(text: &str) -> Markup {
             @let before = pair.first().copied().unwrap_or_default();
             (before)
             @if let Some(command) = pair.get(1) {
-                @if *command == DOCTOR_COMMAND && (before.is_empty() || before.ends_with("; ")) {
-                    a href="/ui/doctor" { "Doctor" }
+                @let starts_clause = before.is_empty() || before.ends_with("; ");
+                @let is_link = starts_clause && *command == DOCTOR_COMMAND;
+                @if let Some(path) = doctor_path.filter(|_| is_link) {
+                    a href=(path) { "Doctor" }
                 } @else {
                     code { (command) }
                 }

@@ -5,6 +5,7 @@ import itertools
 import json
 import socket
 import statistics
+import subprocess
 import time
 
 import pytest
@@ -15,9 +16,14 @@ from support.fleet_status import TOPIC, exporter, simulate
 from support.kafka import Connection
 from support.kafka_cluster import KafkaCluster
 from support.monitoring import alert_queries, dashboard_queries, metrics_of
+from support.old_releases import old_binary
 from support.producers import produce
 from support.relay import Relay
 from support.transforms import read, read_until
+
+LONG_TOPIC = "vibration-" * 20
+# The size of a debug build alone can draw a warning, which would come first.
+DEBUG_MEMORY = {"memory": "250M"}
 
 
 def table(bootstrap, site, keys="", interval="1s"):
@@ -69,7 +75,7 @@ def test_lag_and_its_cause_reach_the_centre(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         centre.cli("topic", "create", TOPIC)
         tables = table(centre.bootstrap, "a", "create.topics = false\n")
-        with Broker(tmp_path / "gateway", {"shards": 2}, tables=tables) as gateway:
+        with Broker(tmp_path / "gateway", DEBUG_MEMORY | {"shards": 2}, tables) as gateway:
             gateway.cli("topic", "create", "raw", "--partitions", 2)
             for partition in range(2):
                 produce(gateway, "raw", ["x", "y"], partition)
@@ -77,6 +83,57 @@ def test_lag_and_its_cause_reach_the_centre(tmp_path):
             assert "topic raw does not exist" in row["problem"]
             centre.cli("topic", "create", "raw")
             wait_for(centre, "a", lambda one: (one["state"], one["lag_records"]) == ("ok", 0))
+
+
+@pytest.mark.default
+def test_findings_reach_the_centre_whole_and_a_healthy_record_has_none(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        centre.cli("topic", "create", TOPIC)
+        tables = table(centre.bootstrap, "a", "create.topics = false\n")
+        with Broker(tmp_path / "gateway", DEBUG_MEMORY, tables) as gateway:
+            wait_for(centre, "a", lambda row: row["state"] == "ok")
+            healthy = json.loads(read(centre, TOPIC)[-1].value)
+            assert not {"findings", "problem", "problems"} & set(healthy)
+            gateway.cli("topic", "create", LONG_TOPIC)
+            produce(gateway, LONG_TOPIC, ["x"])
+            row = wait_for(centre, "a", lambda row: LONG_TOPIC in (row["problem"] or ""))
+            checks = gateway.admin_json("/status")["checks"]
+            [local] = [check for check in checks if check["name"] == "mirror hq"]
+            [sent] = [check for check in row["findings"] if check["name"] == "mirror hq"]
+            assert sent["advice"] == local["advice"]
+            assert sent["detail"].split("; lag")[0] == local["detail"].split("; lag")[0]
+            assert "cannot deliver topic…" in status(centre).stdout
+            assert " ".join(sent["advice"].split()) in " ".join(status(centre, "a").stdout.split())
+
+
+def test_gateways_and_readers_of_0_6_0_work_with_this_release(tmp_path):
+    old = old_binary("9b2d9cf6")
+    with Broker(tmp_path / "centre") as centre, contextlib.ExitStack() as stack:
+        centre.cli("topic", "create", TOPIC)
+        for site, program in [("old", old), ("new", None)]:
+            tables = table(centre.bootstrap, site, "create.topics = false\n")
+            gateway = Broker(tmp_path / site, DEBUG_MEMORY, tables)
+            gateway.program = program
+            stack.enter_context(gateway).cli("topic", "create", LONG_TOPIC)
+            produce(gateway, LONG_TOPIC, ["x"])
+            wait_for(centre, site, lambda row: "cannot deliver topic" in (row["problem"] or ""))
+        shown = status(centre, "old").stdout
+        assert "cannot deliver topic…" in shown and "`sluice status` on the gateway" in shown
+        command = [old, "fleet", "status", "--brokers", centre.bootstrap, "--output", "json"]
+        listed = {row["site"]: row for row in json.loads(subprocess.check_output(command))}
+        assert listed["new"]["state"] == "warning"
+        assert listed["new"]["problem"].endswith("cannot deliver topic…")
+
+
+def test_one_site_is_selected_and_an_unknown_one_is_an_error(tmp_path):
+    with Broker(tmp_path) as centre:
+        centre.cli("topic", "create", TOPIC)
+        simulate(centre, [("a", {}), ("a", {"node": 2, "age_ms": 7_200_000}), ("ab", {})])
+        selected = json.loads(status(centre, "a", "--output", "json").stdout)
+        assert [(row["site"], row["node"]) for row in selected] == [("a", 2), ("a", 1)]
+        assert [check["name"] for row in selected for check in row["findings"]] == ["silent"]
+        unknown = run_sluice("fleet", "status", "b", "--brokers", centre.bootstrap, check=False)
+        assert unknown.returncode == 1 and "no status record of site b" in unknown.stderr
 
 
 def test_a_dead_letter_is_a_warning_and_a_missing_topic_is_no_healthy_fleet(tmp_path):

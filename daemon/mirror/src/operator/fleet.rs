@@ -12,8 +12,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use config::mirror::MirrorConfig;
+use fleet_status::findings;
+use fleet_status::limits::PROBLEM_BYTES_MAX;
 use health::wear::Life;
-use health::{Finding, Report, Status};
+use health::{Finding, Status};
 use mirror::StatusRecord;
 use node::readers::{self, Lag, ReaderKind};
 use node::shard::Shard;
@@ -30,7 +32,7 @@ use crate::forward::Forwarders;
 use crate::forward::runner::Runner;
 use crate::operator::report;
 
-/// Longest time until a new health or order is noticed and sent, whatever the interval.
+/// Longest time until a new problem or order is noticed and sent, whatever the interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time that the mirror gets to load its progress before the first record.
@@ -50,9 +52,6 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Writes until then, such as the allocation of the journal, do not count as wear. It includes the
 /// second check.
 const STARTUP_TIME: Duration = Duration::from_secs(90);
-
-/// Characters of the problem in a record. The rest is in `sluice status` on the gateway.
-const PROBLEM_CHARS_MAX: usize = 100;
 
 /// How long a record may wait for a mirror, beyond its linger, before it is overdue.
 const MIRROR_DELAY_SECONDS: u64 = 5;
@@ -79,7 +78,8 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
         }
         facts.startup_bytes = startup_bytes.get();
         let state = Some((
-            facts.health,
+            facts.health(),
+            Vec::from_iter(facts.findings.iter().map(|finding| finding.name.clone())),
             facts.lacks_settings,
             facts.order,
             facts.renewal.clone(),
@@ -110,10 +110,8 @@ struct Facts {
     /// Its part of the mirror, as in `GET /mirrors`.
     mirror: Value,
     samples: Vec<Sample>,
-    /// `ok`, `warning` or `error`.
-    health: &'static str,
-    /// The first of the worst findings.
-    problem: Option<String>,
+    /// Those that need attention and fit into the record, the worst first.
+    findings: Vec<Finding>,
     /// The number of findings that need attention.
     problems: usize,
     /// The serial of the order in force, and whether the settings have been changed since.
@@ -136,9 +134,13 @@ impl Facts {
     async fn collect(shard: &Rc<Shard>, config: &MirrorConfig) -> Self {
         let mut verdict = verdict::ask(Scope::Site, VERDICT_TIMEOUT).await;
         let flash = verdict.as_mut().and_then(|one| one.flash.take());
-        let findings = verdict.iter().flat_map(|report| &report.checks);
-        let problems = findings.filter(|found| found.needs_attention()).count();
-        let (health, problem) = health(verdict);
+        let checks = match verdict {
+            Some(report) => report.checks,
+            None => vec![Finding::failed(
+                "broker",
+                "the broker did not finish its checks",
+            )],
+        };
         let mut samples = Vec::new();
         for target in 0..shard.shard_count() {
             samples.extend(shard.call_async(target, Shard::samples).await);
@@ -152,9 +154,11 @@ impl Facts {
         Self {
             mirror: mirror.unwrap_or_default(),
             samples,
-            health,
-            problem,
-            problems,
+            findings: findings::select(&checks),
+            problems: checks
+                .iter()
+                .filter(|check| check.needs_attention())
+                .count(),
             order: node::site::ledger::serial_in_force(shard),
             lacks_settings: shard.process().site.lacks_settings.load(Ordering::Relaxed),
             overdue: overdue(shard).await,
@@ -163,6 +167,14 @@ impl Facts {
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
             revision: shard.process().site_source().applied.unwrap_or(0),
+        }
+    }
+
+    fn health(&self) -> &'static str {
+        match Status::of_all(&self.findings) {
+            Status::Ok | Status::Skipped => "ok",
+            Status::Warning => "warning",
+            Status::Failed => "error",
         }
     }
 
@@ -187,14 +199,15 @@ impl Facts {
 
     /// The value of the record. Fields that are unknown are left out.
     fn describe(&self, config: &MirrorConfig, interval: Duration, uptime: Duration) -> Value {
-        let shorten = |text: &str| text.chars().take(PROBLEM_CHARS_MAX).collect::<String>();
+        let worst = self.findings.first();
         let mut value = json!({
             "v": 1,
             "version": env!("CARGO_PKG_VERSION"),
             "host": config::machine_name(),
             "revision": self.revision,
-            "health": self.health,
-            "problem": self.problem.as_deref().map(shorten),
+            "health": self.health(),
+            "problem": worst.map(|finding| findings::shorten(&finding.detail, PROBLEM_BYTES_MAX)),
+            "findings": worst.map(|_| &self.findings),
             "problems": (self.problems > 0).then_some(self.problems),
             "serial": self.order.map(|(serial, _)| serial),
             "changed": self.order.map(|(_, is_changed)| is_changed),
@@ -247,21 +260,6 @@ async fn overdue(shard: &Rc<Shard>) -> Option<Lag> {
         }
     }
     sum
-}
-
-/// The health and the problem of a record.
-fn health(report: Option<Report>) -> (&'static str, Option<String>) {
-    let unfinished = || {
-        vec![Finding::failed(
-            "broker",
-            "the broker did not finish its checks",
-        )]
-    };
-    match Finding::headline(&report.map_or_else(unfinished, |one| one.checks)) {
-        None => ("ok", None),
-        Some(worst) if worst.status == Status::Warning => ("warning", Some(worst.detail.clone())),
-        Some(worst) => ("error", Some(worst.detail.clone())),
-    }
 }
 
 /// How long the windows may keep a healthy mirror from sending.

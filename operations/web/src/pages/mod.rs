@@ -98,15 +98,7 @@ impl Context {
         let page = html! {
             (DOCTYPE)
             html lang="en" {
-                head {
-                    meta charset="utf-8";
-                    meta name="viewport" content="width=device-width, initial-scale=1";
-                    meta name="color-scheme" content="light dark";
-                    title { (shortened(title)) " · " (self.host) " · Sluice" }
-                    link rel="icon" href="/ui/icon.svg";
-                    link rel="stylesheet" href="/ui/style.css";
-                    script type="module" src="/ui/live.js" {}
-                }
+                (head(&format!("{} · {}", shortened(title), self.host)))
                 body data-refresh=(refresh_seconds) {
                     a.skip href="#main" { "Skip to the content" }
                     (self.header(section))
@@ -216,18 +208,36 @@ impl Context {
     }
 }
 
+fn head(title: &str) -> Markup {
+    html! {
+        head {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width, initial-scale=1";
+            meta name="color-scheme" content="light dark";
+            title { (title) " · Sluice" }
+            link rel="icon" href="/ui/icon.svg";
+            link rel="stylesheet" href="/ui/style.css";
+            script type="module" src="/ui/live.js" {}
+        }
+    }
+}
+
 /// A table whose rows become cards on a narrow screen. A title that starts with `#` is of numbers.
 fn table(titles: &[&str], rows: &Markup) -> Markup {
+    let headings = html! {
+        @for title in titles {
+            th.number[title.starts_with('#')] scope="col" { (title.trim_start_matches('#')) }
+        }
+    };
+    table_with_headings(titles, &headings, rows)
+}
+
+/// As [`table`], with a `th` for each title in `headings`.
+fn table_with_headings(titles: &[&str], headings: &Markup, rows: &Markup) -> Markup {
     html! {
         div.table tabindex="0" {
             table {
-                thead { tr {
-                    @for title in titles {
-                        th.number[title.starts_with('#')] scope="col" {
-                            (title.trim_start_matches('#'))
-                        }
-                    }
-                } }
+                thead { tr { (headings) } }
                 tbody { (labelled(titles, rows)) }
             }
         }
@@ -278,7 +288,7 @@ fn figure(label: &str, value: &str, remark: &str) -> Markup {
 fn badge(state: &str) -> Markup {
     let colour = match state {
         "ok" | "up" | "running" | "Stable" | "in sync" | "connected" | "allow" => "ok",
-        "failed" | "down" | "stalled" | "no leader" | "deny" => "failed",
+        "failed" | "down" | "stalled" | "no leader" | "deny" | "silent" | "error" => "failed",
         "idle" | "skipped" | "note" | "Empty" => "plain",
         _ => "warning",
     };
@@ -295,6 +305,11 @@ fn topic_link(topic: &str) -> Markup {
 
 /// The worst first.
 fn findings(findings: &[Finding]) -> Markup {
+    findings_with(findings, prose)
+}
+
+/// As [`findings`], with a function that marks up their texts.
+fn findings_with(findings: &[Finding], prose: fn(&str) -> Markup) -> Markup {
     let mut sorted = Vec::from_iter(findings);
     sorted.stable_sort_by_key(|one| std::cmp::Reverse((one.status, one.is_note())));
     html! {

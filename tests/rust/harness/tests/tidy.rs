@@ -19,8 +19,9 @@ mod arrows;
 use arrows::ARROWS;
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 31] = [
+const CORES: [&str; 32] = [
     "operations/fleet",
+    "operations/fleet/status",
     "operations/admin-api",
     "processing/routes",
     "operations/health",

@@ -213,8 +213,9 @@ impl Centre {
     /// Signs and writes each order, for the site at its index, and reads the orders back.
     pub(super) fn publish(&mut self, orders: Vec<(usize, Order)>) -> Result<(), CommandError> {
         let indexes = Vec::from_iter(orders.iter().map(|(index, _)| *index));
+        // With one time for all, the fleet's page counts them as one order.
+        let now_ms = now_ms().unsigned_abs();
         for (index, mut order) in orders {
-            let now_ms = now_ms().unsigned_abs();
             order.serial = (self.sites.get(index)).map_or(now_ms, |site| site.next_serial(now_ms));
             let value = order.sign(&self.key);
             if value.len() > ORDER_BYTES_MAX {

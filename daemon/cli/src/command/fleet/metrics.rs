@@ -1,66 +1,91 @@
 //! The fleet as Prometheus metrics.
 
+use std::sync::Arc;
+
+use fleet_status::{Gateway, State};
 use runtime::metrics::{Collector, Family, Kind, prometheus};
 
-use super::gateway::{Gateway, State};
-use super::reader::Fleet;
+/// The value of a metric for one gateway, at a time.
+type Measure = fn(&Gateway, i64) -> Option<u64>;
 
-/// The response to a scrape; `None` while the centre cannot be read, when every gateway would seem
-/// to fall silent.
-pub(super) fn render(fleet: Option<&Fleet>, now_ms: i64) -> String {
-    let mut collector = Collector::new(None);
-    collector.number(&CENTRE_UP, &[], u64::from(fleet.is_some()));
-    if let Some(fleet) = fleet {
-        let gateways = fleet.worst_first(now_ms);
+/// The metrics with the labels `site` and `node`.
+static OF_GATEWAYS: [(&Family, Measure); 11] = [
+    (&STATE, |gateway, now_ms| {
+        Some(state_number(gateway.state(now_ms)))
+    }),
+    (&LAST_SEEN, |gateway, _| {
+        u64::try_from(gateway.seen_ms.div_euclid(1000)).ok()
+    }),
+    (&LAG_RECORDS, |gateway, _| gateway.lag_records),
+    (&LAG_SECONDS, |gateway, _| gateway.lag_seconds),
+    (&MISSING, |gateway, _| gateway.missing_records),
+    (&MONTH, |gateway, _| gateway.month_bytes),
+    (&DISK, |gateway, _| gateway.disk_bytes),
+    (&DISK_FREE, |gateway, _| gateway.disk_free_bytes),
+    (&WRITTEN, |gateway, _| gateway.written_bytes),
+    (&FLASH_LIFE, |gateway, _| gateway.flash_life_seconds()),
+    (&CLOCK_ERROR, |gateway, _| {
+        gateway.clock_offset_seconds.map(i64::unsigned_abs)
+    }),
+];
+
+/// The response to a scrape while the centre cannot be read, when every gateway would seem to fall
+/// silent.
+pub(super) fn render_outage() -> String {
+    text_of(|collector| collector.number(&CENTRE_UP, &[], 0))
+}
+
+/// The response to a scrape. Samples take several times the memory of their text, so only those of
+/// one metric exist at a time.
+pub(super) fn render(gateways: &[Arc<Gateway>], skipped_records: u64, now_ms: i64) -> String {
+    let mut text = text_of(|collector| {
+        collector.number(&CENTRE_UP, &[], 1);
+        collector.number(&SKIPPED, &[], skipped_records);
         for state in State::ALL {
-            let count = gateways.iter().filter(|one| one.state(now_ms) == state);
-            let count = u64::try_from(count.count()).unwrap_or(u64::MAX);
-            collector.number(&GATEWAYS, &[("state", state.name())], count);
+            let in_state = gateways
+                .iter()
+                .filter(|gateway| gateway.state(now_ms) == state);
+            collector.number(
+                &GATEWAYS,
+                &[("state", state.name())],
+                in_state.count() as u64,
+            );
         }
-        collector.number(&SKIPPED, &[], fleet.skipped_records);
         for gateway in gateways {
-            collect(&mut collector, gateway, now_ms);
+            let node = gateway.node.to_string();
+            let labels = [
+                ("site", gateway.site.as_str()),
+                ("node", &node),
+                ("version", &gateway.version),
+            ];
+            collector.number(&INFO, &labels, 1);
         }
+    });
+    for (family, measure) in OF_GATEWAYS {
+        text += &text_of(|collector| {
+            for gateway in gateways {
+                if let Some(value) = measure(gateway, now_ms) {
+                    let node = gateway.node.to_string();
+                    collector.number(family, &[("site", &gateway.site), ("node", &node)], value);
+                }
+            }
+        });
     }
+    text
+}
+
+fn text_of(collect: impl FnOnce(&mut Collector)) -> String {
+    let mut collector = Collector::new(None);
+    collect(&mut collector);
     prometheus::render(&collector.into_samples())
 }
 
-fn collect(collector: &mut Collector, gateway: &Gateway, now_ms: i64) {
-    let node = gateway.node.to_string();
-    let (site, node) = (("site", gateway.site.as_str()), ("node", node.as_str()));
-    collector.number(
-        &INFO,
-        &[site, node, ("version", gateway.version.as_str())],
-        1,
-    );
-    let state: u64 = match gateway.state(now_ms) {
+const fn state_number(state: State) -> u64 {
+    match state {
         State::Ok => 0,
         State::Warning => 1,
         State::Error => 2,
         State::Silent => 3,
-    };
-    for (family, value) in [
-        (&STATE, Some(state)),
-        (
-            &LAST_SEEN,
-            u64::try_from(gateway.seen_ms.div_euclid(1000)).ok(),
-        ),
-        (&LAG_RECORDS, gateway.lag_records),
-        (&LAG_SECONDS, gateway.lag_seconds),
-        (&MISSING, gateway.missing_records),
-        (&MONTH, gateway.month_bytes),
-        (&DISK, gateway.disk_bytes),
-        (&DISK_FREE, gateway.disk_free_bytes),
-        (&WRITTEN, gateway.written_bytes),
-        (&FLASH_LIFE, gateway.flash_life_seconds()),
-        (
-            &CLOCK_ERROR,
-            gateway.clock_offset_seconds.map(i64::unsigned_abs),
-        ),
-    ] {
-        if let Some(value) = value {
-            collector.number(family, &[site, node], value);
-        }
     }
 }
 

@@ -2,7 +2,6 @@
 
 mod apply;
 mod centre;
-mod gateway;
 mod get;
 mod join;
 mod key;
@@ -14,13 +13,17 @@ mod requests;
 mod rollout;
 mod serve;
 mod site_bundles;
+mod site_status;
 
 use clap::{Args, Subcommand};
 use config::HostPort;
 use config::value::{Protocol, listen_address};
+use fleet_status::findings::shorten;
+use fleet_status::limits::PROBLEM_BYTES_MAX;
+use fleet_status::{Gateway, State};
+use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
-use self::gateway::{Gateway, State};
 use self::reader::Fleet;
 use self::renewals::SentBundles;
 use super::client::{CommandError, TableOptions, topic_name};
@@ -40,6 +43,7 @@ A gateway appears here once its [[mirror]] has status.interval.
 
 Examples:
   sluice fleet status --brokers kafka.example.com:9092
+  sluice fleet status plant-7
   sluice fleet status --output json | jq -r '.[] | select(.state == \"silent\") | .site'
   sluice fleet status --serve 127.0.0.1:9645";
 
@@ -97,12 +101,14 @@ const JSON_COLUMNS: &[&str] = &[
     "renewal",
     "bundle_serial",
     "expiry",
+    "findings",
+    "omitted_findings",
 ];
 
 /// The commands on a fleet.
 #[derive(Debug, Subcommand)]
 pub enum FleetCommand {
-    /// List all gateways, the worst first, or serve them as a web page and Prometheus metrics
+    /// List all gateways or show one site, or serve them as web pages and Prometheus metrics
     Status(StatusArguments),
     /// Make a key that signs orders, and print its public key
     Key(key::KeyArguments),
@@ -132,6 +138,9 @@ pub enum FleetCommand {
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct StatusArguments {
+    /// Show every finding and figure of this site
+    #[arg(conflicts_with = "serve")]
+    site: Option<String>,
     /// The topic of the status records
     #[arg(long, default_value = mirror::STATUS_TOPIC, value_parser = topic_name)]
     topic: String,
@@ -193,7 +202,21 @@ impl StatusArguments {
         let (now_ms, is_text) = (now_ms(), self.options.output == Format::Text);
         let mut table = Table::new(if is_text { TEXT_COLUMNS } else { JSON_COLUMNS })
             .hiding_zeros(OPTIONAL_COLUMNS);
-        let gateways = fleet.worst_first(now_ms);
+        let all = fleet.by_name();
+        let mut gateways = Vec::from_iter(all.iter().map(|gateway| &**gateway));
+        gateways.stable_sort_by_key(|gateway| gateway.urgency(now_ms));
+        if let Some(site) = &self.site {
+            gateways.retain(|gateway| gateway.site == *site);
+            if gateways.is_empty() {
+                return Err(failed(format!(
+                    "topic {topic} has no status record of site {site}; `sluice fleet status` \
+                     lists the sites"
+                )));
+            }
+            if is_text {
+                return Ok(site_status::print(site, &gateways, now_ms)?);
+            }
+        }
         let sent = SentBundles::read(&mut cluster, &gateways, now_ms);
         for gateway in &gateways {
             table.push(match is_text {
@@ -202,6 +225,15 @@ impl StatusArguments {
             });
         }
         self.options.output().table(&table)?;
+        if is_text
+            && gateways
+                .iter()
+                .any(|gateway| gateway.state(now_ms) != State::Ok)
+        {
+            super::show(
+                "\n`sluice fleet status SITE` shows all problems of a site, and what to do.\n",
+            );
+        }
         if is_text && !gateways.is_empty() {
             let counts = State::ALL.map(|state| {
                 let count = gateways.iter().filter(|one| one.state(now_ms) == state);
@@ -227,14 +259,18 @@ fn text_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
         json!(gateway.disk_percent().map(|used| format!("{used}%"))),
         json!(gateway.written_bytes_per_day().map(rounded)),
         json!(gateway.flash_life_seconds().map(health::wear::life_text)),
-        json!(gateway.settings()),
+        json!(gateway.settings().map(|settings| settings.to_string())),
         json!(sent.describe_if_used(gateway)),
         json!(
             expiry(gateway)
                 .as_deref()
                 .and_then(|time| time.split('T').next())
         ),
-        json!(gateway.problem()),
+        json!(
+            gateway
+                .problem()
+                .map(|problem| shorten(problem, PROBLEM_BYTES_MAX))
+        ),
     ]
 }
 
@@ -265,12 +301,18 @@ fn json_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
         json!(sent.describe(gateway)),
         json!(gateway.renewal.as_ref().and_then(|status| status.bundle)),
         json!(expiry(gateway)),
+        json!(Vec::from_iter(
+            gateway
+                .silence(now_ms)
+                .into_iter()
+                .chain(gateway.advised_findings())
+        )),
+        json!(gateway.omitted_findings),
     ]
 }
 
 fn expiry(gateway: &Gateway) -> Option<String> {
-    let seconds = i64::try_from(gateway.expiry_seconds?).ok()?;
-    Some(rfc3339(seconds.saturating_mul(1000)))
+    gateway.expiry_ms().map(rfc3339)
 }
 
 /// A time in the largest unit of which it has two.

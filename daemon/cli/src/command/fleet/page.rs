@@ -1,4 +1,4 @@
-//! The fleet's page and its files as HTTP responses. The HTML is in [`web::pages::fleet`].
+//! The fleet's pages and their files as HTTP responses. The HTML is in [`web::pages::fleet`].
 
 use std::net::SocketAddr;
 
@@ -9,10 +9,9 @@ use hyper::header::{self, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use web::guard::{CONTENT_SECURITY_POLICY, Exposure, Source};
 use web::pages::Context;
-use web::pages::fleet::{self, Listing, Row};
+use web::pages::fleet::{self, Listing};
 use web::query::Query;
 
-use super::reader::Fleet;
 use crate::command::time::now_ms;
 
 pub(super) const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
@@ -48,25 +47,7 @@ impl Guard {
     }
 }
 
-/// The rows of all gateways, the worst first.
-pub(super) fn rows(fleet: &Fleet, now_ms: i64) -> Vec<Row> {
-    let rows = fleet.worst_first(now_ms).into_iter().map(|gateway| Row {
-        site: gateway.site.clone(),
-        node: gateway.node,
-        host: gateway.host.clone(),
-        state: gateway.state(now_ms).name(),
-        problem: gateway.problem(),
-        seen_ms: gateway.seen_ms,
-        lag_records: gateway.lag_records,
-        lag_seconds: gateway.lag_seconds,
-        version: gateway.version.clone(),
-        flash_life_seconds: gateway.flash_life_seconds(),
-        settings: gateway.settings(),
-    });
-    rows.collect()
-}
-
-/// The response to a GET of the page or of a file that it loads; `None` for another path.
+/// The response to a GET of a page or of a file that it loads; `None` for another path.
 pub(super) fn respond(
     request: &Request<Incoming>,
     guard: &Guard,
@@ -76,18 +57,29 @@ pub(super) fn respond(
     if let Some((_, kind, content)) = web::ASSETS.iter().find(|(known, ..)| *known == path) {
         return Some(response(StatusCode::OK, kind, Bytes::from(*content)));
     }
-    (path == "/").then(|| match guard.check(request) {
-        Err(reason) => response(StatusCode::FORBIDDEN, PLAIN_TEXT, (reason + "\n").into()),
-        Ok(()) => {
-            let context = Context {
-                now_ms: now_ms(),
-                query: Query::parse(request.uri().query().unwrap_or_default().as_bytes()),
-                ..Context::default()
-            };
-            let page = fleet::render(&context, listing);
-            response(StatusCode::OK, "text/html; charset=utf-8", page.into())
-        }
-    })
+    let render = match path {
+        fleet::OVERVIEW_PATH => fleet::overview,
+        fleet::SITE_PATH => fleet::site,
+        _ => return None,
+    };
+    if let Err(reason) = guard.check(request) {
+        return Some(response(
+            StatusCode::FORBIDDEN,
+            PLAIN_TEXT,
+            (reason + "\n").into(),
+        ));
+    }
+    let context = Context {
+        now_ms: now_ms(),
+        query: Query::parse(request.uri().query().unwrap_or_default().as_bytes()),
+        ..Context::default()
+    };
+    let page = render(&context, listing);
+    Some(response(
+        StatusCode::OK,
+        "text/html; charset=utf-8",
+        page.into(),
+    ))
 }
 
 pub(super) fn response(

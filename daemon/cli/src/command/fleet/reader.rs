@@ -1,13 +1,14 @@
 //! The last status record of each gateway, read from the fleet's topic.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use fleet_status::{Gateway, decode_key};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::Record;
 
-use super::gateway::{Gateway, decode_key};
 use crate::client::fetch::{Delivery, Fetcher, Position, Verdict};
 use crate::client::offsets::{TopicPartition, Wanted, list_same};
 use crate::client::{ClientError, Cluster};
@@ -19,7 +20,7 @@ const GATEWAYS_MAX: usize = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Fleet {
     /// By site and node, with the partition that the record came from.
-    gateways: BTreeMap<(String, u32), (i32, Gateway)>,
+    gateways: BTreeMap<(String, u32), (i32, Arc<Gateway>)>,
     /// Records that could not be used.
     pub(super) skipped_records: u64,
     topic_id: Uuid,
@@ -90,11 +91,11 @@ impl Fleet {
         let has_space = known.is_some() || self.gateways.len() < GATEWAYS_MAX;
         if record.value.is_none() {
             self.gateways.remove(&key);
-        } else if let Some(mut gateway) = Gateway::decode(record).filter(|_| has_space) {
+        } else if let Some(mut gateway) = decode(record).filter(|_| has_space) {
             if let Some((_, previous)) = known {
                 gateway.follow(previous);
             }
-            self.gateways.insert(key, (partition, gateway));
+            self.gateways.insert(key, (partition, Arc::new(gateway)));
         } else {
             self.skipped_records += 1;
         }
@@ -103,19 +104,27 @@ impl Fleet {
     /// The nodes of one site.
     pub(super) fn of_site<'a>(&'a self, site: &str) -> impl Iterator<Item = &'a Gateway> + use<'a> {
         let nodes = (site.to_owned(), 0)..=(site.to_owned(), u32::MAX);
-        self.gateways.range(nodes).map(|(_, (_, gateway))| gateway)
+        self.gateways
+            .range(nodes)
+            .map(|(_, (_, gateway))| &**gateway)
     }
 
-    /// By state, then by lag, then by name.
-    pub(super) fn worst_first(&self, now_ms: i64) -> Vec<&Gateway> {
-        let mut all = Vec::from_iter(self.gateways.values().map(|(_, gateway)| gateway));
+    /// All gateways by site and node. They are shared with the pages that are being served.
+    pub(super) fn by_name(&self) -> Vec<Arc<Gateway>> {
+        let mut all = Vec::from_iter(
+            self.gateways
+                .values()
+                .map(|(_, gateway)| Arc::clone(gateway)),
+        );
         all.stable_sort_by(|left, right| web::natural_order::compare(&left.site, &right.site));
-        all.stable_sort_by_key(|one| {
-            (
-                one.state(now_ms),
-                Reverse((one.lag_seconds, one.lag_records)),
-            )
-        });
         all
     }
+}
+
+fn decode(record: &Record<'_>) -> Option<Gateway> {
+    let mut headers = record.headers;
+    let clock = headers.find(|header| header.key == mirror::CLOCK_HEADER);
+    let clock = clock.and_then(|header| std::str::from_utf8(header.value?).ok());
+    let clock_ms = clock.and_then(|clock| clock.parse().ok());
+    Gateway::decode(record.key?, record.value?, record.timestamp, clock_ms)
 }

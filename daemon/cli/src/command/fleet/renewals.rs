@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::fleet::{order_topic, site_name};
 use fleet::renewal::{Header, Phase, Status, record_key};
+use fleet_status::{Gateway, State};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 
-use super::gateway::{Gateway, State};
 use crate::client::fetch::{Fetcher, Position, Verdict};
 use crate::client::offsets::{TopicPartition, Wanted, list_same};
 use crate::client::{ClientError, Cluster};

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use config::HostPort;
+use fleet_status::Gateway;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
@@ -21,7 +22,7 @@ use runtime::lock::lock;
 use runtime::metrics::prometheus::CONTENT_TYPE;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
-use web::pages::fleet::{Listing, Row};
+use web::pages::fleet::Listing;
 
 use super::page::{self, Guard, PLAIN_TEXT};
 use super::reader::Fleet;
@@ -54,7 +55,7 @@ struct Snapshot {
     read_at: Instant,
     read_at_ms: i64,
     metrics: Bytes,
-    rows: Vec<Row>,
+    gateways: Vec<Arc<Gateway>>,
 }
 
 /// What the reader leaves for the clients.
@@ -85,11 +86,12 @@ pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(),
         }
         let (read_at, read_at_ms) = (Instant::now(), now_ms());
         if fault.is_none() {
+            let gateways = fleet.by_name();
             last.snapshot = Some(Arc::new(Snapshot {
                 read_at,
                 read_at_ms,
-                metrics: metrics::render(Some(&fleet), read_at_ms).into(),
-                rows: page::rows(&fleet, read_at_ms),
+                metrics: metrics::render(&gateways, fleet.skipped_records, read_at_ms).into(),
+                gateways,
             }));
         }
         last.fault = fault;
@@ -170,17 +172,17 @@ fn respond(request: &Request<Incoming>, guard: &Guard, last: &Latest) -> Respons
         (true, "/metrics") => {
             let text = match snapshot.filter(|_| fault.is_none()) {
                 Some(snapshot) => snapshot.metrics.clone(),
-                None => metrics::render(None, now_ms()).into(),
+                None => metrics::render_outage().into(),
             };
             Some(page::response(StatusCode::OK, CONTENT_TYPE, text))
         }
         (true, _) => {
-            let read = snapshot.map(|snapshot| (snapshot.read_at_ms, snapshot.rows.as_slice()));
+            let read = snapshot.map(|snapshot| (snapshot.read_at_ms, snapshot.gateways.as_slice()));
             page::respond(request, guard, &Listing { read, fault })
         }
     };
     found.unwrap_or_else(|| {
-        let text = "only GET / and GET /metrics are served\n";
+        let text = "only GET /, /site and /metrics are served\n";
         page::response(StatusCode::NOT_FOUND, PLAIN_TEXT, text.into())
     })
 }

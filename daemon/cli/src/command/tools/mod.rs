@@ -28,7 +28,7 @@ pub use self::doctor::doctor_in_process;
 use self::manual::Shell;
 pub use self::settings::ShowArguments;
 use self::status::StatusArguments;
-pub(super) use self::status::show_verdict;
+pub(super) use self::status::{finding_lines, show_verdict};
 use super::admin_client::admin_host;
 use super::client::CommandError;
 use super::terminal;

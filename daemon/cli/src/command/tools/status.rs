@@ -123,8 +123,12 @@ fn heading(broker: Option<&Snapshot>, checks: &[Finding]) -> String {
     line.chars().take(COLUMNS).collect()
 }
 
-/// The worst findings come first.
 fn screen(heading: &str, checks: &[Finding]) -> String {
+    format!("{heading}\n\n{}\n", finding_lines(checks))
+}
+
+/// The worst findings come first.
+pub(in crate::command) fn finding_lines(checks: &[Finding]) -> String {
     let mut sorted: Vec<&Finding> = checks.iter().collect();
     sorted.stable_sort_by_key(|check| std::cmp::Reverse(check.status));
     let name_width = check::name_width(checks);
@@ -132,7 +136,7 @@ fn screen(heading: &str, checks: &[Finding]) -> String {
     for check in sorted {
         lines.extend(wrap(&check::label(check, name_width), &check::text(check)));
     }
-    format!("{heading}\n\n{}\n", lines.join("\n"))
+    lines.join("\n")
 }
 
 /// The table, and below it the findings that need attention, with their advice.

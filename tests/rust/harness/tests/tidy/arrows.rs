@@ -1,7 +1,7 @@
 //! The dependencies between the crates, as ARCHITECTURE.md describes them.
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-pub(crate) const ARROWS: [(&str, &[&str]); 50] = [
+pub(crate) const ARROWS: [(&str, &[&str]); 51] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -68,9 +68,19 @@ pub(crate) const ARROWS: [(&str, &[&str]); 50] = [
     ("sparkplug", &["kafka-lite"]),
     ("http-api", &["kafka-lite"]),
     ("health", &["storage"]),
-    ("web", &["health", "kafka-lite", "sparkplug", "storage"]),
+    (
+        "web",
+        &[
+            "fleet-status",
+            "health",
+            "kafka-lite",
+            "sparkplug",
+            "storage",
+        ],
+    ),
     ("admin-api", &[]),
     ("fleet", &["admin-api", "kafka-lite"]),
+    ("fleet-status", &["fleet", "health", "kafka-lite"]),
     ("schema", &[]),
     ("tier", &["kafka-coordinator", "kafka-lite", "storage"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
@@ -125,6 +135,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 50] = [
             "daemon-outbound",
             "daemon-runtime",
             "fleet",
+            "fleet-status",
             "health",
             "kafka-lite",
             "mirror",
@@ -237,6 +248,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 50] = [
             "daemon-outbound",
             "daemon-runtime",
             "daemon-schema",
+            "fleet-status",
             "health",
             "kafka-lite",
             "mirror",

@@ -2,17 +2,21 @@
 //!
 //! Layout            `docs/formats/fleet-status.md`.
 
+use std::cmp::Reverse;
+
 use fleet::renewal;
 use fleet::rollout::{Backlog, Level, NodeStatus};
+use health::text::duration;
 use health::wear::Life;
-use kafka_lite::record_batch::Record;
+use health::{Finding, Status};
 use serde_json::Value;
 
-/// Characters that are kept of each text. Any gateway may write anything.
-const TEXT_CHARS_MAX: usize = 200;
+use crate::Settings;
+use crate::findings::{mark_cut, select};
+use crate::limits::{PROBLEM_BYTES_MAX, TEXT_CHARS_MAX, VALUE_BYTES_MAX};
 
-/// Larger values are no status records.
-const VALUE_BYTES_MAX: usize = 16 << 10;
+/// The name of the one problem that a release before 0.7.0 sends.
+const UNNAMED_PROBLEM: &str = "other";
 
 /// Offset of a clock that is worth a warning. It includes the record's time on a slow link.
 const CLOCK_OFFSET_SECONDS_MAX: u64 = 120;
@@ -36,17 +40,24 @@ struct Twin {
 
 /// How a gateway is, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum State {
+pub enum State {
+    /// Its next record is overdue.
     Silent,
+    /// A check has failed.
     Error,
+    /// A check warns.
     Warning,
+    /// All is well.
     Ok,
 }
 
 impl State {
-    pub(super) const ALL: [Self; 4] = [Self::Silent, Self::Error, Self::Warning, Self::Ok];
+    /// The worst first.
+    pub const ALL: [Self; 4] = [Self::Silent, Self::Error, Self::Warning, Self::Ok];
 
-    pub(super) const fn name(self) -> &'static str {
+    /// Its name in tables, JSON and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Silent => "silent",
             Self::Error => "error",
@@ -58,21 +69,23 @@ impl State {
 
 /// A single gateway, or one node of a cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Gateway {
-    pub(super) site: String,
-    pub(super) node: u32,
+pub struct Gateway {
+    /// The name of its site.
+    pub site: String,
+    /// Its node id.
+    pub node: u32,
     /// The name of the machine, which 0.3.0 does not send.
-    pub(super) host: Option<String>,
+    pub host: Option<String>,
     /// The revision of the applied site settings; 0 for those of the files.
-    pub(super) revision: Option<u64>,
+    pub revision: Option<u64>,
     /// The serial of the last order that has put settings in force.
-    pub(super) serial: Option<u64>,
+    pub serial: Option<u64>,
     /// Whether the settings were changed at the site since that order.
-    pub(super) is_changed_locally: Option<bool>,
+    pub is_changed_locally: Option<bool>,
     /// How far it is with its bundle. Release 0.4.0 does not send it.
-    pub(super) renewal: Option<renewal::Status>,
+    pub renewal: Option<renewal::Status>,
     /// When the first of its certificates expires, in seconds since 1970.
-    pub(super) expiry_seconds: Option<u64>,
+    expiry_seconds: Option<u64>,
     lacks_settings: bool,
     /// Differs between processes. Release 0.4.0 does not send it.
     run: Option<u64>,
@@ -81,27 +94,44 @@ pub(super) struct Gateway {
     /// The number of findings that need attention.
     problems: u64,
     /// The record's timestamp, which the centre has set.
-    pub(super) seen_ms: i64,
-    pub(super) version: String,
+    pub seen_ms: i64,
+    /// Its release.
+    pub version: String,
     health: State,
-    reported_problem: Option<String>,
+    /// What it reports, and what only the centre can see: a second gateway and a wrong clock.
+    pub findings: Vec<Finding>,
+    /// The number of further findings, which its record only counts.
+    pub omitted_findings: u64,
+    /// Its release sends only the start of its worst problem.
+    pub(crate) has_only_problem: bool,
     ttl_seconds: u64,
-    pub(super) uptime_seconds: Option<u64>,
-    pub(super) lag_records: Option<u64>,
-    pub(super) lag_seconds: Option<u64>,
-    pub(super) missing_records: Option<u64>,
-    pub(super) month_bytes: Option<u64>,
-    pub(super) disk_bytes: Option<u64>,
-    pub(super) disk_free_bytes: Option<u64>,
-    pub(super) written_bytes: Option<u64>,
-    pub(super) flash: Option<Life>,
+    /// Since its mirror started.
+    pub uptime_seconds: Option<u64>,
+    /// The records that the centre does not have yet.
+    pub lag_records: Option<u64>,
+    /// The age of the oldest of them.
+    pub lag_seconds: Option<u64>,
+    /// The records that will never reach the centre.
+    pub missing_records: Option<u64>,
+    /// On its link in this month.
+    pub month_bytes: Option<u64>,
+    /// The size of its data directory's file system.
+    pub disk_bytes: Option<u64>,
+    /// The free space of that file system.
+    pub disk_free_bytes: Option<u64>,
+    /// To its data directory, by this process.
+    pub written_bytes: Option<u64>,
+    /// Only if it is on flash.
+    pub flash: Option<Life>,
     /// Positive if its clock is ahead of the centre's.
-    pub(super) clock_offset_seconds: Option<i64>,
-    pub(super) is_clock_synchronized: Option<bool>,
+    pub clock_offset_seconds: Option<i64>,
+    /// Whether a time service keeps its clock.
+    pub is_clock_synchronized: Option<bool>,
 }
 
 /// The site and the node of a record's key.
-pub(super) fn decode_key(key: &[u8]) -> Option<(String, u32)> {
+#[must_use]
+pub fn decode_key(key: &[u8]) -> Option<(String, u32)> {
     let (site, node) = std::str::from_utf8(key).ok()?.rsplit_once('/')?;
     Some((plain(site), node.parse().ok()?))
 }
@@ -137,23 +167,59 @@ fn decode_overdue(value: &Value) -> Option<Backlog> {
     backlog("lag", "lag_age").filter(|lag| lag.age_seconds >= OVERDUE_SECONDS_MIN)
 }
 
+/// The findings of a record, and how many of them are valid.
+fn decode_findings(value: &Value) -> (Vec<Finding>, usize) {
+    let listed = value.get("findings").and_then(Value::as_array);
+    let decode = |item: &Value| serde_json::from_value(item.clone()).ok();
+    let mut checks: Vec<Finding> = listed.into_iter().flatten().filter_map(decode).collect();
+    checks.retain(Finding::needs_attention);
+    (select(&checks), checks.len())
+}
+
+/// The only finding of a release before 0.7.0, which may have cut it inside a word.
+fn decode_problem(problem: String, health: State) -> Finding {
+    Finding {
+        name: UNNAMED_PROBLEM.to_owned(),
+        status: match health {
+            State::Error => Status::Failed,
+            State::Silent | State::Warning | State::Ok => Status::Warning,
+        },
+        detail: match problem.chars().count() == PROBLEM_BYTES_MAX {
+            true => mark_cut(&problem),
+            false => problem,
+        },
+        advice: None,
+    }
+}
+
 impl Gateway {
-    /// `None` if the record is not a status record of format 1.
-    pub(super) fn decode(record: &Record<'_>) -> Option<Self> {
-        let (site, node) = decode_key(record.key?)?;
-        let bytes = record.value.filter(|one| one.len() <= VALUE_BYTES_MAX)?;
+    /// `None` if the record is not a status record of format 1. `seen_ms` is its timestamp, and
+    /// `clock_ms` the gateway's clock in its header.
+    #[must_use]
+    pub fn decode(key: &[u8], bytes: &[u8], seen_ms: i64, clock_ms: Option<i64>) -> Option<Self> {
+        let (site, node) = decode_key(key)?;
+        if bytes.len() > VALUE_BYTES_MAX {
+            return None;
+        }
         let value: Value = serde_json::from_slice(bytes).ok()?;
         let number = |field: &str| value.get(field).and_then(Value::as_u64);
         let text = |field: &str| value.get(field).and_then(Value::as_str).map(plain);
         if number("v") != Some(1) {
             return None;
         }
-        let mut headers = record.headers;
-        let clock = headers.find(|header| header.key == mirror::CLOCK_HEADER);
-        let clock = clock.and_then(|header| std::str::from_utf8(header.value?).ok());
-        let clock_ms = clock.and_then(|clock| clock.parse::<i64>().ok());
-        let offset_ms = clock_ms.map(|clock_ms| clock_ms.saturating_sub(record.timestamp));
-        Some(Self {
+        let health = match text("health")?.as_str() {
+            "ok" => State::Ok,
+            "error" => State::Error,
+            _ => State::Warning,
+        };
+        let problems = number("problems").unwrap_or(0);
+        let (mut findings, listed_count) = decode_findings(&value);
+        let only_problem = text("problem").filter(|_| findings.is_empty());
+        let has_only_problem = only_problem.is_some();
+        findings.extend(only_problem.map(|problem| decode_problem(problem, health)));
+        let total_count = problems.max(listed_count as u64);
+        let offset_ms = clock_ms.map(|clock_ms| clock_ms.saturating_sub(seen_ms));
+        let mut gateway = Self {
             site,
             node,
             host: text("host"),
@@ -166,15 +232,13 @@ impl Gateway {
             run: number("run"),
             twin: None,
             overdue: decode_overdue(&value).unwrap_or_default(),
-            problems: number("problems").unwrap_or(0),
-            seen_ms: record.timestamp,
+            problems,
+            seen_ms,
             version: text("version")?,
-            health: match text("health")?.as_str() {
-                "ok" => State::Ok,
-                "error" => State::Error,
-                _ => State::Warning,
-            },
-            reported_problem: text("problem"),
+            health,
+            omitted_findings: total_count.saturating_sub(findings.len() as u64),
+            findings,
+            has_only_problem,
             ttl_seconds: number("ttl")?,
             uptime_seconds: number("uptime"),
             lag_records: number("lag"),
@@ -187,12 +251,14 @@ impl Gateway {
             flash: value.get("flash").and_then(decode_flash),
             clock_offset_seconds: offset_ms.map(|ms| ms.saturating_add(500).div_euclid(1000)),
             is_clock_synchronized: value.get("ntp").and_then(Value::as_bool),
-        })
+        };
+        gateway.findings.extend(gateway.clock_finding());
+        Some(gateway)
     }
 
     /// Compares it with the previous record of its key. After a restart or a replacement, the new
     /// process has started after that record. One that was already running is a second gateway.
-    pub(super) fn follow(&mut self, previous: &Self) {
+    pub fn follow(&mut self, previous: &Self) {
         let is_other_process = match (self.run, previous.run) {
             (None, None) => {
                 self.host != previous.host || self.uptime_seconds < previous.uptime_seconds
@@ -217,20 +283,28 @@ impl Gateway {
                 [&self.host, &twin.host].map(|host| host.as_deref().unwrap_or("unknown"));
             hosts.sort_unstable();
             let [first, second] = hosts;
-            self.reported_problem = Some(format!(
+            let detail = format!(
                 "two gateways report under this name (hosts {first} and {second}); give each its \
                  own site"
-            ));
+            );
+            let advice = "switch off the copy, empty its data directory, and install the bundle \
+                          of its own site on it";
+            let finding = Finding::warning("duplicate name", detail).advise(advice);
+            self.findings.insert(0, finding);
             self.health = self.health.min(State::Warning);
             self.problems = self.problems.saturating_add(1);
         }
     }
 
-    pub(super) fn age_seconds(&self, now_ms: i64) -> u64 {
+    /// The time since its last record.
+    #[must_use]
+    pub fn age_seconds(&self, now_ms: i64) -> u64 {
         u64::try_from(now_ms.saturating_sub(self.seen_ms).div_euclid(1000)).unwrap_or(0)
     }
 
-    pub(super) fn state(&self, now_ms: i64) -> State {
+    /// How it is at this time.
+    #[must_use]
+    pub fn state(&self, now_ms: i64) -> State {
         if self.age_seconds(now_ms) > self.ttl_seconds {
             return State::Silent;
         }
@@ -240,28 +314,36 @@ impl Gateway {
         }
     }
 
-    /// The last that is known, also of a silent gateway.
-    pub(super) fn problem(&self) -> Option<String> {
-        let of_clock = |seconds: u64| format!("the clock is off by {}", super::short(seconds));
-        let reported = self.reported_problem.clone();
-        reported.or_else(|| self.wrong_clock_seconds().map(of_clock))
+    /// A sort key that puts the worst first: by state, then by lag.
+    #[must_use]
+    pub fn urgency(&self, now_ms: i64) -> impl Ord + use<> {
+        (
+            self.state(now_ms),
+            Reverse((self.lag_seconds, self.lag_records)),
+        )
+    }
+
+    /// The first of its findings, also if it is silent.
+    #[must_use]
+    pub fn problem(&self) -> Option<&str> {
+        self.findings.first().map(|finding| finding.detail.as_str())
     }
 
     /// Where the site settings in force are from.
-    pub(super) fn settings(&self) -> Option<String> {
-        let source = self.revision.map(|revision| match revision {
-            0 => "files".to_owned(),
-            _ => format!("revision {revision}"),
-        });
-        match (self.serial, self.is_changed_locally) {
-            (Some(serial), Some(true)) => Some(format!("changed since order {serial}")),
-            (Some(serial), _) => Some(format!("order {serial}")),
-            (None, _) => source,
+    #[must_use]
+    pub const fn settings(&self) -> Option<Settings> {
+        match (self.serial, self.is_changed_locally, self.revision) {
+            (Some(serial), Some(true), _) => Some(Settings::ChangedSince(serial)),
+            (Some(serial), _, _) => Some(Settings::Order(serial)),
+            (None, _, Some(0)) => Some(Settings::Files),
+            (None, _, Some(revision)) => Some(Settings::Revision(revision)),
+            (None, _, None) => None,
         }
     }
 
     /// What a rollout judges. A record that does not count losses is no evidence of health.
-    pub(super) fn for_rollout(&self, now_ms: i64) -> Option<NodeStatus> {
+    #[must_use]
+    pub fn for_rollout(&self, now_ms: i64) -> Option<NodeStatus> {
         Some(NodeStatus {
             node: self.node,
             seen_ms: self.seen_ms,
@@ -272,7 +354,7 @@ impl Gateway {
                 State::Error | State::Silent => Level::Error,
             },
             problems: self.problems,
-            problem: self.reported_problem.clone(),
+            problem: self.problem().map(str::to_owned),
             lost_records: self.missing_records?,
             serial: self.serial,
             is_changed_locally: self.is_changed_locally == Some(true),
@@ -288,17 +370,41 @@ impl Gateway {
         (seconds > CLOCK_OFFSET_SECONDS_MAX).then_some(seconds)
     }
 
-    pub(super) fn disk_percent(&self) -> Option<u64> {
+    fn clock_finding(&self) -> Option<Finding> {
+        let detail = format!(
+            "the clock is off by {}",
+            duration(self.wrong_clock_seconds()?)
+        );
+        let advice = "give the gateway a time server that it can reach";
+        Some(Finding::warning("clock", detail).advise(advice))
+    }
+
+    /// When the first of its certificates expires.
+    #[must_use]
+    pub fn expiry_ms(&self) -> Option<i64> {
+        Some(
+            i64::try_from(self.expiry_seconds?)
+                .ok()?
+                .saturating_mul(1000),
+        )
+    }
+
+    /// The used part of its file system.
+    #[must_use]
+    pub fn disk_percent(&self) -> Option<u64> {
         let used = self.disk_bytes?.saturating_sub(self.disk_free_bytes?);
         used.saturating_mul(100).checked_div(self.disk_bytes?)
     }
 
-    pub(super) fn flash_life_seconds(&self) -> Option<u64> {
+    /// The estimated life of its card.
+    #[must_use]
+    pub fn flash_life_seconds(&self) -> Option<u64> {
         Some(self.flash.as_ref()?.estimate?.life_seconds)
     }
 
     /// The mean since the gateway's process started.
-    pub(super) fn written_bytes_per_day(&self) -> Option<u64> {
+    #[must_use]
+    pub fn written_bytes_per_day(&self) -> Option<u64> {
         let uptime = self.uptime_seconds?;
         let per_second = self.written_bytes?.checked_div(uptime)?;
         (uptime >= WEAR_UPTIME_SECONDS_MIN).then(|| per_second.saturating_mul(86_400))
