@@ -34,6 +34,10 @@ pub const BATCH_EXPANSION_MAX: usize = 10;
 /// Reads from which one new batch is built. At the bound: the batch ends, and frees its read slot.
 pub const BATCH_READS_MAX: u32 = 20;
 
+/// Records of a new batch; further ones go into the next. KafkaJS passes the records of a batch as
+/// the arguments of one call, and overflows its stack at about 120,000.
+pub const BATCH_RECORDS_MAX: usize = 50_000;
+
 /// Time, and number of round trips, in which a link must carry a batch whose records exceed
 /// `batch.bytes`; the longer counts. A larger batch would add little throughput, delay other
 /// partitions, and cost more when a connection is lost.

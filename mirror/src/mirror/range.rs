@@ -4,7 +4,7 @@
 //!                   configured or known now. Only its codec, the corrections of the timestamps
 //!                   that the broker has set, and timestamps that the centre refuses may change.
 
-use mirror_policy::limits::BATCH_BYTES_DEFAULT;
+use mirror_policy::limits::{BATCH_BYTES_DEFAULT, BATCH_RECORDS_MAX};
 use mirror_policy::time::Now;
 use mirror_state::Timestamps;
 use mirror_state::progress::Intent;
@@ -75,6 +75,7 @@ impl Mirror {
         // What an earlier process wrote knows another clock: a batch holds one or the other.
         let corrections = &self.clocks.own.corrections;
         let is_own = corrections.unset_shift_ms == 0 || first_offset >= lane.own_offset;
+        let records_max = lane.adaptations.records_max().unwrap_or(usize::MAX);
         let base = Batching {
             site: self.options.site.clone(),
             centre: self.link.metadata.cluster_id().to_owned(),
@@ -89,7 +90,7 @@ impl Mirror {
                 false => lane.batch_end().min(lane.own_offset),
             },
             limits: Some(self.size_limits(lane)),
-            records_max: lane.adaptations.records_max().unwrap_or(usize::MAX),
+            records_max: records_max.min(BATCH_RECORDS_MAX),
             lane: own,
             timestamps: Timestamps::at(&self.clocks.corrected(now)),
             refused_times: lane.adaptations.refused_times.clone(),

@@ -13,6 +13,9 @@ from support import Broker, sensors, wait_until
 from support.backlog import store_readings
 from support.kafka import LATEST, Connection
 from support.mirror import Mirrored, create_topic, mirror_command, read_messages, status
+from support.producers import produce
+from support.readers import wait_for_readers
+from support.secure import table
 
 COUNT = 60_000
 # The readings of 1 MB before compression, at most.
@@ -200,3 +203,22 @@ def test_a_transform_of_a_small_centre_reads_large_batches(tmp_path):
             wait_until(lambda: sensors.mirrored(centre) == count, "the backlog")
         with Connection(centre.bootstrap) as connection:
             wait_until(lambda: connection.offset("clean", 0, LATEST) == count, "all outputs")
+
+
+def test_no_batch_has_more_records_than_kafkajs_can_take(tmp_path):
+    count = 130_000
+    with Broker(tmp_path / "centre") as centre:
+        mirror = {"name": "hq", "bootstrap": centre.bootstrap}
+        with Broker(tmp_path / "gateway", {}, table("mirror", mirror)) as gateway:
+            gateway.cli("mirror", "pause", "hq")
+            gateway.cli("topic", "create", "barrier")
+            for _ in range(count // 10_000):
+                produce(gateway, "barrier", [b"0"] * 10_000)
+            gateway.cli("mirror", "resume", "hq")
+            wait_for_readers(gateway, "lag_records", mirror=0)
+        counts = []
+        with Connection(centre.bootstrap) as connection:
+            while sum(counts) < count:
+                first_batch = connection.fetch("barrier", 0, sum(counts))
+                counts.append(int.from_bytes(first_batch[57:61]))
+    assert (sum(counts), max(counts)) == (count, 50_000)
