@@ -200,6 +200,8 @@ pub(crate) struct Lane {
     pub(crate) receipt_state: receipts::ReceiptState,
     pub(crate) phase: Phase,
     pub(crate) log_start_offset: i64,
+    /// Only a replay sends the records below it.
+    pub(crate) omitted_end: i64,
     /// What the mirror has not passed on to the loss list yet.
     pub(crate) outcomes: Vec<(Outcome, Range<i64>)>,
     /// Marked records that the centre has stored, and that the mirror has not counted yet.
@@ -266,6 +268,7 @@ impl Lane {
             receipt_state: receipts::ReceiptState::default(),
             phase: Phase::Placing,
             log_start_offset: 0,
+            omitted_end: 0,
             outcomes: Vec::new(),
             marked_count: 0,
             lost: 0..0,
@@ -323,6 +326,11 @@ impl Lane {
             true => self.lost.end,
             false => offset,
         }
+    }
+
+    /// The first offset that a new destination is to get.
+    fn first_wanted(&self) -> i64 {
+        self.log_start_offset.max(self.omitted_end)
     }
 
     /// Where the next new batch begins.

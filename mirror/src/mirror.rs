@@ -355,12 +355,14 @@ impl Mirror {
             lane.priority = start.priority;
             lane.source_partitions = start.partitions;
             lane.kind = start.kind;
+            lane.omitted_end = start.omitted_end;
             lane.take_over(start.own_offset, start.high_watermark, shared_end);
             lane.inheritance.others_end = start.end_of_others(&lane.progress);
             if let Some(replay) = start.replays.get(&number) {
                 lane.resume_replay(*replay);
             }
             lane.marks = start.marks.get(&number).cloned().unwrap_or_default();
+            lane.marks.release(start.omitted_end);
             lane.marks.begin(now, start.leader_epoch);
             lane.handle_source(
                 now,
@@ -694,7 +696,7 @@ impl Mirror {
 
     fn first_held(&self, key: SourceKey, of_lane: impl Fn(&Lane) -> i64) -> Option<i64> {
         if let Some(unplaced) = self.unplaced.get(&key) {
-            return Some(unplaced.start.log_start_offset);
+            return Some(unplaced.first_held());
         }
         let lanes = self.lanes.range(lanes_of(key));
         lanes.map(|(_, lane)| of_lane(lane)).min()
@@ -705,6 +707,12 @@ impl Mirror {
     #[must_use]
     pub fn next_offset(&self, key: SourceKey) -> Option<i64> {
         self.first_held(key, Lane::waits_from)
+    }
+
+    /// The end of the history of a source partition that was left out and not replayed.
+    #[must_use]
+    pub fn omitted_end(&self, key: SourceKey) -> Option<i64> {
+        self.first_held(key, |lane| lane.omitted_end.min(lane.receipts.first_offset))
     }
 
     /// Whether the operator has stopped it.

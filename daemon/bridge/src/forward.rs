@@ -16,6 +16,7 @@ use kafka_lite::order::CollectByInsert;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::{Now, SourceKey};
 use node::partition::DownloadPause;
+use node::readers::start::OmittedEnd;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
 use node::site::exit::{self, Content, Hold, OrderHold};
@@ -46,6 +47,14 @@ enum Task {
     DeadLetters,
     Resend,
     Open(SourceKey),
+}
+
+/// Where a bridge begins to read a partition.
+enum Begin {
+    Cursor(StoredCursor),
+    /// After the history that `forward.start` leaves out.
+    After(OmittedEnd),
+    LogStart,
 }
 
 /// The forwarding of one bridge.
@@ -356,8 +365,13 @@ impl Forward {
                     watchers.entry(key).or_insert_with(|| {
                         lock(&self.followed).starts.insert(key, start.unwrap_or(0));
                         let cursor = self.take_cursor(&mut stored, key, &topic);
+                        let begin = match cursor {
+                            Some(cursor) => Begin::Cursor(cursor),
+                            None => history::omitted_end(&sources.catalog, &self.config, key)
+                                .map_or(Begin::LogStart, Begin::After),
+                        };
                         let source = (key, topic);
-                        tasks.spawn(Arc::clone(self).watch(Arc::clone(control), source, cursor))
+                        tasks.spawn(Arc::clone(self).watch(Arc::clone(control), source, begin))
                     });
                 }
                 // A retired partition is polled until it is done.
@@ -477,9 +491,9 @@ impl Forward {
         self: Arc<Self>,
         control: Arc<Control>,
         (key, topic): (SourceKey, Arc<str>),
-        stored: Option<StoredCursor>,
+        begin: Begin,
     ) {
-        let mut known = self.open(&control, (key, topic), stored).await;
+        let mut known = self.open(&control, (key, topic), begin).await;
         loop {
             self.readable.notify_one();
             let query = Query::Change(known);
@@ -499,9 +513,13 @@ impl Forward {
         &self,
         control: &Control,
         (key, topic): (SourceKey, Arc<str>),
-        stored: Option<StoredCursor>,
+        begin: Begin,
     ) -> LogBounds {
-        let query = Query::EndOfEpoch(stored.as_ref().map_or(0, StoredCursor::leader_epoch));
+        let query = Query::EndOfEpoch(match &begin {
+            Begin::Cursor(cursor) => cursor.leader_epoch(),
+            Begin::After(end) => i32::try_from(end.leader_epoch).unwrap_or(0),
+            Begin::LogStart => 0,
+        });
         let mut is_first = true;
         loop {
             let asked = self.on_shard(control, move |shard| reads::ask(shard, key, query));
@@ -512,8 +530,18 @@ impl Forward {
             }
             let asked = asked.map_err(|reason| format!("failed to read topic {topic}: {reason}"));
             if let Some((bounds, epoch_end, _)) = self.note(Task::Open(key), asked) {
-                let (stored, now) = (stored.map(|one| (one, epoch_end)), self.now());
-                (self.core()).handle_source(&now, (key, topic), stored, bounds);
+                let now = self.now();
+                let source = (key, topic);
+                let mut core = self.core();
+                match begin {
+                    Begin::Cursor(cursor) => {
+                        core.handle_source(&now, source, Some((cursor, epoch_end)), bounds);
+                    }
+                    Begin::After(end) => {
+                        core.handle_source_after(&now, source, end.offset.min(epoch_end), bounds);
+                    }
+                    Begin::LogStart => core.handle_source(&now, source, None, bounds),
+                }
                 return bounds;
             }
             sleep(MQTT_FORWARD_RETRY_PAUSE).await;

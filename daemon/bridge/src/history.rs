@@ -5,11 +5,14 @@ use std::rc::Rc;
 use bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
 use bridge::{StateRecord, StoredCursor};
 use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use mirror::{Now, SourceKey};
 use mqtt_server::bridging::sessions;
 use mqtt_server::rules;
+use node::readers::start::{self, OmittedEnd};
+use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 use serde::de::DeserializeOwned;
 
@@ -54,6 +57,16 @@ pub(super) fn current_rules(shard: &Shard) -> StateRecord {
         RULES_VERSION,
         history::encode(&rules::history(shard).version()),
     )
+}
+
+/// What `forward.start` has left out of a partition.
+pub(super) fn omitted_end(
+    catalog: &CatalogSnapshot,
+    config: &BridgeConfig,
+    key: SourceKey,
+) -> Option<OmittedEnd> {
+    let reader = Reader::new(ReaderKind::Bridge, &config.name);
+    start::omitted_end(catalog, &reader, state::log_key(key))
 }
 
 /// The readable cursors, without those of retries.
@@ -101,6 +114,10 @@ pub(super) async fn adopt(
     config: &BridgeConfig,
     now: Now,
 ) -> Result<Adopted, String> {
+    let reader = Reader::new(ReaderKind::Bridge, &config.name);
+    if config.forwards_from_latest && !start::is_stored(&shard.catalog(), &reader) {
+        return Err("its start is not stored yet".to_owned());
+    }
     let load = || state::load(Rc::clone(shard), config.name.clone());
     let (stored, selection) = (load().await?, &config.forward.selection);
     let before: Routes = read(&stored, ROUTES);
@@ -140,8 +157,10 @@ pub(super) async fn adopt(
         if let Some(offset) = change.rewinds.get(&partition_key(key))
             && topic.is_some_and(|one| is_selected(shard, &change.returned, &one.name))
         {
+            let omitted_end = omitted_end(&catalog, config, key).map_or(0, |end| end.offset);
+            let offset = omitted_end.min(cursor.offset()).max(*offset);
             count += cursor.sent_end() - offset;
-            cursor.rewind(*offset);
+            cursor.rewind(offset);
             records.extend(cursor.records(&now, key));
         }
     }

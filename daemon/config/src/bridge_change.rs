@@ -42,6 +42,12 @@ fn missing<'a>(
 fn outbound(old: Option<&BridgeConfig>, new: Option<&BridgeConfig>) -> Vec<String> {
     let (old, new) = match (old, new) {
         (None, None) => return Vec::new(),
+        (None, Some(new)) if new.forwards_from_latest => {
+            let line = "It sends the current retained and desired values, and the messages that \
+                        are stored from now on. If this name has forwarded before, it continues \
+                        where it stopped.";
+            return vec![line.to_owned()];
+        }
         (None, Some(_)) => {
             let line = "It sends all stored messages that match, also those that a bridge of \
                         another name has sent. If this name has forwarded before, it continues \
@@ -58,6 +64,11 @@ fn outbound(old: Option<&BridgeConfig>, new: Option<&BridgeConfig>) -> Vec<Strin
     };
     let (before, after, name) = (&old.forward.selection, &new.forward.selection, &new.name);
     let mut lines = Vec::new();
+    if old.forwards_from_latest != new.forwards_from_latest {
+        lines.push(
+            "It continues where it is: `forward.start` applies only to a new bridge.".to_owned(),
+        );
+    }
     if (&old.address, &before.prefix) != (&new.address, &after.prefix) {
         lines.push(format!(
             "Waiting messages go to the new address and prefix; `sluice mqtt replay {name}` sends \

@@ -22,7 +22,7 @@ use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
 use super::value::{
-    self, boolean, broker_addresses, clean, expected, list, one_of, path, size, unless,
+    self, boolean, broker_addresses, clean, expected, is_latest, list, one_of, path, size, unless,
 };
 use super::{machine_name, registry};
 
@@ -42,6 +42,9 @@ const KEYS: &[Key] = &[
         "Topics to forward, the highest priority first; `*` matches no internal topic, and no \
          private topic of Kafka Connect or Streams",
         |mirror, values| set(&mut mirror.topics, each(values, pattern))),
+    Key::new("start", "earliest", "earliest|latest",
+        "latest leaves out what was stored before the mirror was first configured",
+        |mirror, text| set(&mut mirror.starts_at_latest, is_latest(text))),
     Key::new("target", "{topic}", "TEMPLATE",
         "Topic name at the centre; may contain {topic} and {site}",
         |mirror, text| set(&mut mirror.target, TargetName::new(clean(text)))),
@@ -231,6 +234,8 @@ pub struct MirrorConfig {
     pub unredacted: Vec<String>,
     /// `create.topics`
     pub create_topics: bool,
+    /// `start = "latest"`
+    pub starts_at_latest: bool,
     /// `rekey`
     pub rekeys: bool,
     /// `headers`
@@ -332,6 +337,7 @@ impl Default for MirrorConfig {
             mapping: PartitionMapping::Sticky,
             unredacted: Vec::new(),
             create_topics: true,
+            starts_at_latest: false,
             rekeys: false,
             headers: HeaderFormat::Binary,
             compression: Compression::Gzip,

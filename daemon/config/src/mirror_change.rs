@@ -41,14 +41,21 @@ fn of_added<'a>(
     new: &MirrorConfig,
     removed: impl Iterator<Item = &'a MirrorConfig>,
 ) -> Vec<String> {
-    let mut all = vec![
-        "starts, and sends all stored records of its topics that were not sent under this name"
-            .to_owned(),
-    ];
+    let (start, risk) = match new.starts_at_latest {
+        true => (
+            "starts, and sends the records that are stored from now on. If this name was used \
+             before, it continues where it stopped",
+            "The records that wait for that mirror are not sent",
+        ),
+        false => (
+            "starts, and sends all stored records of its topics that were not sent under this name",
+            "If the centre is the same, it gets the stored records again, as duplicates",
+        ),
+    };
+    let mut all = vec![start.to_owned()];
     for old in removed.filter(|old| target(old, &old.target) == target(new, &new.target)) {
         all.push(format!(
-            "takes neither the progress nor the deployed transforms of mirror {}. If the centre is \
-             the same, it gets the stored records again, as duplicates",
+            "takes neither the progress nor the deployed transforms of mirror {}. {risk}",
             old.name
         ));
     }
@@ -90,6 +97,11 @@ fn of_changed(old: &MirrorConfig, new: &MirrorConfig) -> Vec<String> {
              kept until `sluice mirror forget {}`",
             new.name
         ));
+    }
+    if old.starts_at_latest != new.starts_at_latest {
+        all.push("continues where it is: `start` applies only to a new mirror".to_owned());
+    } else if new.starts_at_latest && (from != to || old.topics != new.topics) {
+        all.push("still leaves out the history that `start` has omitted".to_owned());
     }
     if old.mapping != new.mapping {
         all.push("applies `partitions` only to partitions that have sent nothing yet".to_owned());

@@ -190,6 +190,8 @@ pub struct BridgeConfig {
     pub keep_alive: Duration,
     /// `forward` and `forward.*`
     pub forward: ForwardConfig,
+    /// `forward.start = "latest"`
+    pub forwards_from_latest: bool,
     /// `unredacted`
     pub unredacted: Vec<String>,
 }
@@ -215,6 +217,7 @@ impl Default for BridgeConfig {
             topic_strip: String::new(),
             keep_alive: Duration::from_secs(30),
             forward: ForwardConfig::default(),
+            forwards_from_latest: false,
             unredacted: Vec::new(),
         }
     }

@@ -11,7 +11,7 @@ use mqtt::forward::Selection;
 use super::keys::{UNSET, set, set_some};
 use super::mirror::{byte_rate, drops_oldest, filled_in, keep_time};
 use super::mqtt_bridge::Key;
-use super::value::{boolean, clean, expected, list, number, size, unless};
+use super::value::{boolean, clean, expected, is_latest, list, number, size, unless};
 
 /// The most messages in flight that can be configured; Mosquitto queues as many by default.
 const IN_FLIGHT_MAX: usize = 1_000;
@@ -29,6 +29,10 @@ pub(super) const KEYS: &[Key] = &[
         "Up to 64 filters for the messages to publish at that broker; after a filter, ` qos=0` \
          drops its messages during an outage",
         |bridge, values| bridge.forward.set_filters(values)),
+    Key::new("forward.start", "earliest", "earliest|latest",
+        "latest leaves out what was stored before the bridge first forwarded, except for current \
+         retained and desired values",
+        |bridge, text| set(&mut bridge.forwards_from_latest, is_latest(text))),
     Key::new("forward.prefix", UNSET, "TEXT",
         "Prepended to each forwarded topic, such as site-7/; up to 128 bytes",
         |bridge, text| set(&mut bridge.forward.selection.prefix, prefix(text))),
@@ -72,7 +76,8 @@ pub(super) const KEYS: &[Key] = &[
         |bridge, text| set(&mut bridge.forward.rejects_when_full, Ok(!drops_oldest(text)?))),
 ];
 
-/// What a bridge forwards, and how.
+/// What a bridge forwards, and how. The nodes of a cluster compare its `Debug` form, so a new field
+/// would make two releases differ.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardConfig {
     /// `forward`, and the keys that decide what is sent of each message.

@@ -31,6 +31,7 @@ mod site_settings;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::ExitCode;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -422,7 +423,8 @@ async fn serve(
     let guard = RollbackGuard::new(Arc::clone(&admin), root);
     tasks.spawn(Arc::clone(&guard).run());
     let current = control.run(0, |shard| async move {
-        node::site::wait_until_current(&shard).await
+        node::site::wait_until_current(&shard).await;
+        node::readers::start::store(Rc::clone(&shard), &shard.settings()).await;
     });
     current.await.map_err(no_answer)?;
     tasks.spawn(admin::import_bundle_users(Arc::clone(&admin)));

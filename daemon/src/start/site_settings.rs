@@ -237,6 +237,9 @@ impl SiteSettings {
             process, control, ..
         } = &*self.admin;
         let changes = changes::between(&process.settings(), &next);
+        let settings = Arc::clone(&next);
+        let store_starts = move |shard| node::readers::start::store(shard, &settings);
+        control.run(0, store_starts).await?;
         self.admin.bridges.stop_changed(&next).await;
         let (settings, version) = (Arc::clone(&next), source.catalog_version);
         control

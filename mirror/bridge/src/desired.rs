@@ -59,7 +59,7 @@ impl Forwarder {
         }
     }
 
-    fn defer_desired(&mut self, key: SourceKey) {
+    pub(super) fn defer_desired(&mut self, key: SourceKey) {
         if key.partition >= 0 && self.desired.rules.contains_key(&key.topic_id.0) {
             self.cursors.defer_passed(key, DESIRED_VALUES);
         }

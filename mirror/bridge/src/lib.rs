@@ -263,6 +263,27 @@ impl Forwarder {
         self.open_desired(key);
     }
 
+    /// Adds a partition without a cursor, whose records below `omitted_end` are left out. Their
+    /// desired values are sent all the same.
+    pub fn handle_source_after(
+        &mut self,
+        now: &Now,
+        (key, topic): (SourceKey, Arc<str>),
+        omitted_end: i64,
+        bounds: LogBounds,
+    ) {
+        let mut cursor = StoredCursor {
+            offset: omitted_end
+                .min(bounds.stable_offset)
+                .max(bounds.log_start_offset),
+            ..StoredCursor::default()
+        };
+        cursor.marks.release(cursor.offset);
+        self.handle_source(now, (key, topic), Some((cursor, i64::MAX)), bounds);
+        self.cursors.mark_unsaved(key);
+        self.defer_desired(key);
+    }
+
     /// A partition has grown or lost its beginning.
     pub fn handle_source_moved(&mut self, key: SourceKey, bounds: LogBounds) {
         self.cursors.handle_moved(key, bounds);

@@ -134,7 +134,7 @@ impl Lane {
     pub(crate) fn switch(&mut self, now: &Now, earlier: Option<Destination>) -> Switch {
         self.remember_destination();
         let (is_return, left) = (earlier.is_some(), std::mem::take(&mut self.progress));
-        let first_offset = self.log_start_offset.min(left.cursor);
+        let first_offset = self.first_wanted().min(left.cursor);
         let next = earlier.unwrap_or_else(|| Destination {
             progress: Progress::starting_at(first_offset),
             receipts: Receipts {

@@ -70,7 +70,10 @@ impl Lane {
     /// With its first record a lane's begin is written down, once: what is removed from then on is
     /// announced, also after a crash. A partition that never had a record costs no write.
     pub(super) fn settle_start(&mut self, now: &Now) {
-        if self.high_watermark > self.progress.cursor && self.durability.claim_start() {
+        let has_history = self.omitted_end > self.log_start_offset;
+        if (has_history || self.high_watermark > self.progress.cursor)
+            && self.durability.claim_start()
+        {
             self.touch();
             self.write_soon(now);
         }

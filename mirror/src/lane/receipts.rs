@@ -43,7 +43,7 @@ impl Lane {
         let sent = progress.mirrored_records.saturating_mul(lanes);
         let first_sent = progress.cursor.saturating_sub_unsigned(sent);
         let mut receipts = stored.unwrap_or_else(|| Receipts {
-            first_offset: first_sent.min(self.log_start_offset).max(0),
+            first_offset: first_sent.min(self.first_wanted()).max(0),
             ..Receipts::default()
         });
         let target = progress.target.as_ref().map_or(0, Target::fingerprint);

@@ -161,6 +161,7 @@ impl Mirror {
             topic: lane.topic.clone(),
             partitions: lane.source_partitions,
             log_start_offset: lane.log_start_offset,
+            omitted_end: lane.omitted_end,
             high_watermark: lane.high_watermark,
             own_offset: lane.own_offset,
             leader_epoch: lane.progress.leader_epoch,

@@ -20,6 +20,8 @@ pub struct SourceStart {
     pub partitions: i32,
     /// First offset still there.
     pub log_start_offset: i64,
+    /// End of the history that `start = "latest"` leaves out, exclusive; 0 if there is none.
+    pub omitted_end: i64,
     /// End of what may be forwarded, exclusive: the last stable offset.
     pub high_watermark: i64,
     /// End of the log when this process began: records from here on are its own.

@@ -56,7 +56,7 @@ impl SourceStart {
         }
         let begins = self.progress.values().map(|progress| progress.cursor);
         let first = begins.min().filter(|_| self.lanes().is_none());
-        first.unwrap_or(self.log_start_offset)
+        first.unwrap_or(self.log_start_offset.max(self.omitted_end))
     }
 }
 
@@ -79,7 +79,16 @@ impl Unplaced {
         }
     }
 
-    /// Whether something waits.
+    /// The first offset that the centre is to get.
+    pub(super) fn first_held(&self) -> i64 {
+        let start = &self.start;
+        start
+            .omitted_end
+            .min(start.begin())
+            .max(start.log_start_offset)
+    }
+
+    /// Whether something waits, or a replay could ask for it.
     pub(super) fn has_records(&self) -> bool {
         self.start.high_watermark > self.start.log_start_offset
     }
@@ -87,8 +96,9 @@ impl Unplaced {
     /// The progress to write down now, if it is time.
     fn poll_write(&mut self, now: &Now) -> Option<Vec<u8>> {
         let has_records = self.start.high_watermark > self.start.begin();
+        let has_history = self.start.omitted_end > self.start.log_start_offset;
         let must_wait = self.is_written || self.is_writing || self.write_not_before > now.monotonic;
-        if must_wait || !has_records {
+        if must_wait || !(has_records || has_history) {
             return None;
         }
         let first = self.start.progress.get(&0)?;

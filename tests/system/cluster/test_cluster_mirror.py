@@ -20,6 +20,7 @@ from support.cluster_mirror import (
 )
 from support.history_workload import HistoryWorkload
 from support.kafka import Record, batch
+from support.site_settings import apply
 from support.two_gateways import roles
 from support.verification import advised_commands, follow_advice, verify
 
@@ -37,6 +38,31 @@ def test_the_centre_has_every_record_once_when_each_node_is_killed(make_cluster,
             site.heal()
         workload.judge(tmp_path)
     assert_once_and_in_order(site, centre)
+
+
+@pytest.mark.parametrize("how", ["apply", "restart"])
+def test_a_start_at_the_latest_records_outlasts_a_failover(make_cluster, how):
+    centre = single_centre(make_cluster)
+    site = make_cluster()
+    site.create_topic("events", PARTITIONS)
+    fill(site, "events", 5, size=10)
+    tables = mirror_table(centre, start="latest")
+    if how == "apply":
+        apply(site.nodes[0], tables)
+        centre.nodes[0].kill()
+    else:
+        centre.nodes[0].kill()
+        for node in site.nodes:
+            node.kill()
+            node.tables = tables
+        site.start()
+    fill(site, "events", 2, size=20)
+    site.leader("events", 0).kill()
+    fill(site, "events", 1, size=20)
+    centre.start()
+    wait_until_mirrored(site)
+    for partition in range(PARTITIONS):
+        assert [len(record.value) for record in centre.read("events", partition)] == [20] * 3
 
 
 def test_a_loss_at_the_centre_is_still_known_after_a_failover(make_cluster):

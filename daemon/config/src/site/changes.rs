@@ -12,7 +12,7 @@ use crate::transform::TransformConfig;
 use crate::uplink::Uplink;
 
 /// Beginnings of the keys of a mirror or bridge that have no part in connecting and logging in.
-const OFFLINE_KEYS: [&str; 22] = [
+const OFFLINE_KEYS: [&str; 23] = [
     "batch.",
     "compression",
     "create.",
@@ -28,6 +28,7 @@ const OFFLINE_KEYS: [&str; 22] = [
     "rekey",
     "schemas.topics",
     "site",
+    "start",
     "status.",
     "target",
     "topic",

@@ -93,6 +93,15 @@ pub fn log_end(text: &str) -> Option<LogEnd> {
     }
 }
 
+/// Reads where a reader starts; true is the end of a partition.
+///
+/// # Errors
+/// The text names neither end.
+pub fn is_latest(text: &str) -> Result<bool, String> {
+    let end = log_end(text).ok_or_else(|| expected("earliest or latest", text))?;
+    Ok(matches!(end, LogEnd::Latest))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{LogEnd, boolean, log_end, one_of, unless};

@@ -4,8 +4,9 @@ use std::rc::Rc;
 
 use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
 use node::partition::{Partition, ReadSignal};
-use node::readers::{Reader, ReaderKind};
+use node::readers::{Reader, ReaderKind, start};
 use runtime::task;
+use storage::LogKey;
 use storage::notify::unless;
 use tracing::info;
 
@@ -69,6 +70,7 @@ impl Runner {
             topic: partition.topic().to_string(),
             partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
             log_start_offset: partition.first_offset(),
+            omitted_end: self.omitted_end(source).unwrap_or(0),
             high_watermark: partition.last_stable_offset(),
             own_offset: source.leadership.own_offset,
             leader_epoch: source.epoch(),
@@ -84,6 +86,23 @@ impl Runner {
             ..SourceStart::default()
         };
         Some(start.with_epoch_ends(|epoch| source.end_of_epoch(epoch)))
+    }
+
+    /// The end of the history that `start = "latest"` has left out, as far as the log still has it.
+    fn omitted_end(&self, source: &Source) -> Option<i64> {
+        let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
+        let key = LogKey {
+            topic_id: source.key.topic_id.0,
+            partition: source.key.partition,
+        };
+        let end = start::omitted_end(&self.shard().catalog(), &reader, key);
+        let end = end.filter(|_| !source.key.is_retry())?;
+        let epoch_end = source.end_of_epoch(end.leader_epoch)?;
+        Some(
+            end.offset
+                .min(epoch_end)
+                .min(source.partition.last_stable_offset()),
+        )
     }
 
     pub(crate) fn add_source(self: &Rc<Self>, source: &Source, start: SourceStart) {

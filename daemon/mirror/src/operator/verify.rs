@@ -146,6 +146,8 @@ impl Runner {
             partition.topic(),
             partition.last_stable_offset(),
         );
+        let omitted_end = self.inspect(|mirror, _| mirror.omitted_end(source_key(partition)));
+        let from = from.max(omitted_end.unwrap_or(0));
         let first = from.max(partition.first_offset()).min(end);
         let name = &self.config().name;
         Plan {

@@ -23,6 +23,7 @@ use mirror::{
     StateResponse, Usage, incarnation_of,
 };
 use node::partition::Partition;
+use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 use node::{controller, readers};
 use runtime::notify::Step;
@@ -33,7 +34,8 @@ use tracing::{error, warn};
 
 use super::MirrorService;
 use crate::base::limits::{
-    MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY, MIRROR_STOP_PAUSE, MIRROR_STOP_TIMEOUT,
+    MIRROR_CLAIM_RETRY, MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY, MIRROR_STOP_PAUSE,
+    MIRROR_STOP_TIMEOUT,
 };
 use crate::base::now;
 use crate::base::sources::Sources;
@@ -225,6 +227,10 @@ impl MirrorService {
         // Settings that were applied while this node was away may replace this mirror.
         let current = |zero: Rc<Shard>| async move { node::site::wait_until_current(&zero).await };
         shard.call_async(0, current).await;
+        let reader = Reader::new(ReaderKind::Mirror, &config.name);
+        while config.starts_at_latest && !readers::start::is_stored(&shard.catalog(), &reader) {
+            task::sleep(MIRROR_CLAIM_RETRY).await;
+        }
         naming::report_spelling(shard, config, spelling);
         let pool = pool::open(shard, config, usage).await;
         let runner = Self::build(shard, config, (spelling, usage, pool), &lookups)?;

@@ -7,6 +7,7 @@
 mod forget;
 mod load;
 mod report;
+pub mod start;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -94,6 +95,7 @@ pub(crate) struct ShardReaders {
     is_read_due: Cell<bool>,
     /// One status request needs the report several times.
     report: Coalesced<Report>,
+    measured: start::Measured,
 }
 
 /// What a partition keeps for its readers.
@@ -108,10 +110,12 @@ pub(crate) fn serve(shard: &Shard) {
     load::serve(shard);
     report::serve(shard);
     forget::serve(shard);
+    start::serve(shard);
 }
 
 /// Starts to load positions, after the services have started.
 pub(crate) fn start(shard: &Rc<Shard>) {
+    start::measure_at_start(shard);
     task::spawn(load::run(Rc::clone(shard)));
 }
 

@@ -67,6 +67,11 @@ impl Marks {
         }
     }
 
+    /// The records below `offset` were left out, so they are not kept either.
+    pub fn release(&mut self, offset: i64) {
+        self.released = self.released.max(offset);
+    }
+
     /// First offset that was acknowledged less than `keep` ago, or not at all; never too high.
     #[must_use]
     pub fn kept_from(&self, now: &Now, keep: Duration) -> i64 {

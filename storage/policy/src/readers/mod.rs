@@ -5,6 +5,7 @@
 
 mod backlog;
 mod holds;
+pub mod omitted;
 mod report;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,237 @@
+//! Where a mirror or a bridge with `start = "latest"` begins: the end of each partition at the
+//! moment when it was first configured.
+//!
+//! Invariants:
+//! 1. The ends are stored once, in one change of the catalog, before the reader runs.
+//! 2. A node measures them before it accepts clients with those settings, and repeats no
+//!    measurement. What is not measured is forwarded, so a failure never skips a record.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use config::Config;
+use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::serialize::to_postcard;
+use runtime::notify::Step;
+use runtime::task;
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+use storage::readers::omitted;
+pub use storage::readers::omitted::OmittedEnd;
+use tracing::{info, warn};
+
+use super::load::{StoreRequest, call_store};
+use super::{Reader, ReaderKind, store_of};
+use crate::controller;
+use crate::limits::{POSITIONS_CALL_TIMEOUT, POSITIONS_PER_CALL, POSITIONS_RETRY_PAUSE};
+use crate::partition::Partition;
+use crate::peers::{self, Call};
+use crate::shard::Shard;
+
+const SPACE: &str = "reader.start";
+
+type Ends = Vec<(LogKey, OmittedEnd)>;
+
+/// What a shard has measured for the readers whose start is not stored yet.
+#[derive(Default)]
+pub(super) struct Measured(RefCell<BTreeMap<Reader, Ends>>);
+
+/// The payload of the response is the node's [`Ends`].
+#[derive(Clone, Serialize, Deserialize)]
+struct EndsCall(Reader);
+
+impl Call for EndsCall {
+    const ID: u16 = 194;
+    type Response = ();
+}
+
+pub(super) fn serve(shard: &Shard) {
+    peers::serve(shard, |shard, _from, EndsCall(reader), _| async move {
+        let encoded = to_postcard(&ends_of_node(&shard, &reader).await);
+        ((), Bytes::from(encoded))
+    });
+}
+
+/// Whether it is decided where a reader starts.
+pub fn is_stored(catalog: &CatalogSnapshot, reader: &Reader) -> bool {
+    catalog.entry(SPACE, &entry_key(reader, 0)).is_some()
+}
+
+/// What a reader leaves out of a partition, whatever its settings say now.
+pub fn omitted_end(catalog: &CatalogSnapshot, reader: &Reader, key: LogKey) -> Option<OmittedEnd> {
+    let mut values = (0..).map_while(|part| catalog.entry(SPACE, &entry_key(reader, part)));
+    values.find_map(|value| omitted::find(value, key))
+}
+
+/// Stores the start of each new reader of these settings, before they come into force. After a
+/// timeout it returns, and the reader waits instead.
+#[inline(never)]
+pub fn store(shard: Rc<Shard>, settings: &Config) -> impl Future<Output = ()> + use<> {
+    let mut steps = Vec::new();
+    for reader in undecided(&shard, settings) {
+        let shard = Rc::clone(&shard);
+        let done = Rc::new(Step::default());
+        steps.push(Rc::clone(&done));
+        task::spawn(async move {
+            store_until_done(&shard, &reader).await;
+            done.take();
+        });
+    }
+    task::boxed(async move {
+        for done in steps {
+            let _elapsed: Result<(), _> = task::timeout(POSITIONS_CALL_TIMEOUT, done.taken()).await;
+        }
+    })
+}
+
+/// Measures for the settings with which a shard starts, before the logs of a cluster catch up.
+pub(super) fn measure_at_start(shard: &Shard) {
+    for reader in undecided(shard, &shard.settings()) {
+        ends_of_shard(shard, reader);
+    }
+}
+
+fn undecided(shard: &Shard, settings: &Config) -> Vec<Reader> {
+    let mut readers = Vec::new();
+    for mirror in settings
+        .mirrors
+        .iter()
+        .filter(|mirror| mirror.starts_at_latest)
+    {
+        readers.push(Reader::new(ReaderKind::Mirror, &mirror.name));
+    }
+    for bridge in &settings.mqtt_bridges {
+        if bridge.forwards_from_latest && bridge.forward.is_enabled() {
+            readers.push(Reader::new(ReaderKind::Bridge, &bridge.name));
+        }
+    }
+    readers.retain(|reader| !shard.config().is_witness && !is_stored(&shard.catalog(), reader));
+    readers
+}
+
+async fn store_until_done(shard: &Rc<Shard>, reader: &Reader) {
+    let mut has_warned = false;
+    while !shard.is_stopping() && !is_stored(&shard.catalog(), reader) {
+        let Err(reason) = try_store(shard, reader).await else {
+            return;
+        };
+        if !std::mem::replace(&mut has_warned, true) {
+            warn!(%reader, reason, "failed to store where a reader starts; it waits for that");
+        }
+        task::sleep(POSITIONS_RETRY_PAUSE).await;
+    }
+}
+
+async fn try_store(shard: &Rc<Shard>, reader: &Reader) -> Result<(), String> {
+    let mut ends = ends_of_node(shard, reader).await;
+    let call = EndsCall(reader.clone());
+    for (_, response) in peers::call_others(shard, call, POSITIONS_CALL_TIMEOUT).await {
+        if let Ok(((), payload)) = response {
+            ends.extend(postcard::from_bytes::<Ends>(&payload).unwrap_or_default());
+        }
+    }
+    let is_new = !has_positions(shard, reader).await?;
+    let values = omitted::encode(if is_new { &ends } else { &[] });
+    commit(shard, reader.clone(), values).await?;
+    match is_new {
+        true => info!(%reader, "starting at the latest records"),
+        false => info!(%reader, "ignoring start = \"latest\": this reader has run before"),
+    }
+    Ok(())
+}
+
+/// Whether a reader has run before, and so may have a backlog.
+async fn has_positions(shard: &Rc<Shard>, reader: &Reader) -> Result<bool, String> {
+    let catalog = shard.catalog();
+    let store = store_of(shard, reader.kind);
+    let Some(store) = store.filter(|store| catalog.topic(store.state_topic()).is_some()) else {
+        return Ok(false);
+    };
+    // A reader of a topic has a position in each of its partitions.
+    let keys = Vec::from_iter(catalog.topics().map(|topic| LogKey {
+        topic_id: topic.topic_id,
+        partition: 0,
+    }));
+    for chunk in keys.chunks(POSITIONS_PER_CALL) {
+        let mut chunk = chunk.to_vec();
+        chunk.sort_unstable();
+        let positions = call_store(shard, store, StoreRequest::Load(chunk)).await?;
+        if positions.iter().any(|(_, name, _)| *name == reader.name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Stores the entries, unless another node was faster.
+async fn commit(shard: &Rc<Shard>, reader: Reader, values: Vec<Vec<u8>>) -> Result<(), String> {
+    let changed = controller::change(shard, move |catalog, context| {
+        let view = catalog.view();
+        if is_stored(view, &reader) {
+            return (Vec::new(), Ok(()));
+        }
+        let layers = view.layers(context.node_id, &context.static_configs);
+        let mut planner = context.planner(catalog, layers);
+        let mut commands = Vec::new();
+        for (part, value) in values.iter().enumerate() {
+            match planner.set_entry(SPACE, &entry_key(&reader, part), Some(value.clone())) {
+                Ok(command) => commands.push(command),
+                Err(fault) => return (Vec::new(), Err(fault.message)),
+            }
+        }
+        (commands, Ok(()))
+    });
+    changed.await.map_err(|code| code.name().to_owned())?
+}
+
+async fn ends_of_node(shard: &Rc<Shard>, reader: &Reader) -> Ends {
+    let mut ends = Ends::new();
+    for target in 0..shard.shard_count() {
+        let reader = reader.clone();
+        ends.extend(
+            shard
+                .call(target, |there| ends_of_shard(there, reader))
+                .await,
+        );
+    }
+    ends
+}
+
+/// The first measurement for this reader.
+fn ends_of_shard(shard: &Shard, reader: Reader) -> Ends {
+    let mut measured = shard.readers.measured.0.borrow_mut();
+    measured.retain(|known, _| *known == reader || !is_stored(&shard.catalog(), known));
+    let ends = measured.entry(reader).or_insert_with(|| {
+        let mut partitions = shard.state().partitions().all();
+        partitions.retain(|partition| partition.may_have_readers(shard));
+        partitions
+            .iter()
+            .filter_map(|partition| end_of(partition))
+            .collect()
+    });
+    ends.clone()
+}
+
+/// It needs no leader: whatever a replica has was stored earlier. An open transaction is forwarded.
+fn end_of(partition: &Partition) -> Option<(LogKey, OmittedEnd)> {
+    let log = partition.log();
+    let offset = log.last_stable_offset(log.log_end_offset());
+    if offset <= partition.first_offset() {
+        return None;
+    }
+    let last_epoch = partition.epoch_at(offset - 1).map(i32::unsigned_abs);
+    let leader_epoch = last_epoch.unwrap_or_else(|| partition.replica().term());
+    Some((
+        log.key(),
+        OmittedEnd {
+            leader_epoch,
+            offset,
+        },
+    ))
+}
+
+fn entry_key(reader: &Reader, part: usize) -> String {
+    format!("{}/{}/{part}", reader.kind.name(), reader.name)
+}
