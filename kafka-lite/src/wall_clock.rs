@@ -5,10 +5,12 @@
 //! What it is not    a clock.
 //! Source            docs/internals/decisions/clocks.md.
 
+mod arrival;
 mod certificates;
 mod corrections;
 mod status;
 
+pub use arrival::{ARRIVAL_HEADER, arrival_ms};
 pub use certificates::CertificateTime;
 pub use corrections::{CORRECTIONS_CONFIG, ClockTag, Correction, Corrections, PeriodCorrection};
 pub use status::{CLOCK_TOLERANCE_MS, ClockStatus, EvidenceWait, STEP_MIN_MS};

@@ -24,8 +24,14 @@ from support.producers import publish
 RULE_COUNT = 256
 TOPIC_COUNT = 1000
 STATUS_ROUNDS = 11
-PAYLOAD = '{"id":"meter-7","kwh":1234.5}'
-RULES = {"plain rule": "meters/# -> readings", "key field": "meters/# -> readings key={json:id}"}
+PAYLOAD = '{"id":"meter-7","kwh":1234.5,"ts":1700000000123,"at":"2023-11-14T22:13:20.123Z"}'
+RULES = {
+    "plain rule": "meters/# -> readings",
+    "key field": "meters/# -> readings key={json:id}",
+    "time as a number": "meters/# -> readings time={json:ts}",
+    "time as a date": "meters/# -> readings time={json:at}",
+    "key field and time": "meters/# -> readings key={json:id} time={json:ts}",
+}
 CALLGRIND_SECONDS = 600
 
 # Linux on x86-64.

@@ -153,13 +153,22 @@ async fn retain(shard: &Rc<Shard>, messages: BTreeMap<usize, Retaining>, outcome
 
 fn add(groups: &mut Vec<Group>, place: Location, member: Member, is_alone: bool) {
     let last = groups.iter_mut().rfind(|group| group.place == place);
-    match last.filter(|_| !is_alone) {
+    // A batch has one clock tag.
+    let is_same_clock = |group: &&mut Group| {
+        has_device_times(&group.members) == has_device_times(slice::from_ref(&member))
+    };
+    match last.filter(|_| !is_alone).filter(is_same_clock) {
         Some(group) => group.members.push(member),
         None => groups.push(Group {
             place,
             members: vec![member],
         }),
     }
+}
+
+fn has_device_times(members: &[Member]) -> bool {
+    let first = members.first();
+    first.is_some_and(|(_, _, record)| record.has_device_time())
 }
 
 /// Appends all groups before one is waited for.
@@ -207,7 +216,9 @@ fn start(
 ) -> impl Future<Output = Result<AppendResult, String>> + use<> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let now_ms = shard.wall_clock_ms();
-    builder.set_clock_tag(shard.clock_tag());
+    if !has_device_times(members) {
+        builder.set_clock_tag(shard.clock_tag());
+    }
     let mut built = Ok(());
     for (_, _, record) in members {
         built = built.and_then(|()| record.append_to(&mut builder, now_ms));

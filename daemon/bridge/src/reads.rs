@@ -224,7 +224,7 @@ impl Selector {
         &self,
         chunk: &mut Chunk,
         offset: i64,
-        tag: ClockTag,
+        stored_at: (ClockTag, i64),
         stored: StoredMessage,
         clock: &dyn ExpiryClock,
     ) -> usize {
@@ -239,7 +239,7 @@ impl Selector {
                     properties: stored.message.properties,
                     expires_at: expiry_seconds
                         .map(|left| self.started.elapsed() + Duration::from_secs(left.into())),
-                    stored_at: Some((tag, stored.timestamp_ms)),
+                    stored_at: Some(stored_at),
                     offset,
                     timestamp_ms: stored.timestamp_ms,
                     topic,
@@ -290,7 +290,8 @@ pub(super) async fn read(
             return false;
         }
         if !selector.withholds(&shard, (key, record.offset), &stored) {
-            bytes += selector.add(&mut chunk, record.offset, batch.clock_tag(), stored, clock);
+            let stored_at = (batch.clock_tag(), record.timestamp);
+            bytes += selector.add(&mut chunk, record.offset, stored_at, stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;

@@ -96,8 +96,14 @@ async fn read_records(
         if let Some(mut stored) = StoredMessage::read(record) {
             stored.message.retain = true;
             // The broker has stamped these records, but their batches do not say in which period.
-            let tag = ClockTag::UNKNOWN_PERIOD;
-            bytes += selector.add(&mut found, record.offset, tag, stored, shard.expiry_clock());
+            let stored_at = (ClockTag::UNKNOWN_PERIOD, record.timestamp);
+            bytes += selector.add(
+                &mut found,
+                record.offset,
+                stored_at,
+                stored,
+                shard.expiry_clock(),
+            );
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;

@@ -134,6 +134,9 @@ fn harm_of_ignoring(condition: Condition, routes: &Routes) -> Option<String> {
         Condition::PayloadFields => routes.has_payload_fields().then(|| {
             "could not read the stored MQTT rules and redactions, which have {json:…}".to_owned()
         }),
+        Condition::PayloadTimes => routes
+            .has_payload_times()
+            .then(|| "could not read the stored MQTT rules, which have time=".to_owned()),
         Condition::WideMapping => Some(format!(
             "would not forward the keys of topic {} that belong beyond the target's first 64 \
              partitions",

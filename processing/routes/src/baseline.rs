@@ -57,6 +57,9 @@ pub struct Baseline {
     pub(crate) ingest_modules: Option<Vec<(String, String)>>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) copied_fields: BTreeSet<CopiedField>,
+    /// The topics whose timestamps may be those of devices.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) timed_topics: BTreeSet<String>,
     /// It stands for a run of an older release with destinations, which had the same transforms.
     #[serde(skip)]
     pub(crate) is_assumed: bool,
@@ -110,6 +113,7 @@ impl Baseline {
         (next.protections, next.gaps) = (protection::after(self, site), gap::after(self, site));
         next.early_records = early::after(self, site);
         next.copied_fields = keys::after(self, site);
+        next.timed_topics = keys::timed_topics(self, site);
         next.ingest_modules = early::ingest_modules(site);
         for uplink in &site.settings.uplinks {
             (next.addresses).push((uplink.destination.clone(), uplink.addresses.clone()));
@@ -294,6 +298,19 @@ impl Baseline {
         next
     }
 
+    /// Whether [`Self::has_device_times`] is true of any topic.
+    #[must_use]
+    pub fn has_timed_topics(&self) -> bool {
+        !self.timed_topics.is_empty()
+    }
+
+    /// Whether a topic may have records whose timestamps a rule has taken from the payload.
+    #[must_use]
+    pub fn has_device_times(&self, topic: &str) -> bool {
+        let mut patterns = self.timed_topics.iter();
+        patterns.any(|pattern| matches_pattern(pattern, topic))
+    }
+
     /// Whether [`Self::assumed`] could not stand in for it at the next start.
     #[must_use]
     pub fn is_worth_storing(&self, catalog: &CatalogSnapshot) -> bool {
@@ -301,6 +318,7 @@ impl Baseline {
         !self.protections.is_empty()
             || !self.gaps.is_empty()
             || !self.copied_fields.is_empty()
+            || self.has_timed_topics()
             || !self.early_records.is_empty()
             // The next start may add a redaction and a destination together.
             || !self.selections.is_empty() && catalog.user_topics_count() > 0

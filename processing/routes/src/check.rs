@@ -208,6 +208,12 @@ impl Routes {
             || protections.any(|protection| protection.redacted.is_in_key())
     }
 
+    /// Whether the stored rules have `time=`, which release 0.6.0 cannot read.
+    #[must_use]
+    pub fn has_payload_times(&self) -> bool {
+        self.site.settings.rules.reads_times() || self.site.history.reads_times()
+    }
+
     /// The catalog that these routes are based on.
     #[must_use]
     pub fn catalog(&self) -> &CatalogSnapshot {

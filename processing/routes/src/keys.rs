@@ -1,4 +1,5 @@
-//! The payload fields that MQTT rules copy into keys and headers, which no redaction changes.
+//! The payload fields that MQTT rules copy into keys, headers and timestamps, which no redaction
+//! changes.
 
 use std::collections::BTreeSet;
 
@@ -43,6 +44,17 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<CopiedField> {
             .cloned(),
     );
     fields
+}
+
+/// The topics that rules with `time=` write to, those derived from them, and the earlier ones that
+/// still exist.
+pub(crate) fn timed_topics(previous: &Baseline, site: &Site) -> BTreeSet<String> {
+    let mut topics = previous.timed_topics.clone();
+    topics.retain(|topic| site.has_topic(topic));
+    for written in site.settings.rules.timed_topics() {
+        topics.extend(carriers(site, &written).into_iter().map(str::to_owned));
+    }
+    topics
 }
 
 /// One protection for each topic that has a field in its keys or headers, and must not leave with

@@ -11,4 +11,4 @@ pub mod members;
 mod path;
 pub mod reader;
 
-pub use self::path::Path;
+pub use self::path::{Path, field_text, find_fields};

@@ -130,7 +130,7 @@ impl Members {
                 let rest = path.get(outer.matched_bytes..).unwrap_or_default();
                 match step(rest, name) {
                     Step::Found => found |= bit,
-                    Step::Inside(_) => paths |= bit,
+                    Step::Inside => paths |= bit,
                     Step::Elsewhere => {}
                 }
             }
@@ -175,18 +175,17 @@ impl Members {
 }
 
 /// Where a path leads, relative to a member.
-pub(crate) enum Step<'a> {
+pub(crate) enum Step {
     Found,
-    /// With the rest of the path.
-    Inside(&'a [u8]),
+    Inside,
     Elsewhere,
 }
 
 #[inline]
-pub(crate) fn step<'a>(path: &'a [u8], name: &[u8]) -> Step<'a> {
+pub(crate) fn step(path: &[u8], name: &[u8]) -> Step {
     match path.split_at_checked(name.len()) {
         Some((segment, [])) if segment == name => Step::Found,
-        Some((segment, [b'.', rest @ ..])) if segment == name => Step::Inside(rest),
+        Some((segment, [b'.', ..])) if segment == name => Step::Inside,
         _ => Step::Elsewhere,
     }
 }

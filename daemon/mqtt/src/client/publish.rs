@@ -49,8 +49,8 @@ use crate::intake::faults::is_without_controller;
 use crate::intake::own_record::retaining;
 use crate::intake::unstorable::drop_message;
 use crate::intake::{IntakeState, exact};
-use crate::log::rules;
 use crate::log::topics::{self, Found};
+use crate::log::{device_time, rules};
 use crate::routing::live;
 use crate::state::StoredState;
 use crate::state::retained::{self, Admission};
@@ -168,13 +168,15 @@ impl<'a> Intake<'a> {
     }
 
     fn route(
-        &self,
+        &mut self,
         cache: &mut RouteCache,
         message: &MessageView<'_>,
     ) -> Result<Location, Obstacle> {
         let (shard, connection) = (self.shard, self.connection);
-        let is_same = cache.topic == message.topic && !cache.target.reads_payload;
-        let place = if let Some(place) = cache.place.take().filter(|_| is_same) {
+        let place = if let Some(place) = cache.place.take()
+            && cache.topic == message.topic
+            && rules::reuse_target(shard, &mut cache.target, message.payload)
+        {
             place
         } else {
             message.topic.clone_into(&mut cache.topic);
@@ -186,6 +188,8 @@ impl<'a> Intake<'a> {
             )?
         };
         cache.place = Some(place);
+        let now_ms = || *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms());
+        device_time::check(shard, place.topic_id.0, &mut cache.target, now_ms);
         if message.retain && stall::is_stalled(shard) && !retained::exists(shard) {
             return Err(Obstacle::DiskStalls);
         }

@@ -12,8 +12,8 @@ use node::append::Location;
 use node::shard::Shard;
 
 use crate::intake::faults::is_without_controller;
-use crate::log::rules;
 use crate::log::topics::{self, Found};
+use crate::log::{device_time, rules};
 use crate::state::StoredState;
 use crate::state::retained::{Admission, Retaining};
 
@@ -38,6 +38,9 @@ pub async fn place_of(
                 if topics::is_limit_too_low(shard, place, &message.payload) {
                     topics::raise_limit(shard, place).await;
                 }
+                device_time::check(shard, place.topic_id.0, &mut target, || {
+                    shard.wall_clock_ms()
+                });
                 return Ok((place, target));
             }
             Found::Missing => match topics::make(shard, target.topic.clone()).await {
@@ -107,7 +110,12 @@ impl OwnRecord {
         }
     }
 
-    /// Adds the record to a batch.
+    /// Whether its timestamp is that of its device.
+    pub fn has_device_time(&self) -> bool {
+        self.target.time.found_ms().is_some()
+    }
+
+    /// Adds the record to a batch, whose clock tag must fit [`Self::has_device_time`].
     ///
     /// # Errors
     /// The batch cannot take it.

@@ -236,6 +236,7 @@ impl Service for MqttService {
 
     fn handle_catalog_changed(&self) {
         self.log.batch_limits.take();
+        self.log.time_bounds.handle_catalog_changed();
         self.base.settings_changed.notify();
         self.log.rules.changed.notify();
     }

@@ -13,6 +13,7 @@ use crate::clock::with_ages;
 use crate::controller::CONTROLLER_SHARD;
 use crate::partition::Partition;
 use crate::shard::Shard;
+use crate::site::routes;
 
 /// A clock by which nothing expires.
 const NO_CLOCK: WallClock = WallClock {
@@ -99,7 +100,11 @@ pub(super) fn aged(
     partition: &Partition,
     mut segments: SegmentFacts,
 ) -> (SegmentFacts, WallClock) {
+    let has_device_times = routes::has_device_times(shard, partition.topic());
     let clock = with_arrivals(shard, partition, |arrivals, history, now_ms| {
+        if has_device_times {
+            stamp_all(&mut segments, now_ms);
+        }
         arrivals.date_segments(
             history,
             &mut segments,
@@ -109,6 +114,15 @@ pub(super) fn aged(
         usable(now_ms)
     });
     (segments, clock.unwrap_or(NO_CLOCK))
+}
+
+/// Replaces all timestamps by the present, so that only the arrival makes a segment old.
+fn stamp_all(segments: &mut SegmentFacts, now_ms: i64) {
+    let files = segments.closed.iter_mut().chain(&mut segments.active);
+    let timestamps = files.map(|segment| &mut segment.max_timestamp);
+    for timestamp in timestamps.chain([&mut segments.buffered_max_timestamp]) {
+        *timestamp = timestamp.and(Some(now_ms));
+    }
 }
 
 /// For how long the record at `offset` has been stored at least.
@@ -122,7 +136,8 @@ pub(crate) fn stored_ms(shard: &Shard, partition: &Partition, offset: i64) -> u6
 }
 
 /// The clock by which the timestamps of a partition expire, and the offset below which its records
-/// have been stored for longer than `retention.ms`. Both are 0 while nothing may expire.
+/// have been stored for longer than `retention.ms`. Both are 0 while nothing may expire, and the
+/// clock is 0 for the times of devices.
 pub fn expiry_bounds(shard: &Shard, partition: &Partition) -> (i64, i64) {
     let bounds = partition.config().retention_ms.and_then(|retention_ms| {
         with_arrivals(shard, partition, |arrivals, history, _| {
@@ -132,7 +147,11 @@ pub fn expiry_bounds(shard: &Shard, partition: &Partition) -> (i64, i64) {
             )
         })
     });
-    bounds.unwrap_or_default()
+    let (clock_ms, aged_end) = bounds.unwrap_or_default();
+    match routes::has_device_times(shard, partition.topic()) {
+        true => (0, aged_end),
+        false => (clock_ms, aged_end),
+    }
 }
 
 /// The clock by which delete horizons pass. It lags after a jump, so `rules` are extended by that

@@ -37,6 +37,7 @@ use crate::limits::{
 use crate::losses::Cause;
 use crate::partition::Partition;
 use crate::shard::Shard;
+use crate::site::routes;
 
 /// Runs until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
@@ -230,9 +231,10 @@ impl Keeper {
             segment_ms: u64::try_from(config.segment_age_max_ms()).unwrap_or(u64::MAX),
         };
         let seen_ms = now.saturating_sub(segment.seen_at).as_millis();
+        let has_device_times = routes::has_device_times(&self.shard, partition.topic());
         let age_ms = segment_age_ms(
             u64::try_from(seen_ms).map_or(u64::MAX, |ms| ms.saturating_add(segment.earlier_ms)),
-            segment.first_timestamp,
+            segment.first_timestamp.filter(|_| !has_device_times),
             facts.active_max_timestamp,
         );
         let size_bytes = u32::try_from(facts.active_size_bytes).unwrap_or(u32::MAX);

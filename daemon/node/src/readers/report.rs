@@ -3,8 +3,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::record_batch::BatchView;
+use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use kafka_lite::serialize::to_postcard;
+use kafka_lite::wall_clock::arrival_ms;
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::task;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ use crate::limits::{BACKLOG_READ_TIMEOUT, PARTITIONS_PER_STEP, READERS_REPORT_TI
 use crate::partition::{Isolation, Partition};
 use crate::peers::{self, Call};
 use crate::shard::Shard;
+use crate::site::routes;
 
 /// The payload of the response is the node's [`Report`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -187,9 +189,12 @@ async fn read_round(shard: &Shard, is_bucket_silent: &mut bool) {
             shard.yield_if_due().await;
             let (is_remote, mut timestamp_ms) = (partition.is_remote(offset), None);
             if !is_remote {
-                timestamp_ms = timestamp_at(&partition, offset).await;
+                timestamp_ms = timestamp_at(shard, &partition, offset).await;
             } else if !*is_bucket_silent {
-                let read = task::timeout(BACKLOG_READ_TIMEOUT, timestamp_at(&partition, offset));
+                let read = task::timeout(
+                    BACKLOG_READ_TIMEOUT,
+                    timestamp_at(shard, &partition, offset),
+                );
                 timestamp_ms = read.await.ok().flatten();
                 *is_bucket_silent = timestamp_ms.is_none();
             }
@@ -202,13 +207,20 @@ async fn read_round(shard: &Shard, is_bucket_silent: &mut bool) {
     }
 }
 
-async fn timestamp_at(partition: &Partition, offset: i64) -> Option<i64> {
+async fn timestamp_at(shard: &Shard, partition: &Partition, offset: i64) -> Option<i64> {
     let pieces = partition
         .read(offset..i64::MAX, Isolation::ReadUncommitted, 1)
         .await
         .ok()?;
     let (first, _) = BatchView::split_first(pieces.first()?).ok()??;
-    Some(first.header().max_timestamp)
+    if !routes::has_device_times(shard, partition.topic()) {
+        return Some(first.header().max_timestamp);
+    }
+    let mut scratch = Vec::new();
+    let mut records = first
+        .records(&DecompressLimits::default(), &mut scratch)
+        .ok()?;
+    Some(arrival_ms(&records.next()?.ok()?))
 }
 
 /// Adds the metrics of a shard's report.

@@ -4,14 +4,14 @@
 //! Each shard derives its routes from the stored baseline and its own settings. The gates therefore
 //! work from the first moment of a start, also without a majority.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use config::Config;
 use health::Finding;
-use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic};
+use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
 use routes::{Baseline, SPACE, Settings, Site, Subscription, Uplink};
 pub use routes::{Destination, Review, Route, Routes, TransformList};
@@ -40,6 +40,8 @@ pub(super) struct ShardRoutes {
     cached: RefCell<Option<(Arc<Config>, Arc<Routes>)>>,
     /// Why the stored baseline of those routes could not be read.
     pub(super) unreadable: RefCell<Option<String>>,
+    /// The version of the stored baseline that was read last, and whether it has timed topics.
+    has_timed_topics: Cell<(u64, bool)>,
     /// The catalog or the settings have changed.
     pub(super) changed: Notify,
 }
@@ -167,6 +169,25 @@ pub fn current(shard: &Shard) -> Arc<Routes> {
     let routes = Arc::new(Routes::new(&previous.unwrap_or_default(), site));
     (shard.site.routes.cached).replace(Some((settings, Arc::clone(&routes))));
     routes
+}
+
+/// Whether the timestamps of a topic may be those of devices, which say nothing about its age. A
+/// site that has never had a rule with `time=` derives no routes for this.
+pub(crate) fn has_device_times(shard: &Shard, topic: &str) -> bool {
+    let catalog = shard.catalog();
+    let version = catalog.entries_changed_at(SPACE);
+    let known = &shard.site.routes.has_timed_topics;
+    if known.get().0 != version {
+        let stored = Baseline::stored(&catalog).ok().flatten();
+        known.set((
+            version,
+            stored.is_some_and(|baseline| baseline.has_timed_topics()),
+        ));
+    }
+    let (_, has_timed_topics) = known.get();
+    (has_timed_topics || shard.settings().mqtt_rules.reads_times())
+        && !is_internal(topic)
+        && current(shard).baseline().has_device_times(topic)
 }
 
 /// Returns a function that judges a change of the site settings. It may compute for a long time,

@@ -59,6 +59,8 @@ pub enum Condition {
     RuleOptions,
     /// The stored rules or routes have `{json:…}`.
     PayloadFields,
+    /// The stored MQTT rules have `time=`.
+    PayloadTimes,
     /// A mirror spreads the keys of a topic over more than 64 partitions.
     WideMapping,
     /// A renewal takes the place of installed files.
@@ -630,6 +632,37 @@ pub static FEATURES: &[Feature] = &[
         compatibility: Compatibility::Ignorable,
         rollback: "0.6.0 ignores it, and writes no events",
         fixtures: &["connection-events.tar.xz"],
+    },
+    Feature {
+        version: "1.59",
+        change: "`time=` in the stored [MQTT rules](mqtt-rules.md#the-time-of-a-device), and \
+            `timed_topics` in the [routes](routes.md)",
+        compatibility: Compatibility::Required(Requirement {
+            name: "payload-times",
+            release: [0, 7, 0],
+            condition: Condition::PayloadTimes,
+        }),
+        rollback: "0.6.0 could not read the rules, so it exits with 2",
+        fixtures: &["sources.tar.xz"],
+    },
+    Feature {
+        version: "1.60",
+        change: "The [start of a mirror or bridge](catalog.md#the-start-of-a-reader)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.6.0 sends the omitted history to a new target, and that of topics without a \
+            cursor",
+        fixtures: &["sources.tar.xz"],
+    },
+    Feature {
+        version: "1.60",
+        change: "Applied site settings with `start` or `forward.start`",
+        compatibility: Compatibility::Required(Requirement {
+            name: "start-latest",
+            release: [0, 7, 0],
+            condition: Condition::SiteKeys(&["start", "forward.start"]),
+        }),
+        rollback: "0.6.0 would run without mirrors, bridges and MQTT rules, so it exits with 2",
+        fixtures: &["sources.tar.xz"],
     },
     Feature {
         version: "2",

@@ -56,6 +56,13 @@ fn of_run(flow: &Flow, misses: &Misses) -> Option<Problem> {
              correct the rule or the device; until then the MQTT topic is the key"
                 .to_owned(),
         ),
+        Cause::TimeField => (
+            FIELD_MISSES_MIN,
+            LOSS_WARNING_TIME,
+            "compare the path with a message in `sluice mqtt topics`, and check that the device's \
+             clock is set and its time has a zone; until then records get the time of arrival"
+                .to_owned(),
+        ),
         Cause::Member => (
             member_run_min,
             LOSS_WARNING_TIME,
@@ -94,6 +101,7 @@ pub(super) fn describe_misses(misses: &Misses, number: u64) -> String {
     let messages = count(number, "message");
     match misses.cause {
         Cause::KeyField => format!("{messages} lacked the key's field `{field}`"),
+        Cause::TimeField => format!("{messages} had no usable time in `{field}`"),
         Cause::OptionalField => format!("{messages} lacked an optional field"),
         Cause::Member => format!("{records} lacked the member `{field}`"),
         Cause::Number => format!("{records} had no number where the filter compares one"),

@@ -107,6 +107,8 @@ pub struct Flow {
 pub enum Cause {
     /// The payload lacks the field that the record's key comes from.
     KeyField,
+    /// The field of the record's time is missing, or holds no time that can be true.
+    TimeField,
     /// It lacks a field that is not expected of it: that of a header, or any in a will or a birth.
     OptionalField,
     /// The value lacks a member that a built-in transform reads.

@@ -18,11 +18,12 @@ pub(crate) const MQTT_TOPIC_HEADER: &[u8] = b"mqtt.topic";
 
 /// Headers that decide who receives an MQTT message, and for how long. On ingest they are restored
 /// if a module drops the topic, because subscribers are served from what is stored.
-const MQTT_DELIVERY_HEADERS: [&[u8]; 4] = [
+const MQTT_DELIVERY_HEADERS: [&[u8]; 5] = [
     MQTT_TOPIC_HEADER,
     b"mqtt.qos",
     b"mqtt.retain",
     b"mqtt.expiry",
+    kafka_lite::wall_clock::ARRIVAL_HEADER,
 ];
 
 /// How far the module is with the current record.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BuildError, Record, RecordHeader};
-use kafka_lite::wall_clock::ExpiryClock;
+use kafka_lite::wall_clock::{ARRIVAL_HEADER, ClockTag, ExpiryClock};
 use mqtt_wire::filter::{is_clean, is_topic_name};
 use mqtt_wire::message::{Message, MessageProperties, Qos};
 use mqtt_wire::view::MessageView;
@@ -56,11 +56,27 @@ pub struct RecordParts<'a> {
     pub is_tombstone: bool,
     /// The value of [`DELIVERY`].
     pub delivery: Option<&'a [u8; 16]>,
-    /// Milliseconds since 1970.
+    /// When it arrived, in ms since 1970. That is its timestamp, unless the target has a time.
     pub timestamp_ms: i64,
 }
 
 impl RecordParts<'_> {
+    /// The tag of a batch that may hold the record, given that of the broker's clock. A device's
+    /// time is a producer's, which no correction of that clock may move.
+    #[must_use]
+    #[inline]
+    pub fn clock_tag(&self, own_tag: ClockTag) -> ClockTag {
+        match self.device_ms() {
+            Some(_) => ClockTag::NONE,
+            None => own_tag,
+        }
+    }
+
+    #[inline]
+    fn device_ms(&self) -> Option<i64> {
+        self.target?.time.found_ms()
+    }
+
     /// Adds the record to a batch.
     ///
     /// # Errors
@@ -84,6 +100,7 @@ impl RecordParts<'_> {
         };
         let (message, qos) = (&self.message, [b'0' + self.message.qos.level()]);
         let mut digits = Cursor::new([0; 10]);
+        let mut arrival = itoa::Buffer::new();
         // Space for the most that a client and a rule can add.
         let mut headers = SmallVec::<[RecordHeader<'_>; 96]>::new();
         headers.push(header(TOPIC, message.topic.as_bytes()));
@@ -129,6 +146,13 @@ impl RecordParts<'_> {
                 headers.push(header(name.as_bytes(), value.as_bytes()));
             }
         }
+        let device_ms = self.device_ms();
+        if device_ms.is_some() {
+            headers.push(header(
+                ARRIVAL_HEADER,
+                arrival.format(self.timestamp_ms).as_bytes(),
+            ));
+        }
         if let Some(delivery) = self.delivery {
             headers.push(header(DELIVERY, delivery));
         }
@@ -141,7 +165,8 @@ impl RecordParts<'_> {
             return Ok(false);
         }
         let value = (!self.is_tombstone).then_some(message.payload);
-        builder.append(self.timestamp_ms, Some(key.as_bytes()), value, &headers)?;
+        let timestamp_ms = device_ms.unwrap_or(self.timestamp_ms);
+        builder.append(timestamp_ms, Some(key.as_bytes()), value, &headers)?;
         Ok(true)
     }
 }
@@ -169,7 +194,7 @@ pub struct StoredMessage {
     pub message: Message,
     /// Who published it; `None` for a record of a Kafka client.
     pub client_id: Option<Arc<str>>,
-    /// When it was published, ms since 1970.
+    /// When it was published, ms since 1970. It is never the time in its payload.
     pub timestamp_ms: i64,
     /// Where its record was first stored.
     pub provenance: Provenance,
@@ -254,6 +279,9 @@ impl StoredMessage {
             properties.correlation_data = Some(Bytes::copy_from_slice(value));
         } else if name == EXPIRY {
             properties.expiry_seconds = text().and_then(|text| text.parse().ok());
+        } else if name == ARRIVAL_HEADER {
+            let arrival_ms = text().and_then(|text| text.parse().ok());
+            self.timestamp_ms = arrival_ms.unwrap_or(self.timestamp_ms);
         } else if name == REPEAT {
             self.provenance = Provenance::Repeated;
         } else if name == UTF8 {

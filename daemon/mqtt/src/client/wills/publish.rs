@@ -9,7 +9,7 @@ use access::{Client, Listener};
 use config::listener::Authentication;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
-use mqtt::mapping::{Publisher, Target};
+use mqtt::mapping::{DeviceTime, Publisher, Target};
 use mqtt::ordering::wills::{self, WillPublication};
 use mqtt::ordering::{Appended, Publication};
 use mqtt::record::DELIVERY;
@@ -52,16 +52,20 @@ pub(super) async fn attempt(
             return Err(Attempt::Failed(None));
         };
         match placed {
-            Ok((place, target)) => Ok(RoutedWill {
-                shard,
-                client_id,
-                will,
-                place,
-                target,
-                retained: None,
-                result: None,
-                _appending: appending,
-            }),
+            Ok((place, mut target)) => {
+                // A time in its payload is that of the connection's start.
+                target.time = DeviceTime::Unwanted;
+                Ok(RoutedWill {
+                    shard,
+                    client_id,
+                    will,
+                    place,
+                    target,
+                    retained: None,
+                    result: None,
+                    _appending: appending,
+                })
+            }
             Err(RULES_POSTPONED) => Err(Attempt::Failed(None)),
             Err(code) if is_without_controller(shard, code) => Err(Attempt::Failed(None)),
             Err(code) => Err(refused(client_id, code)),

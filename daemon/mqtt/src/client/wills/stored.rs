@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use mqtt::mapping::Publisher;
+use mqtt::mapping::{DeviceTime, Publisher};
 use mqtt::will::LastWill;
 use node::mqtt_partitions::may_store_mqtt_state;
 use node::shard::Shard;
@@ -53,6 +53,7 @@ async fn prepare(
     rules::settled(shard).await;
     let target = rules::target(shard, message, Publisher { client_id, user });
     let mut target = target.ok_or("the rule for its transform is not in force yet")?;
+    target.time = DeviceTime::Unwanted;
     let is_refused = topics::find(shard, &target) == topics::Found::Refused;
     if is_refused && rules::may_fall_back(shard, &target.topic) {
         target = target.fall_back();

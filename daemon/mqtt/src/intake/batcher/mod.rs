@@ -9,6 +9,7 @@
 //! 3. A connection that has failed takes its messages out of unsent batches, and no others.
 //! 4. No message overtakes one of its connection and partition that the client has to send again.
 //!    The partition refuses the batches in flight, and the others wait for these results.
+//! 5. A batch has the times of devices or those of the broker, never both: it has one clock tag.
 
 mod full_disk;
 pub(crate) mod retaining;
@@ -187,13 +188,14 @@ impl Batcher {
         notices::follow(shard);
         let state = &mut *self.state.borrow_mut();
         let key = key_of(place);
+        let clock_tag = record.clock_tag(shard.clock_tag());
         let found = state.newest.binary_search_by_key(&key, |(key, _)| *key);
         let newest = found.ok().and_then(|at| state.newest.get_mut(at));
         if let Some(open) = newest
             .as_ref()
             .and_then(|(_, index)| state.open.get_mut(*index))
             && open.last_notice == notices::followed()
-            && open.builder.clock_tag() == shard.clock_tag()
+            && open.builder.clock_tag() == clock_tag
             && record.append_within(&mut open.builder, open.bytes_max)?
         {
             open.push(shard, record, member);
@@ -201,7 +203,7 @@ impl Batcher {
         }
         let spare = state.spare_builders.take();
         let mut builder = spare.unwrap_or_else(|| BatchBuilder::new(BatchOptions::default()));
-        builder.set_clock_tag(shard.clock_tag());
+        builder.set_clock_tag(clock_tag);
         record.append_to(&mut builder)?;
         if let Some((_, index)) = newest {
             *index = state.open.len();

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
+use kafka_lite::wall_clock::arrival_ms;
 use mqtt::activity::Extent;
 use mqtt::record::RETAIN;
 use mqtt::session::PartitionName;
@@ -124,7 +125,7 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
         if window.contains(&record.offset)
             && let Some(topic) = decoder.topic(batch, record)
         {
-            tables.handle_message(&topic, (name, record.offset), record.timestamp, now_ms);
+            tables.handle_message(&topic, (name, record.offset), arrival_ms(record), now_ms);
             if decoder.ignores_retain(record) {
                 refusals::RETAIN_HEADER.reached(format_args!("MQTT topic {topic:?}"));
             }

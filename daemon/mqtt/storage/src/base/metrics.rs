@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use health::flows::Tally;
 use mqtt::framing::{FrameStatus, poll_frame};
-use mqtt::mapping::{Mapping, Rule, Target};
+use mqtt::mapping::{DeviceTime, Mapping, Rule, Target};
 use mqtt::message::Qos;
 use mqtt::sys::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
@@ -48,6 +48,7 @@ pub struct MqttMetrics {
 pub(crate) struct RuleCounts {
     pub(crate) messages: u64,
     pub(crate) key_fields: Tally,
+    pub(crate) times: Tally,
     /// Messages that lacked a field which was not expected of them.
     pub(crate) optional_misses: u64,
     /// Messages that the ACLs denied.
@@ -134,6 +135,9 @@ impl MqttMetrics {
         }
         self.update_rule(target, |counts| {
             counts.messages += 1;
+            if target.time != DeviceTime::Unwanted {
+                counts.times.count(target.time != DeviceTime::Missed);
+            }
             if target.reads_payload {
                 counts.count_fields(target);
                 if target.lacks_field {

@@ -91,6 +91,9 @@ fn of_rule(rule: &Rule, counts: RuleCounts) -> Flow {
     if !paths.is_empty() {
         flow.add_tally(Cause::KeyField, &paths.join("` or `"), counts.key_fields);
     }
+    if let Some(path) = rule.time_path() {
+        flow.add_tally(Cause::TimeField, path, counts.times);
+    }
     flow
 }
 

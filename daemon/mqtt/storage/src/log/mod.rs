@@ -2,6 +2,7 @@
 
 pub mod appender;
 pub mod commands;
+pub mod device_time;
 pub mod fetch;
 pub mod flows;
 pub mod forward;
@@ -28,6 +29,8 @@ pub struct LogState {
     pub rules: rules::RuleState,
     /// The results of [`topics::accepted_bytes_max`] since the catalog last changed.
     pub batch_limits: RefCell<BTreeMap<TopicId, usize>>,
+    /// What decides whether a device's time is used.
+    pub time_bounds: device_time::KnownBounds,
     /// The decoded reads that subscribers share.
     pub reads: messages::SharedReads,
     report_gone: ReportGone,
@@ -43,6 +46,7 @@ impl LogState {
         Self {
             rules: rules::RuleState::default(),
             batch_limits: RefCell::default(),
+            time_bounds: device_time::KnownBounds::default(),
             reads: messages::SharedReads::default(),
             report_gone,
             withheld: commands::Withheld::default(),

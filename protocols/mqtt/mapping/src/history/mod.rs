@@ -167,6 +167,12 @@ impl History {
         self.rules.incoming.reads_payloads() || self.replaced.values().any(Mapping::reads_payloads)
     }
 
+    /// Whether it holds a rule with `time=`, which release 0.6.0 cannot read.
+    #[must_use]
+    pub fn reads_times(&self) -> bool {
+        self.rules.incoming.reads_times() || self.replaced.values().any(Mapping::reads_times)
+    }
+
     /// Rules that are not stored, and whose predecessors are unknown.
     #[must_use]
     pub fn unrecorded(rules: Rules) -> Self {

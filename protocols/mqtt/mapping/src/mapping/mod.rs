@@ -5,15 +5,17 @@
 //!                   is a line: `FILTER -> TOPIC [key=TEMPLATE] [header.NAME=TEMPLATE ...]`. A
 //!                   template may hold `{topic}`, `{client}`, `{user}` and `{1}`, `{2}` ...: what
 //!                   the first, second ... wildcard of the filter stands for. A key or a header
-//!                   may also hold `{json:PATH}`.
+//!                   may also hold `{json:PATH}`, and `time={json:PATH}` sets the timestamp.
 //! What it is not    the creation of topics, and the cap on it: those need the catalog.
 //! Invariants        1. what comes out is a valid Kafka topic name.
 //! Source            docs/reference/mqtt.md#rules.
 
 mod compare;
+mod fields;
 mod outgoing;
 mod rule;
 mod template;
+mod time;
 
 use mqtt_wire::filter::{covers, overlap};
 use mqtt_wire::message::Message;
@@ -24,6 +26,7 @@ use crate::limits::RULES_MAX;
 pub use self::compare::{Diversion, matches_pattern};
 pub use self::outgoing::{Outgoing, OutgoingRule, TopicSource};
 pub use self::rule::{Rule, RuleError};
+pub use self::time::{DeviceTime, TimeBounds};
 
 /// The topic of what no rule matches, and of what may not have a topic of its own.
 pub const CATCH_ALL_TOPIC: &str = "mqtt";
@@ -60,6 +63,10 @@ pub struct Target {
     /// Whether the payload has the fields of the key. `None` if the key has none, or if the message
     /// is not expected to have any.
     pub has_key_fields: Option<bool>,
+    /// The next message of the same topic may get another time.
+    pub reads_time: bool,
+    /// What the rule's `time=` has found.
+    pub time: DeviceTime,
 }
 
 /// Names and values, in one buffer that the next message can reuse.
@@ -105,7 +112,11 @@ impl Target {
             reads_payload,
             lacks_field,
             has_key_fields,
+            reads_time,
+            time,
         } = other;
+        self.reads_time = *reads_time;
+        self.time = *time;
         self.reads_payload = *reads_payload;
         self.lacks_field = *lacks_field;
         self.has_key_fields = *has_key_fields;
@@ -186,6 +197,8 @@ impl Mapping {
         target.reads_payload = false;
         target.lacks_field = false;
         target.has_key_fields = None;
+        target.reads_time = false;
+        target.time = DeviceTime::Unwanted;
         target.topic.clear();
         target.key.clear();
         target.partition_key.clear();
@@ -245,7 +258,19 @@ impl Mapping {
         kafka_topic == CATCH_ALL_TOPIC || self.rules.iter().find_map(decides) == Some(true)
     }
 
-    /// Whether a rule has `{json:…}`.
+    /// Whether a rule has `time=`.
+    #[must_use]
+    pub fn reads_times(&self) -> bool {
+        self.rules.iter().any(|rule| rule.time_path().is_some())
+    }
+
+    /// The Kafka topics of the rules with `time=`, with `*` for what depends on the message.
+    pub fn timed_topics(&self) -> impl Iterator<Item = String> {
+        let timed = self.rules.iter().filter(|rule| rule.time_path().is_some());
+        timed.filter_map(|rule| rule.topic_pattern(rule.filter()))
+    }
+
+    /// Whether a rule has `{json:…}` in its key or in a header.
     #[must_use]
     pub fn reads_payloads(&self) -> bool {
         self.rules.iter().any(Rule::reads_payload)
@@ -419,6 +444,23 @@ mod tests {
         let mut message = with(&["by", "site", "BY"]);
         mapping.remove_forged_properties(&mut message);
         assert_eq!(message, with(&["site"]));
+    }
+
+    #[test]
+    fn a_rule_has_the_debug_form_that_earlier_releases_compare() {
+        let expected = "[Rule { text: \"a -> t\", filter: \"a\", topic: Template { parts: \
+                        [Text(\"t\")] }, key: Template { parts: [Topic] }, headers: [] }]";
+        assert_eq!(
+            format!("{:?}", Mapping::parse("a -> t").unwrap().rules()),
+            expected
+        );
+    }
+
+    #[test]
+    fn the_topics_of_timed_rules_are_patterns() {
+        let rules = "a/+ -> p.{1} time={json:t}; b -> plain; c/# -> fixed time={json:t}";
+        let mapping = Mapping::parse(rules).unwrap();
+        assert_eq!(Vec::from_iter(mapping.timed_topics()), ["p.*", "fixed"]);
     }
 
     #[test]

@@ -1,12 +1,16 @@
 //! One rule of the mapping.
 
+use std::fmt;
+
+use json_fields::Path;
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use mqtt_wire::filter::{captures, diverge, is_topic_filter, overlap};
 use thiserror::Error;
 
 use super::compare::{intersection, matches_pattern};
+use super::fields::Fields;
 use super::template::{Filling, Template, foreign_placeholder};
-use super::{CATCH_ALL_TOPIC, Publisher, Target};
+use super::{CATCH_ALL_TOPIC, DeviceTime, Publisher, Target};
 use crate::limits::{RULE_HEADERS_MAX, RULES_MAX};
 use crate::record::RESERVED;
 
@@ -17,13 +21,40 @@ const NAME_BYTES_MAX: usize = 249;
 const UNTRANSFORMED: &str = "untransformed=true";
 
 /// A filter, and where its messages go.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Rule {
     text: String,
     filter: String,
     topic: Template,
     key: Template,
     headers: Vec<(String, Template)>,
+    time: Option<Path>,
+    /// The paths of the key, the headers and the time.
+    paths: Vec<Path>,
+}
+
+/// The nodes of a cluster compare this form, so it has only the fields of earlier releases. The
+/// others follow from the text.
+impl fmt::Debug for Rule {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            text,
+            filter,
+            topic,
+            key,
+            headers,
+            time: _,
+            paths: _,
+        } = self;
+        formatter
+            .debug_struct("Rule")
+            .field("text", text)
+            .field("filter", filter)
+            .field("topic", topic)
+            .field("key", key)
+            .field("headers", headers)
+            .finish()
+    }
 }
 
 /// What is wrong with a rule.
@@ -70,11 +101,12 @@ impl Rule {
         let topic = words.next().ok_or("a topic is expected after ->")?;
         let topic = read_topic(topic, wildcards)?;
         let mut key = None;
+        let mut time = None;
         let mut headers = Vec::new();
         for word in words.filter(|word| *word != UNTRANSFORMED) {
-            let (name, value) = word
-                .split_once('=')
-                .ok_or_else(|| format!("`{word}`: key=... or header.NAME=... is expected"))?;
+            let (name, value) = word.split_once('=').ok_or_else(|| {
+                format!("`{word}`: key=..., time=... or header.NAME=... is expected")
+            })?;
             let template = Template::parse(value, wildcards)?;
             match name.strip_prefix("header.") {
                 Some(header) if header.as_bytes().starts_with(RESERVED) => {
@@ -83,21 +115,32 @@ impl Rule {
                 None if name == "key" && key.is_some() => return Err("a second key".to_owned()),
                 Some(header) => headers.push((header.to_owned(), template)),
                 None if name == "key" => key = Some(template),
+                None if name == "time" && time.is_some() => return Err("a second time".to_owned()),
+                None if name == "time" => {
+                    let expected = || format!("`{word}`: time={{json:PATH}} is expected");
+                    time = Some(template.into_only_path().ok_or_else(expected)?);
+                }
                 None if name == "untransformed" => {
                     return Err(format!("`{word}`: write {UNTRANSFORMED}, or leave it out"));
                 }
-                None => return Err(format!("`{name}`: key or header.NAME is expected")),
+                None => return Err(format!("`{name}`: key, time or header.NAME is expected")),
             }
         }
         if headers.len() > RULE_HEADERS_MAX {
             return Err(format!("more than {RULE_HEADERS_MAX} headers"));
         }
+        let key = key.map_or_else(|| Template::parse("{topic}", 0), Ok)?;
+        let templates = headers.iter().map(|(_, template)| template).chain([&key]);
+        let paths = templates.flat_map(Template::payload_paths).chain(&time);
+        let paths = paths.cloned().collect();
         Ok(Self {
             text: line.to_owned(),
             filter: filter.to_owned(),
             topic,
-            key: key.map_or_else(|| Template::parse("{topic}", 0), Ok)?,
+            key,
             headers,
+            time,
+            paths,
         })
     }
 
@@ -122,7 +165,10 @@ impl Rule {
         };
         put_valid_name(&mut target.topic, self.topic.fill(&filling));
         target.reads_payload = self.reads_payload();
-        if !self.key.write(&filling, payload, &mut target.key) {
+        let fields = Fields::find(&self.paths, payload);
+        target.reads_time = self.time.is_some();
+        target.time = self.time_in(&fields, payload);
+        if !self.key.write(&filling, &fields, &mut target.key) {
             topic.clone_into(&mut target.key);
             target.lacks_field = true;
         }
@@ -131,27 +177,49 @@ impl Rule {
             target.has_key_fields = Some(!target.lacks_field);
         }
         for (name, template) in &self.headers {
-            let write_value = |text: &mut String| template.write(&filling, payload, text);
+            let write_value = |text: &mut String| template.write(&filling, &fields, text);
             target.lacks_field |= !target.headers.push(name, write_value);
         }
         true
     }
 
+    /// What its `time=` finds in a payload.
+    #[must_use]
+    pub fn read_time(&self, payload: &[u8]) -> DeviceTime {
+        self.time_in(&Fields::find(&self.paths, payload), payload)
+    }
+
+    fn time_in(&self, fields: &Fields<'_>, payload: &[u8]) -> DeviceTime {
+        match &self.time {
+            Some(path) if !payload.is_empty() => {
+                DeviceTime::read(fields.text(path, &mut Vec::new()))
+            }
+            Some(_) | None => DeviceTime::Unwanted,
+        }
+    }
+
+    /// The path of its `time=`.
+    #[must_use]
+    pub fn time_path(&self) -> Option<&str> {
+        self.time.as_ref().map(Path::as_str)
+    }
+
     /// The paths of the payload's fields that it copies into the key or into headers.
     pub fn payload_paths(&self) -> impl Iterator<Item = &str> {
         let headers = self.headers.iter().map(|(_, template)| template);
-        headers.chain([&self.key]).flat_map(Template::payload_paths)
+        let paths = headers.chain([&self.key]).flat_map(Template::payload_paths);
+        paths.map(Path::as_str)
     }
 
     /// Those of the key.
     pub fn key_paths(&self) -> impl Iterator<Item = &str> {
-        self.key.payload_paths()
+        self.key.payload_paths().map(Path::as_str)
     }
 
-    /// Whether it has such a path.
+    /// Whether its key or a header has such a path.
     #[must_use]
     pub fn reads_payload(&self) -> bool {
-        self.payload_paths().next().is_some()
+        self.paths.len() > usize::from(self.time.is_some())
     }
 
     /// What to write instead of another product's placeholder, which counts as plain text here.
@@ -188,7 +256,7 @@ impl Rule {
     }
 
     /// The Kafka topic of the messages that `filter` matches, with `*` for what they differ in.
-    fn topic_pattern(&self, filter: &str) -> Option<String> {
+    pub(super) fn topic_pattern(&self, filter: &str) -> Option<String> {
         let common = intersection(&self.filter, filter)?;
         let filling = Filling {
             topic: &common,
@@ -249,7 +317,7 @@ fn read_topic(text: &str, wildcards: usize) -> Result<Template, String> {
     let template = Template::parse(text, wildcards)?;
     if template.payload_paths().next().is_some() {
         return Err(format!(
-            "topic `{text}`: only a key or a header can come from the payload"
+            "topic `{text}`: only a key, a header or the time can come from the payload"
         ));
     }
     let fixed = template.fixed_text();

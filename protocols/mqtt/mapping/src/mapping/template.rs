@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use json_fields::Path;
 
 use super::Publisher;
+use super::fields::Fields;
 
 /// Text and places, in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,10 +58,15 @@ impl Template {
     }
 
     /// Appends the text of one message. False if it stops at a field that the payload lacks.
-    pub(super) fn write(&self, filling: &Filling<'_>, payload: &[u8], output: &mut String) -> bool {
+    pub(super) fn write(
+        &self,
+        filling: &Filling<'_>,
+        fields: &Fields<'_>,
+        output: &mut String,
+    ) -> bool {
         for part in &self.parts {
             if let Part::Json(path) = part {
-                match path.text(payload, &mut Vec::new()) {
+                match fields.text(path, &mut Vec::new()) {
                     Some(text) => output.push_str(text),
                     None => return false,
                 }
@@ -72,11 +78,19 @@ impl Template {
     }
 
     /// The paths of its `{json:…}`.
-    pub(super) fn payload_paths(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn payload_paths(&self) -> impl Iterator<Item = &Path> {
         self.parts.iter().filter_map(|part| {
             let Part::Json(path) = part else { return None };
-            Some(path.as_str())
+            Some(path)
         })
+    }
+
+    /// The path, if it is nothing but one `{json:…}`.
+    pub(super) fn into_only_path(self) -> Option<Path> {
+        let Ok([Part::Json(path)]) = <[Part; 1]>::try_from(self.parts) else {
+            return None;
+        };
+        Some(path)
     }
 
     /// Whether `text` could come out, whatever fills the places; `fixed` changes the fixed text as

@@ -218,6 +218,22 @@ pub fn fill_target(
     true
 }
 
+/// Makes a target that of the next message of its MQTT topic, if at most the time can differ.
+/// Returns whether it did. The rules must not have changed since [`fill_target`].
+#[inline]
+pub fn reuse_target(shard: &Shard, target: &mut Target, payload: &[u8]) -> bool {
+    if target.reads_payload || !target.reads_time {
+        return !target.reads_payload;
+    }
+    let history = LogState::of(shard).rules.history.borrow();
+    let rules = history.rules().incoming.rules();
+    let Some(rule) = target.rule.and_then(|index| rules.get(index)) else {
+        return false;
+    };
+    target.time = rule.read_time(payload);
+    true
+}
+
 /// How a producer's records may reach subscribers, by the rules in force or the wanted ones.
 pub fn subscribed_topic<'a>(shard: &Shard, name: &'a str) -> Option<SubscribedTopic<'a>> {
     let (history, settings, catalog) = (history(shard), shard.settings(), shard.catalog());

@@ -1,0 +1,260 @@
+//! The time that a device has written into its payload.
+//!
+//! Source: docs/features/readings/time.md.
+
+use jiff::fmt::temporal::DateTimeParser;
+use kafka_lite::wall_clock::{CLOCK_SET_MS, elapsed_ms};
+
+use crate::limits::{APPEND_DELAY_MAX_MS, DEVICE_AHEAD_MAX_MS};
+
+/// The digits of milliseconds since 1970, from 2001 to 2286.
+const MILLISECOND_DIGITS: usize = 13;
+
+/// What the `time=` of a rule has found in a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DeviceTime {
+    /// The rule has no `time=`, or the message is not expected to have a time.
+    #[default]
+    Unwanted,
+    /// The record's timestamp, in ms since 1970.
+    Found(i64),
+    /// It is missing or cannot be true, so the record gets the time of arrival.
+    Missed,
+}
+
+/// The device times that a topic takes now. Times are in ms since 1970.
+#[derive(Clone, Copy, Debug)]
+pub struct TimeBounds {
+    /// The gateway's clock.
+    pub now_ms: i64,
+    /// The true time, if a time service or a centre confirms it.
+    pub confirmed_now_ms: Option<i64>,
+    /// The topic refuses timestamps that are further behind the gateway's clock.
+    pub before_max_ms: i64,
+    /// It refuses those that are further ahead.
+    pub after_max_ms: i64,
+}
+
+impl DeviceTime {
+    /// Reads the text of a field: a date and time with an offset, or a number since 1970.
+    pub(super) fn read(text: Option<&str>) -> Self {
+        let time_ms = text.and_then(|text| number_ms(text).or_else(|| date_ms(text)));
+        match time_ms {
+            Some(time_ms @ CLOCK_SET_MS..) => Self::Found(time_ms),
+            Some(_) | None => Self::Missed,
+        }
+    }
+
+    /// The record's timestamp, unless that is the arrival.
+    #[must_use]
+    #[inline]
+    pub const fn found_ms(self) -> Option<i64> {
+        match self {
+            Self::Found(time_ms) => Some(time_ms),
+            Self::Unwanted | Self::Missed => None,
+        }
+    }
+}
+
+impl TimeBounds {
+    /// Whether a device's time can be true, and the topic would store it.
+    #[must_use]
+    pub fn allows(&self, time_ms: i64) -> bool {
+        let is_far_ahead = |now_ms: i64| time_ms.saturating_sub(now_ms) > DEVICE_AHEAD_MAX_MS;
+        if self.confirmed_now_ms.is_some_and(is_far_ahead) {
+            return false;
+        }
+        let margin_ms = APPEND_DELAY_MAX_MS.min(self.before_max_ms >> 1);
+        let allowed_ms = margin_ms - self.before_max_ms..=self.after_max_ms;
+        // While the gateway's clock is unset, a topic takes every time.
+        elapsed_ms(self.now_ms, time_ms).is_none_or(|ahead_ms| allowed_ms.contains(&ahead_ms))
+    }
+}
+
+/// Seconds, milliseconds, microseconds or nanoseconds; the number of digits tells which. It uses no
+/// float, which would round nanoseconds.
+fn number_ms(text: &str) -> Option<i64> {
+    let (whole, rest) = split_digits(text.as_bytes());
+    let (fraction, rest) = match rest {
+        [b'.', after @ ..] => split_digits(after),
+        _ => (&[][..], rest),
+    };
+    let exponent: u8 = match rest {
+        [] => 0,
+        [b'e' | b'E', after @ ..] => str::from_utf8(after).ok()?.parse().ok()?,
+        _ => return None,
+    };
+    if !matches!(whole.len() + usize::from(exponent), 10 | 13 | 16 | 19) {
+        return None;
+    }
+    let digits = whole.iter().chain(fraction).chain(std::iter::repeat(&b'0'));
+    let significant = digits.take(MILLISECOND_DIGITS);
+    Some(significant.fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
+}
+
+/// The leading digits, and the rest.
+fn split_digits(bytes: &[u8]) -> (&[u8], &[u8]) {
+    let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit());
+    bytes.split_at(digits.count())
+}
+
+fn date_ms(text: &str) -> Option<i64> {
+    let time = DateTimeParser::new().parse_timestamp(text).ok()?;
+    Some(time.as_millisecond())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DeviceTime, TimeBounds};
+    use crate::mapping::{Mapping, Publisher, Target};
+
+    /// 2023-11-14 22:13:20 UTC.
+    const TIME_MS: i64 = 1_700_000_000_000;
+    const HOUR_MS: i64 = 3_600_000;
+
+    fn target(rule: &str, payload: &str) -> Target {
+        let mut target = Target::default();
+        let mapping = Mapping::parse(rule).unwrap();
+        mapping.fill(&mut target, "m", Publisher::default(), payload.as_bytes());
+        target
+    }
+
+    fn time_of(value: &str) -> DeviceTime {
+        target(
+            "m -> t time={json:at.ts}",
+            &format!(r#"{{"at":{{"ts":{value}}}}}"#),
+        )
+        .time
+    }
+
+    #[test]
+    fn what_devices_send_is_read() {
+        for (value, fraction_ms) in [
+            ("1700000000", 0),
+            ("1700000000.5", 500),
+            ("1700000000.123999", 123),
+            ("1700000000123", 123),
+            ("1700000000123.9", 123),
+            ("1700000000123456", 123),
+            ("1700000000123999999", 123),
+            ("1.7e9", 0),
+            ("1.700000000123E+12", 123),
+            (r#""1700000000""#, 0),
+            (r#""1700000000.25""#, 250),
+            (r#""1700000000123456789""#, 123),
+            (r#""2023-11-14T22:13:20Z""#, 0),
+            (r#""2023-11-14t22:13:20.1z""#, 100),
+            (r#""2023-11-14 22:13:20.123456789+00:00""#, 123),
+            (r#""2023-11-15T03:43:20+05:30""#, 0),
+            (r#""2023-11-14T23:13:20\u002B01:00""#, 0),
+            (r#""2023-11-14T17:13:20,5-0500""#, 500),
+            (r#""2023-11-14 23:13:20+01""#, 0),
+            (r#""20231114T221320Z""#, 0),
+            (r#""2023-11-14T22:14Z""#, 40_000),
+        ] {
+            assert_eq!(
+                time_of(value),
+                DeviceTime::Found(TIME_MS + fraction_ms),
+                "{value}"
+            );
+        }
+    }
+
+    #[test]
+    fn what_is_no_time_or_cannot_be_true_is_a_miss() {
+        for value in [
+            "0",
+            "86400",
+            "999999999",
+            "86400000000",
+            "-1700000000",
+            "17000000000000000000000",
+            "1e999",
+            "1.7e-9",
+            "NaN",
+            "null",
+            "true",
+            "[1700000000]",
+            r#""""#,
+            r#""0000000001""#,
+            r#""1700000000 s""#,
+            r#""20231114221320""#,
+            r#""2023-11-14""#,
+            r#""2023-11-14T22:13:20""#,
+            r#""2023-02-30T22:13:20Z""#,
+            r#""1970-01-01T00:05:00Z""#,
+            r#""2000-01-01T00:00:00Z""#,
+            "1700000000,",
+        ] {
+            assert_eq!(time_of(value), DeviceTime::Missed, "{value}");
+        }
+    }
+
+    #[test]
+    fn key_and_time_are_independent_and_an_empty_message_is_no_miss() {
+        let rule = "m -> t key={json:id} time={json:ts}";
+        for (payload, key, time) in [
+            (
+                r#"{"ts":1700000000,"id":7}"#,
+                "7",
+                DeviceTime::Found(TIME_MS),
+            ),
+            (r#"{"ts":1700000000}"#, "m", DeviceTime::Found(TIME_MS)),
+            (r#"{"id":7}"#, "7", DeviceTime::Missed),
+            ("offline", "m", DeviceTime::Missed),
+            ("", "m", DeviceTime::Unwanted),
+        ] {
+            let target = target(rule, payload);
+            assert_eq!((&*target.key, target.time), (key, time), "{payload}");
+        }
+        assert_eq!(
+            target("m -> t", r#"{"ts":1700000000}"#).time,
+            DeviceTime::Unwanted
+        );
+    }
+
+    #[test]
+    fn only_a_confirmed_clock_and_the_topic_judge() {
+        let unconfirmed = TimeBounds {
+            now_ms: TIME_MS,
+            confirmed_now_ms: None,
+            before_max_ms: i64::MAX,
+            after_max_ms: i64::MAX,
+        };
+        assert!(unconfirmed.allows(TIME_MS + 9000 * HOUR_MS));
+        let slow = TimeBounds {
+            confirmed_now_ms: Some(TIME_MS + 24 * HOUR_MS),
+            ..unconfirmed
+        };
+        assert!(slow.allows(TIME_MS + 25 * HOUR_MS) && slow.allows(TIME_MS - 9000 * HOUR_MS));
+        assert!(!slow.allows(TIME_MS + 25 * HOUR_MS + 1));
+        let strict = TimeBounds {
+            before_max_ms: HOUR_MS,
+            after_max_ms: 1000,
+            ..unconfirmed
+        };
+        assert!(strict.allows(TIME_MS + 1000) && strict.allows(TIME_MS - HOUR_MS + 60_000));
+        assert!(!strict.allows(TIME_MS + 1001) && !strict.allows(TIME_MS - HOUR_MS));
+        assert!(
+            TimeBounds {
+                now_ms: 5000,
+                ..strict
+            }
+            .allows(TIME_MS)
+        );
+    }
+
+    #[test]
+    fn a_wrong_option_is_named() {
+        for (option, reason) in [
+            ("time=ts", "time={json:PATH} is expected"),
+            ("time={json:a}{json:b}", "time={json:PATH} is expected"),
+            ("time={topic}", "time={json:PATH} is expected"),
+            ("time=$.ts", "write {json:ts}"),
+            ("time={json:a} time={json:b}", "a second time"),
+        ] {
+            let error = Mapping::parse(&format!("m -> t {option}")).unwrap_err();
+            assert!(error.to_string().contains(reason), "{error}");
+        }
+    }
+}
