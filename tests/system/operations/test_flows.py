@@ -339,7 +339,7 @@ def test_a_pattern_does_not_hide_the_denial_of_a_named_topic(tmp_path):
 
 
 def test_devices_that_announce_themselves_are_no_run(tmp_path):
-    settings, _ = KINDS["Rule"].configure(None, NAME)
+    settings = {"mqtt.rules": f"{NAME}/# -> meters key={{json:id}} time={{json:time}}"}
     with Broker(tmp_path, settings) as gateway:
         for number in range(120):
             publish(gateway.mqtt_port, [(f"{NAME}/{number}", "online")], retain=True)

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use access::limits::READ_BUFFER_BYTES;
 use mqtt::inbound::PublishToken;
-use mqtt::mapping::{Publisher, Target};
+use mqtt::mapping::{DeviceTime, Publisher, Target};
 use runtime::task;
 
 use mqtt::message::{Message, Qos};
@@ -212,10 +212,12 @@ impl<'a> Intake<'a> {
         let connection = self.connection;
         let is_birth = !connection.has_published.replace(true)
             && (message.retain || connection.will_topic.borrow().is_some());
-        if is_birth && target.has_key_fields == Some(false) {
+        let has_missed = target.has_key_fields == Some(false) || target.time == DeviceTime::Missed;
+        if is_birth && has_missed {
             // The end of a power cut causes a long run of birth messages without fields.
             let mut target = target.clone();
             target.has_key_fields = None;
+            target.time = DeviceTime::Unwanted;
             return self.base.metrics.count_publish(message.qos, &target);
         }
         self.base.metrics.count_publish(message.qos, target);
