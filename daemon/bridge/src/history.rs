@@ -5,6 +5,7 @@ use std::rc::Rc;
 use bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
 use bridge::{StateRecord, StoredCursor};
 use config::mqtt_bridge::BridgeConfig;
+use config::value::LogEnd;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
@@ -115,7 +116,7 @@ pub(super) async fn adopt(
     now: Now,
 ) -> Result<Adopted, String> {
     let reader = Reader::new(ReaderKind::Bridge, &config.name);
-    if config.forwards_from_latest && !start::is_stored(&shard.catalog(), &reader) {
+    if config.forward_start == LogEnd::Latest && !start::is_stored(&shard.catalog(), &reader) {
         return Err("its start is not stored yet".to_owned());
     }
     let load = || state::load(Rc::clone(shard), config.name.clone());

@@ -1,6 +1,7 @@
 //! What a change of a bridge's keys does to its messages. `bridge::history` carries it out.
 
 use crate::mqtt_bridge::BridgeConfig;
+use crate::value::LogEnd;
 
 /// Whole sentences for the operator. The tables have the same name; `None` is a missing one.
 pub fn effects(old: Option<&BridgeConfig>, new: Option<&BridgeConfig>) -> Vec<String> {
@@ -42,7 +43,7 @@ fn missing<'a>(
 fn outbound(old: Option<&BridgeConfig>, new: Option<&BridgeConfig>) -> Vec<String> {
     let (old, new) = match (old, new) {
         (None, None) => return Vec::new(),
-        (None, Some(new)) if new.forwards_from_latest => {
+        (None, Some(new)) if new.forward_start == LogEnd::Latest => {
             let line = "It sends the current retained and desired values, and the messages that \
                         are stored from now on. If this name has forwarded before, it continues \
                         where it stopped.";
@@ -64,7 +65,7 @@ fn outbound(old: Option<&BridgeConfig>, new: Option<&BridgeConfig>) -> Vec<Strin
     };
     let (before, after, name) = (&old.forward.selection, &new.forward.selection, &new.name);
     let mut lines = Vec::new();
-    if old.forwards_from_latest != new.forwards_from_latest {
+    if old.forward_start != new.forward_start {
         lines.push(
             "It continues where it is: `forward.start` applies only to a new bridge.".to_owned(),
         );

@@ -22,7 +22,8 @@ use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
 use super::value::{
-    self, boolean, broker_addresses, clean, expected, is_latest, list, one_of, path, size, unless,
+    self, LogEnd, boolean, broker_addresses, clean, expected, list, one_of, path, size, start,
+    unless,
 };
 use super::{machine_name, registry};
 
@@ -44,7 +45,7 @@ const KEYS: &[Key] = &[
         |mirror, values| set(&mut mirror.topics, each(values, pattern))),
     Key::new("start", "earliest", "earliest|latest",
         "latest leaves out what was stored before the mirror was first configured",
-        |mirror, text| set(&mut mirror.starts_at_latest, is_latest(text))),
+        |mirror, text| set(&mut mirror.start, start(text))),
     Key::new("target", "{topic}", "TEMPLATE",
         "Topic name at the centre; may contain {topic} and {site}",
         |mirror, text| set(&mut mirror.target, TargetName::new(clean(text)))),
@@ -234,8 +235,8 @@ pub struct MirrorConfig {
     pub unredacted: Vec<String>,
     /// `create.topics`
     pub create_topics: bool,
-    /// `start = "latest"`
-    pub starts_at_latest: bool,
+    /// `start`
+    pub start: LogEnd,
     /// `rekey`
     pub rekeys: bool,
     /// `headers`
@@ -337,7 +338,7 @@ impl Default for MirrorConfig {
             mapping: PartitionMapping::Sticky,
             unredacted: Vec::new(),
             create_topics: true,
-            starts_at_latest: false,
+            start: LogEnd::Earliest,
             rekeys: false,
             headers: HeaderFormat::Binary,
             compression: Compression::Gzip,

@@ -6,6 +6,7 @@ use mirror::downlink::Start;
 use mirror::{SiteSpelling, TargetName};
 
 use crate::mirror::MirrorConfig;
+use crate::value::LogEnd;
 
 /// One sentence or two for each effect. Mirrors are paired by name.
 /// Each sentence comes with the name of its mirror.
@@ -41,13 +42,13 @@ fn of_added<'a>(
     new: &MirrorConfig,
     removed: impl Iterator<Item = &'a MirrorConfig>,
 ) -> Vec<String> {
-    let (start, risk) = match new.starts_at_latest {
-        true => (
+    let (start, risk) = match new.start {
+        LogEnd::Latest => (
             "starts, and sends the records that are stored from now on. If this name was used \
              before, it continues where it stopped",
             "The records that wait for that mirror are not sent",
         ),
-        false => (
+        LogEnd::Earliest => (
             "starts, and sends all stored records of its topics that were not sent under this name",
             "If the centre is the same, it gets the stored records again, as duplicates",
         ),
@@ -98,9 +99,9 @@ fn of_changed(old: &MirrorConfig, new: &MirrorConfig) -> Vec<String> {
             new.name
         ));
     }
-    if old.starts_at_latest != new.starts_at_latest {
+    if old.start != new.start {
         all.push("continues where it is: `start` applies only to a new mirror".to_owned());
-    } else if new.starts_at_latest && (from != to || old.topics != new.topics) {
+    } else if new.start == LogEnd::Latest && (from != to || old.topics != new.topics) {
         all.push("still leaves out the history that `start` has omitted".to_owned());
     }
     if old.mapping != new.mapping {

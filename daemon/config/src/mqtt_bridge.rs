@@ -21,7 +21,7 @@ use super::mqtt_forward::{self, ForwardConfig};
 use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
-use super::value::{self, TimeUnit, duration, expected, list, path};
+use super::value::{self, LogEnd, TimeUnit, duration, expected, list, path};
 use super::{Config, HostPort, machine_name};
 
 pub(super) type Key = KeyOf<BridgeConfig>;
@@ -190,8 +190,8 @@ pub struct BridgeConfig {
     pub keep_alive: Duration,
     /// `forward` and `forward.*`
     pub forward: ForwardConfig,
-    /// `forward.start = "latest"`
-    pub forwards_from_latest: bool,
+    /// `forward.start`
+    pub forward_start: LogEnd,
     /// `unredacted`
     pub unredacted: Vec<String>,
 }
@@ -217,7 +217,7 @@ impl Default for BridgeConfig {
             topic_strip: String::new(),
             keep_alive: Duration::from_secs(30),
             forward: ForwardConfig::default(),
-            forwards_from_latest: false,
+            forward_start: LogEnd::Earliest,
             unredacted: Vec::new(),
         }
     }

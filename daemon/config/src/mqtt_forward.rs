@@ -11,7 +11,7 @@ use mqtt::forward::Selection;
 use super::keys::{UNSET, set, set_some};
 use super::mirror::{byte_rate, drops_oldest, filled_in, keep_time};
 use super::mqtt_bridge::Key;
-use super::value::{boolean, clean, expected, is_latest, list, number, size, unless};
+use super::value::{boolean, clean, expected, list, number, size, start, unless};
 
 /// The most messages in flight that can be configured; Mosquitto queues as many by default.
 const IN_FLIGHT_MAX: usize = 1_000;
@@ -32,7 +32,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new("forward.start", "earliest", "earliest|latest",
         "latest leaves out what was stored before the bridge first forwarded, except for current \
          retained and desired values",
-        |bridge, text| set(&mut bridge.forwards_from_latest, is_latest(text))),
+        |bridge, text| set(&mut bridge.forward_start, start(text))),
     Key::new("forward.prefix", UNSET, "TEXT",
         "Prepended to each forwarded topic, such as site-7/; up to 128 bytes",
         |bridge, text| set(&mut bridge.forward.selection.prefix, prefix(text))),

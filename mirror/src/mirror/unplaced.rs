@@ -56,7 +56,7 @@ impl SourceStart {
         }
         let begins = self.progress.values().map(|progress| progress.cursor);
         let first = begins.min().filter(|_| self.lanes().is_none());
-        first.unwrap_or(self.log_start_offset.max(self.omitted_end))
+        first.unwrap_or_else(|| self.log_start_offset.max(self.omitted_end))
     }
 }
 

@@ -20,7 +20,7 @@ pub use health::text::{is_blank, is_terminal_control, printable};
 pub use kafka::kafka_value;
 pub use path::path;
 pub use quantity::{TimeUnit, duration, format_size, milliseconds, number, size};
-pub use word::{LogEnd, boolean, is_latest, is_word, log_end, one_of, unless};
+pub use word::{LogEnd, boolean, is_word, log_end, one_of, start, unless};
 
 /// Opening and closing quotes that a value may still carry: `docker --env-file` keeps them, and
 /// word processors replace them.

@@ -93,13 +93,12 @@ pub fn log_end(text: &str) -> Option<LogEnd> {
     }
 }
 
-/// Reads where a reader starts; true is the end of a partition.
+/// Reads where a reader starts.
 ///
 /// # Errors
 /// The text names neither end.
-pub fn is_latest(text: &str) -> Result<bool, String> {
-    let end = log_end(text).ok_or_else(|| expected("earliest or latest", text))?;
-    Ok(matches!(end, LogEnd::Latest))
+pub fn start(text: &str) -> Result<LogEnd, String> {
+    log_end(text).ok_or_else(|| expected("earliest or latest", text))
 }
 
 #[cfg(test)]

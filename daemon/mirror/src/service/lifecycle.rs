@@ -14,6 +14,7 @@ use config::Config;
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use config::security::{Security, pending_login};
+use config::value::LogEnd;
 use kafka_lite::catalog::MIRROR_TOPIC;
 use kafka_lite::order::StableSort;
 use mirror::downlink::DownlinkOptions;
@@ -228,7 +229,9 @@ impl MirrorService {
         let current = |zero: Rc<Shard>| async move { node::site::wait_until_current(&zero).await };
         shard.call_async(0, current).await;
         let reader = Reader::new(ReaderKind::Mirror, &config.name);
-        while config.starts_at_latest && !readers::start::is_stored(&shard.catalog(), &reader) {
+        while config.start == LogEnd::Latest
+            && !readers::start::is_stored(&shard.catalog(), &reader)
+        {
             task::sleep(MIRROR_CLAIM_RETRY).await;
         }
         naming::report_spelling(shard, config, spelling);

@@ -12,6 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use config::Config;
+use config::value::LogEnd;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::serialize::to_postcard;
 use runtime::notify::Step;
@@ -95,15 +96,13 @@ pub(super) fn measure_at_start(shard: &Shard) {
 
 fn undecided(shard: &Shard, settings: &Config) -> Vec<Reader> {
     let mut readers = Vec::new();
-    for mirror in settings
-        .mirrors
-        .iter()
-        .filter(|mirror| mirror.starts_at_latest)
-    {
-        readers.push(Reader::new(ReaderKind::Mirror, &mirror.name));
+    for mirror in &settings.mirrors {
+        if mirror.start == LogEnd::Latest {
+            readers.push(Reader::new(ReaderKind::Mirror, &mirror.name));
+        }
     }
     for bridge in &settings.mqtt_bridges {
-        if bridge.forwards_from_latest && bridge.forward.is_enabled() {
+        if bridge.forward_start == LogEnd::Latest && bridge.forward.is_enabled() {
             readers.push(Reader::new(ReaderKind::Bridge, &bridge.name));
         }
     }

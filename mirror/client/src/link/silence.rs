@@ -203,9 +203,10 @@ impl<P> Link<P> {
         let connection = self
             .ready_connection(address)
             .and_then(|id| self.connections.get(&id));
-        connection.map_or(self.silence.longest_wait(), |one| {
-            self.silence.fetch_wait(&one.activity)
-        })
+        match connection {
+            Some(connection) => self.silence.fetch_wait(&connection.activity),
+            None => self.silence.longest_wait(),
+        }
     }
 
     /// Whether the centre is connected and was heard a moment ago.

@@ -94,10 +94,6 @@ impl RecordParts<'_> {
         builder: &mut BatchBuilder,
         bytes_max: usize,
     ) -> Result<bool, BuildError> {
-        let header = |key, value| RecordHeader {
-            key,
-            value: Some(value),
-        };
         let (message, qos) = (&self.message, [b'0' + self.message.qos.level()]);
         let mut digits = Cursor::new([0; 10]);
         let mut arrival = itoa::Buffer::new();
@@ -168,6 +164,13 @@ impl RecordParts<'_> {
         let timestamp_ms = device_ms.unwrap_or(self.timestamp_ms);
         builder.append(timestamp_ms, Some(key.as_bytes()), value, &headers)?;
         Ok(true)
+    }
+}
+
+const fn header<'a>(key: &'a [u8], value: &'a [u8]) -> RecordHeader<'a> {
+    RecordHeader {
+        key,
+        value: Some(value),
     }
 }
 
