@@ -161,8 +161,14 @@ pub const SEND_WINDOW_SILENCE_MS: (u64, u64) = (750, 5_000);
 /// Time in ms between further doublings. The largest window is reached after 4 seconds.
 pub const SEND_WINDOW_DOUBLING_MS: u64 = 500;
 
-/// Bytes that each client may have in its socket. With the kernel's overhead they take a page.
-pub const SOCKET_OWN_BYTES: usize = 3 * 1024;
+/// The unit in which the kernel counts the memory of a socket. Each client has one for itself.
+pub const SOCKET_PAGE_BYTES: usize = 4 * 1024;
+
+/// The kernel's memory for one write, beside its bytes.
+pub const SOCKET_WRITE_OVERHEAD_BYTES: usize = 1024;
+
+/// Bytes that each client may have in its socket, from one write.
+pub const SOCKET_OWN_BYTES: usize = SOCKET_PAGE_BYTES - SOCKET_WRITE_OVERHEAD_BYTES;
 
 /// Bytes in a socket that TCP has not sent yet. More would only delay the responses after them.
 pub const SOCKET_UNSENT_BYTES_MAX: usize = 256 * 1024;

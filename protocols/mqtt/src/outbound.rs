@@ -15,6 +15,7 @@ use kafka_lite::order::CollectByInsert;
 use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3};
 use crate::message::Qos;
 use crate::session::{Cursor, ExactDeliveries, InFlight, PartitionName, SendWindow, Session};
+use crate::window_size::reserve_slot;
 
 /// How many messages a client takes before it has completed any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -235,6 +236,7 @@ impl Outbound {
     pub fn handle_delivery(&mut self, name: PartitionName, offset: i64) -> (u16, bool) {
         let earlier = self.again.remove(&(name, offset));
         let packet_id = earlier.unwrap_or_else(|| self.free_id());
+        reserve_slot(&mut self.in_flight);
         self.in_flight.push_back(InFlight {
             packet_id,
             name,

@@ -7,7 +7,9 @@
 //! Invariant: bytes that TCP has not sent take at most half of the budget. So clients that stop
 //! reading leave the other half to those whose bytes are on a long link.
 
-use crate::limits::{SOCKET_OWN_BYTES, SOCKET_UNSENT_BYTES_MAX};
+use crate::limits::{
+    SOCKET_OWN_BYTES, SOCKET_PAGE_BYTES, SOCKET_UNSENT_BYTES_MAX, SOCKET_WRITE_OVERHEAD_BYTES,
+};
 
 /// What the kernel holds for one socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,30 +18,44 @@ pub struct SocketQueue {
     pub total_bytes: usize,
     /// Those of them that have not been sent.
     pub unsent_bytes: usize,
+    /// What the kernel needs beside them: it makes a buffer for each write that TCP sends at once.
+    pub overhead_bytes: usize,
 }
 
 impl SocketQueue {
-    /// Counts a write. Until the kernel is asked again, both figures are upper bounds.
+    /// Counts a write. Until the kernel is asked again, all figures are upper bounds.
     pub fn handle_written(&mut self, bytes: usize) {
         self.total_bytes += bytes;
         self.unsent_bytes += bytes;
+        self.overhead_bytes += SOCKET_WRITE_OVERHEAD_BYTES;
     }
 
-    /// What it takes of the budget.
+    /// The kernel's memory for it.
+    #[must_use]
+    pub fn memory_bytes(self) -> usize {
+        self.total_bytes + self.overhead_bytes
+    }
+
+    /// What it takes of the budget: each page but its first.
     #[must_use]
     pub fn shared_bytes(self) -> usize {
-        self.total_bytes.saturating_sub(SOCKET_OWN_BYTES)
+        let page_bytes = self.memory_bytes().next_multiple_of(SOCKET_PAGE_BYTES);
+        page_bytes.saturating_sub(SOCKET_PAGE_BYTES)
     }
 
     /// The most that may be written now, if other sockets leave `free_bytes` of the budget.
     #[must_use]
     pub fn writable_bytes(self, free_bytes: usize, budget_bytes: usize) -> usize {
+        let with_pages = |bytes: usize| SOCKET_OWN_BYTES + bytes - bytes % SOCKET_PAGE_BYTES;
         let above_half = free_bytes.saturating_sub(budget_bytes >> 1);
-        let unsent_max = SOCKET_OWN_BYTES + (above_half >> 3).min(SOCKET_UNSENT_BYTES_MAX);
-        let total_max = SOCKET_OWN_BYTES + (free_bytes >> 1);
+        let unsent_max = with_pages((above_half >> 3).min(SOCKET_UNSENT_BYTES_MAX));
+        let unsent_memory_bytes = match self.unsent_bytes {
+            0 => 0,
+            bytes => bytes + self.overhead_bytes,
+        };
         unsent_max
-            .saturating_sub(self.unsent_bytes)
-            .min(total_max.saturating_sub(self.total_bytes))
+            .saturating_sub(unsent_memory_bytes)
+            .min(with_pages(free_bytes >> 1).saturating_sub(self.memory_bytes()))
     }
 }
 
@@ -67,6 +83,25 @@ mod tests {
             fill(&mut free_bytes, false);
         }
         assert!(fill(&mut free_bytes, true) >= BUDGET_BYTES >> 2);
+    }
+
+    #[test]
+    fn small_writes_to_dead_links_take_a_page_each_beside_the_budget() {
+        let mut free_bytes = BUDGET_BYTES;
+        let mut page_count = 0;
+        for _ in 0..5000 {
+            let mut queue = SocketQueue::default();
+            let mut memory_bytes = 0_usize;
+            while queue.writable_bytes(free_bytes, BUDGET_BYTES) >= 100 {
+                queue.handle_written(100);
+                queue.unsent_bytes = 0;
+                // What Linux 6 counts for a buffer.
+                memory_bytes += 100 + 832;
+            }
+            free_bytes -= queue.shared_bytes();
+            page_count += memory_bytes.div_ceil(4096);
+        }
+        assert!(page_count * 4096 <= 5000 * 4096 + BUDGET_BYTES);
     }
 
     #[test]

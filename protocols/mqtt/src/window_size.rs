@@ -20,6 +20,14 @@ use crate::limits::{
     SEND_WINDOW_QUEUE_MS, SEND_WINDOW_SILENCE_MS, SEND_WINDOW_START,
 };
 
+/// Grows a full window by a quarter. Thousands may stay just above their own slots, where doubling
+/// would waste half of their memory.
+pub(crate) fn reserve_slot<T>(window: &mut VecDeque<T>) {
+    if window.len() == window.capacity() && window.len() >= SEND_WINDOW_OWN {
+        window.reserve_exact(window.len() >> 2);
+    }
+}
+
 /// The window of one connection.
 #[derive(Debug)]
 pub struct WindowSize {
@@ -71,6 +79,7 @@ impl WindowSize {
             self.steady_since_ms = now_ms;
             self.begin_waiting(now_ms, 0);
         }
+        reserve_slot(&mut self.sent);
         self.sent.push_back(Sent {
             time_ms: now_ms,
             count: self.sent.len() as u64 + 1,

@@ -123,6 +123,22 @@ pub fn unsent_bytes(descriptor: RawFd) -> Option<u32> {
     queued_bytes(descriptor, SIOCOUTQNSD)
 }
 
+/// The kernel's memory for the [`unacknowledged_bytes`], with its overhead.
+///
+/// The caller owns the socket.
+pub fn send_memory_bytes(descriptor: RawFd) -> Option<u32> {
+    const SO_MEMINFO: libc::c_int = 55;
+    // The figures up to `SK_MEMINFO_WMEM_QUEUED`.
+    let mut figures = [0_u32; 6];
+    let mut length = libc::socklen_t::try_from(size_of_val(&figures)).ok()?;
+    let value = figures.as_mut_ptr().cast();
+    // SAFETY: the kernel writes at most `length` bytes, and `figures` has so many.
+    let code =
+        unsafe { libc::getsockopt(descriptor, libc::SOL_SOCKET, SO_MEMINFO, value, &raw mut length) };
+    let [.., queued_bytes] = figures;
+    (code == 0).then_some(queued_bytes)
+}
+
 fn queued_bytes(descriptor: RawFd, request: libc::Ioctl) -> Option<u32> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: both requests write one int, and `bytes` is one that lives during the call.

@@ -219,16 +219,14 @@ impl Context<'_> {
     }
 
     /// Reads and sends until nothing is pending, or the connection or the partition ends.
+    ///
+    /// Thousands of subscribers may wait here for their clients, so each other step is boxed.
     async fn read_all(self) {
         let mut pause = DownloadPause::default();
         while let Some(sendable) = self.sendable() {
             if let Err(first) = sendable {
-                Box::pin(
-                    self.deliveries
-                        .gate
-                        .wait(self.shard, first, pause.next_pause()),
-                )
-                .await;
+                let gate = &self.deliveries.gate;
+                Box::pin(gate.wait(self.shard, first, pause.next_pause())).await;
                 continue;
             }
             if sendable.is_ok_and(|pending| self.follows_retained(pending.offsets.start)) {
@@ -244,32 +242,40 @@ impl Context<'_> {
                 live.while_stalled(self.shard, progress).await;
             }
             drop(turn);
-            match &served {
-                Ok(TurnEnd::Downloading) => pause.wait().await,
-                Ok(TurnEnd::WaitsForLiveQueue(read)) => {
-                    let waits = || self.pending().is_some() && self.verdict(read) == Verdict::Wait;
-                    Box::pin(self.deliveries.live.wait_while(self.shard, waits)).await;
-                }
-                Ok(TurnEnd::WaitsForTime((offset, message))) => {
-                    if let Some(registration) = self.deliveries.registration.get() {
-                        let position = (self.name(), *offset);
-                        Box::pin(registration.wait_for_time(self.shard, position, &message.stored))
-                            .await;
-                    }
-                }
-                Ok(TurnEnd::Done | TurnEnd::WaitsForClient { .. }) | Err(Unreadable) => {
-                    pause = DownloadPause::default()
-                }
-            }
-            let goes_on = served.is_ok()
-                || task::select! {
-                    exists = Box::pin(wait_until_retry(self.shard, self.source.place)) => exists,
-                    () = self.deliveries.wait_for_end() => false,
-                };
-            if !goes_on {
+            if !Box::pin(self.wait_after_turn(served, &mut pause)).await {
                 return;
             }
         }
+    }
+
+    /// Returns false if the connection or the partition has ended.
+    async fn wait_after_turn(
+        self,
+        served: Result<TurnEnd, Unreadable>,
+        pause: &mut DownloadPause,
+    ) -> bool {
+        match &served {
+            Ok(TurnEnd::Downloading) => pause.wait().await,
+            Ok(TurnEnd::WaitsForLiveQueue(read)) => {
+                let waits = || self.pending().is_some() && self.verdict(read) == Verdict::Wait;
+                Box::pin(self.deliveries.live.wait_while(self.shard, waits)).await;
+            }
+            Ok(TurnEnd::WaitsForTime((offset, message))) => {
+                if let Some(registration) = self.deliveries.registration.get() {
+                    let position = (self.name(), *offset);
+                    Box::pin(registration.wait_for_time(self.shard, position, &message.stored))
+                        .await;
+                }
+            }
+            Ok(TurnEnd::Done | TurnEnd::WaitsForClient { .. }) | Err(Unreadable) => {
+                *pause = DownloadPause::default()
+            }
+        }
+        served.is_ok()
+            || task::select! {
+                exists = Box::pin(wait_until_retry(self.shard, self.source.place)) => exists,
+                () = self.deliveries.wait_for_end() => false,
+            }
     }
 
     async fn read_unless_socket_is_full(self) -> Result<TurnEnd, Unreadable> {
@@ -280,7 +286,6 @@ impl Context<'_> {
         }
         let readers = &ClientState::of(self.shard).log_readers;
         let admission = readers.reserve(1).await;
-        // Boxed, so that its state takes no memory before.
         Box::pin(self.read_turn(Some(admission))).await
     }
 

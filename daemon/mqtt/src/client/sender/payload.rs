@@ -91,6 +91,7 @@ impl Payload {
         let whole = if let Some(held) = &self.held {
             held.bytes.clone()
         } else {
+            let _admission = ClientState::of(shard).log_readers.reserve(1).await;
             let whole = Box::pin(read_tail(shard, self.in_log?)).await?;
             self.held = hold(shard, &whole, true);
             whole

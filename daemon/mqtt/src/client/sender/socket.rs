@@ -11,7 +11,7 @@ use mqtt::socket_queue::SocketQueue;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::stream::Writer;
-use runtime::sys::socket::{unacknowledged_bytes, unsent_bytes};
+use runtime::sys::socket::{send_memory_bytes, unacknowledged_bytes, unsent_bytes};
 use runtime::task;
 
 use crate::base::limits::{MQTT_SOCKET_SWEEP_INTERVAL, MQTT_SOCKETS_PER_SWEEP};
@@ -73,12 +73,12 @@ impl Socket {
             self.descriptor().and_then(query).unwrap_or(0) as usize
         };
         let total_bytes = bytes(unacknowledged_bytes);
-        self.queue.set(SocketQueue {
-            total_bytes,
-            unsent_bytes: if total_bytes > 0 {
-                bytes(unsent_bytes)
-            } else {
-                0
+        self.queue.set(match total_bytes {
+            0 => SocketQueue::default(),
+            _ => SocketQueue {
+                total_bytes,
+                unsent_bytes: bytes(unsent_bytes),
+                overhead_bytes: bytes(send_memory_bytes).saturating_sub(total_bytes),
             },
         });
     }
@@ -93,7 +93,7 @@ impl Socket {
         let mut sent_bytes = 0;
         while !head.is_empty() || !body.is_empty() {
             let mut allowed_bytes = head.len() + body.len();
-            if self.queue.get().total_bytes + allowed_bytes > SOCKET_OWN_BYTES {
+            if self.queue.get().memory_bytes() + allowed_bytes > SOCKET_OWN_BYTES {
                 self.measure();
                 allowed_bytes = self.writable_bytes(shard);
             }
