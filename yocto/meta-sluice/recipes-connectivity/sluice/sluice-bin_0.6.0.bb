@@ -15,7 +15,7 @@ SLUICE_TRIPLE:arm = "armv7-unknown-linux-gnueabihf"
 
 # Yocto releases unpack to different directories, but each expects the source in ${BP} there.
 SRC_URI = "${@'${SLUICE_BIN_URL}/sluice-${PV}-${SLUICE_TRIPLE}.tar.gz;subdir=${BP};striplevel=1' if d.getVar('SLUICE_BIN_URL') else ''}"
-SRC_URI[sha256sum] = "${SLUICE_BIN_SHA256}"
+SRC_URI[sha256sum] = "${@d.getVar('SLUICE_BIN_SHA256').lower()}"
 
 COMPATIBLE_HOST = "(aarch64|arm|x86_64)-.*-linux"
 
@@ -26,9 +26,15 @@ SLUICE_CONFIG_FILE = "${S}/share/doc/sluice/sluice.toml"
 python () {
     if not d.getVar('SLUICE_BIN_URL') or not d.getVar('SLUICE_BIN_SHA256'):
         raise bb.parse.SkipRecipe('set SLUICE_BIN_URL and SLUICE_BIN_SHA256; see the README of meta-sluice')
+    url = d.getVar('SRC_URI').split(';')[0]
+    if url.startswith('file://'):
+        tarball = url[len('file://'):]
+        bb.parse.mark_dependency(d, tarball)
+        if not os.path.exists(tarball):
+            raise bb.parse.SkipRecipe(f'{tarball} does not exist')
     if d.getVar('TARGET_ARCH') != 'arm':
         return
-    is_armv7 = bb.utils.filter('TUNE_FEATURES', 'armv7a armv7ve armv8a', d)
+    is_armv7 = {'armv7a', 'armv7ve', 'armv8a'} & set(d.getVar('MACHINEOVERRIDES').split(':'))
     is_hard_float = bb.utils.filter('TUNE_FEATURES', 'callconvention-hard', d)
     if not is_armv7 or not is_hard_float or d.getVar('TCLIBC') != 'glibc':
         raise bb.parse.SkipRecipe('on 32-bit ARM it needs ARMv7, the hard-float ABI and glibc')
