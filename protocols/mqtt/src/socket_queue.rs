@@ -66,14 +66,14 @@ mod tests {
     const BUDGET_BYTES: usize = 8 << 20;
 
     /// Writes until nothing more is allowed. With `is_sent`, TCP sends each write at once.
-    fn fill(free_bytes: &mut usize, is_sent: bool) -> usize {
+    fn fill(free_bytes: &mut usize, is_sent: bool) -> SocketQueue {
         let mut queue = SocketQueue::default();
         while let bytes @ 1.. = queue.writable_bytes(*free_bytes, BUDGET_BYTES) {
             queue.handle_written(bytes);
             queue.unsent_bytes *= usize::from(!is_sent);
         }
         *free_bytes -= queue.shared_bytes();
-        queue.total_bytes
+        queue
     }
 
     #[test]
@@ -82,7 +82,7 @@ mod tests {
         for _ in 0..5000 {
             fill(&mut free_bytes, false);
         }
-        assert!(fill(&mut free_bytes, true) >= BUDGET_BYTES >> 2);
+        assert!(fill(&mut free_bytes, true).memory_bytes() >= BUDGET_BYTES >> 2);
     }
 
     #[test]
@@ -108,7 +108,7 @@ mod tests {
     fn dead_links_stay_within_the_budget_and_leave_each_client_its_own_bytes() {
         let mut free_bytes = BUDGET_BYTES;
         for _ in 0..5000 {
-            assert!(fill(&mut free_bytes, true) >= SOCKET_OWN_BYTES);
+            assert!(fill(&mut free_bytes, true).total_bytes >= SOCKET_OWN_BYTES);
         }
     }
 }
