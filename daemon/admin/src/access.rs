@@ -8,7 +8,7 @@
 //!                   2. on a listener without authentication no read waits for a shard.
 //!                   3. with authentication, a change is authorized by the rules that a majority
 //!                      has confirmed, and fails if they change before its body has arrived.
-//!                   4. without a login, `admin.remote.changes` decides for other machines.
+//!                   4. without a login, `admin.remote.changes` decides for all but the Unix socket.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -53,8 +53,8 @@ const NO_REMOTE_CHANGES: &str = "this listener has no login, and takes no change
 pub(super) struct Guard {
     listener: Arc<Listener>,
     control: Arc<Control>,
-    /// `admin.remote.changes`
-    allows_remote_changes: bool,
+    /// Other machines reach it without a login, and `admin.remote.changes` is false.
+    is_read_only: bool,
     /// The name of the listener's Unix socket, if it has one.
     local_socket: Option<HeaderValue>,
 }
@@ -90,12 +90,13 @@ impl Guard {
     pub(super) fn new(
         listener: Arc<Listener>,
         admin: &Admin,
+        is_open: bool,
         socket: Option<&LocalSocket>,
     ) -> Arc<Self> {
         Arc::new(Self {
             listener,
             control: Arc::clone(&admin.control),
-            allows_remote_changes: admin.process.config.admin_allows_remote_changes,
+            is_read_only: is_open && !admin.process.config.admin_allows_remote_changes,
             local_socket: socket.and_then(|socket| HeaderValue::from_str(socket.name()).ok()),
         })
     }
@@ -190,9 +191,7 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let mut response = serve(Arc::clone(&guard), peer.clone(), request, next).await;
-    if response.status() == StatusCode::FORBIDDEN
-        && let Some(name) = guard.local_socket.clone()
-    {
+    if let Some(name) = guard.local_socket.clone() {
         response
             .headers_mut()
             .insert(admin_api::local_socket::HEADER, name);
@@ -243,7 +242,7 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
         request: format!("{} {path}", request.method()),
         detail: Arc::default(),
     };
-    if !is_read && caller.user().is_none() && !peer.is_local && !guard.allows_remote_changes {
+    if !is_read && guard.is_read_only && !peer.is_on_local_socket {
         caller.report(|shard, client, request| client.report_remote_change(shard, request));
         return (StatusCode::FORBIDDEN, NO_REMOTE_CHANGES).into_response();
     }

@@ -143,7 +143,12 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
     process_info::set_cluster_id(&admin.process.identity.cluster_id);
     let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
     let local_socket = site.is_open().then(LocalSocket::bind).flatten();
-    let guard = access::Guard::new(Arc::clone(&listener), admin, local_socket.as_ref());
+    let guard = access::Guard::new(
+        Arc::clone(&listener),
+        admin,
+        site.is_open(),
+        local_socket.as_ref(),
+    );
     let served = Some((listener, Arc::clone(&admin.control)));
     let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served)
         .with_local_socket(local_socket);

@@ -31,7 +31,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep, timeout};
-use web::guard::is_same_machine;
 
 use super::local_socket::LocalSocket;
 use super::transport::Transport;
@@ -79,8 +78,6 @@ pub(super) enum Standing {
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
-    /// It is a program on this machine.
-    pub(super) is_local: bool,
     /// It has connected to the [`LocalSocket`], which no proxy of the TCP port does.
     pub(super) is_on_local_socket: bool,
     /// Of its certificate; set by the handshake.
@@ -175,7 +172,6 @@ impl AdminListener {
             stream: Transport::Open(Box::new(stream)),
             peer: Peer {
                 address: LOCAL_ADDRESS,
-                is_local: true,
                 is_on_local_socket: true,
                 common_name: Arc::default(),
                 standing: Arc::new(Mutex::new(standing)),
@@ -210,12 +206,10 @@ impl Listener for AdminListener {
                 return (self.local_connection(stream, permit), LOCAL_ADDRESS);
             }
         };
-        let local = stream.local_addr();
         let applicant = (self.admission).accept(self.places_max, address, stream.as_raw_fd());
         let applicant = Arc::new(applicant);
         let peer = Peer {
             address,
-            is_local: local.is_ok_and(|local| is_same_machine(address.ip(), local.ip())),
             is_on_local_socket: false,
             common_name: Arc::default(),
             standing: Arc::new(Mutex::new(Standing::Unauthenticated {

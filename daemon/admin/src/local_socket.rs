@@ -27,7 +27,7 @@ impl LocalSocket {
     /// A failure is logged, and the broker runs without the socket.
     pub(super) fn bind() -> Option<Self> {
         let bound = Self::try_bind().inspect_err(|error| {
-            warn!(%error, "failed to open the Unix socket of an admin listener; commands on this machine get no record contents from it");
+            warn!(%error, "failed to open the Unix socket of an admin listener; commands on this machine get no record contents from it, and may be unable to make changes");
         });
         bound.ok()
     }

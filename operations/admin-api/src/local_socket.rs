@@ -1,10 +1,10 @@
 //! The Unix socket of an admin listener that other machines reach without a login.
 //!
-//! Such a listener refuses to show record contents, and names its socket in that response. The
-//! socket is in Linux's abstract namespace, so the programs that can connect to it are those that
-//! share the broker's loopback interface.
+//! Such a listener refuses to show record contents, and may refuse changes. It names its socket in
+//! each response. The socket is in Linux's abstract namespace, so the programs that can connect to
+//! it are those that share the broker's loopback interface.
 
-/// The header of a refusal that has the socket's name.
+/// The header that has the socket's name.
 pub const HEADER: &str = "sluice-local-socket";
 
 const PREFIX: &str = "sluice-admin-";

@@ -19,6 +19,7 @@ from support.secure import secret_file
 
 HEADER = "sluice-local-socket"
 RELEASE_0_6_0 = "9b2d9cf6"
+RULES = 'mqtt.rules = "a/# -> a"'
 # Forwards each request to loopback, as a reverse proxy on the gateway does.
 PROXY = """
 import socket, sys
@@ -60,6 +61,9 @@ def test_a_command_gets_readings_and_a_request_from_loopback_does_not(tmp_path):
         for path in ("/mqtt/topics", "/ui/mqtt/topics", "/ui/records?topic=mqtt"):
             refused = request(first.admin_port, path, headers={HEADER: name})
             assert "without a login" in refused.text and "first-reading" not in refused.body
+        first.cli("site", "apply", "-", stdin=RULES)
+        assert "a/# -> a" in first.cli("site", "export").stdout
+        assert first.admin("POST", "/mirrors/hq/pause")[0] == 403
 
 
 def test_the_logs_of_a_transform_and_a_restart(tmp_path):
@@ -96,6 +100,8 @@ def test_another_machine_gets_nothing_directly_or_through_a_proxy(tmp_path):
                     wait_until(is_served, "a response")
                     refused = run_sluice("mqtt", "topics", *admin, check=False)
                     assert refused.returncode == 1 and "without a login" in refused.stderr
+                    refused = run_sluice("site", "apply", "-", *admin, stdin=RULES, check=False)
+                    assert refused.returncode == 1 and "admin.remote.changes" in refused.stderr
             finally:
                 proxy.kill()
 
@@ -121,11 +127,11 @@ def test_idle_local_clients_delay_no_scrape_and_are_closed(tmp_path):
     ("prefix", "command", "is_followed"),
     [
         ("sluice-admin-", "mqtt topics", True),
-        ("sluice-admin-", "mirror pause hq", False),
+        ("sluice-admin-", "mirror pause hq", True),
         ("test-of-another-program-", "mqtt topics", False),
     ],
 )
-def test_a_named_socket_gets_only_reads_and_no_password(tmp_path, prefix, command, is_followed):
+def test_a_named_socket_gets_no_password(tmp_path, prefix, command, is_followed):
     name, received = prefix + uuid.uuid4().hex, []
 
     class Refusing(http.server.BaseHTTPRequestHandler):

@@ -11,9 +11,11 @@ use admin_api::local_socket;
 use clap::Args;
 use config::HostPort;
 use config::value::{ADMIN, printable, remote_address, url};
+use outbound::blocking::BlockingStream;
 use outbound::http::{HttpError, Request, Response};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use web::guard::is_same_machine;
 
 use super::client::CommandError;
 use crate::client::ClientError;
@@ -178,27 +180,64 @@ fn response_to(
         body,
     };
     let tls = Login::current().admin_tls.clone();
-    let response = exchange(&request, tls, &remote);
-    // Whoever has named the socket gets neither a password nor a change through it.
-    let read = response.as_ref().ok().filter(|_| method == "GET");
-    let Some(stream) = read.and_then(connect_locally) else {
-        return Ok(response);
-    };
-    HAS_USED_SOCKET.store(true, Ordering::Relaxed);
-    let anonymous = Request {
-        headers: &[],
-        ..request
-    };
-    Ok(anonymous.send(stream, ADMIN_RESPONSE_BYTES_MAX))
+    Ok(send_locally_if_needed(&request, tls, &remote))
 }
 
-/// Connects to the Unix socket that a refusal names; `None` on any machine but the broker's.
-fn connect_locally(refusal: &Response) -> Option<UnixStream> {
-    let name = refusal.local_socket.as_deref();
+/// Uses the listener's Unix socket for a change, and for a read that its TCP port refuses.
+fn send_locally_if_needed(
+    request: &Request<'_>,
+    tls: Option<Arc<rustls::ClientConfig>>,
+    server: &HostPort,
+) -> Result<Response, HttpError> {
+    let stream = connect(tls.clone(), server)?;
+    let own_address = stream.socket().local_addr()?.ip();
+    // Another machine must not turn a change towards a broker on this one.
+    if !is_same_machine(stream.socket().peer_addr()?.ip(), own_address) {
+        return request.send(stream, ADMIN_RESPONSE_BYTES_MAX);
+    }
+    // Whoever has named the socket gets no password through it.
+    let anonymous = Request {
+        headers: &[],
+        ..*request
+    };
+    if request.method == "GET" {
+        let response = request.send(stream, ADMIN_RESPONSE_BYTES_MAX)?;
+        let refusal = Some(&response).filter(|response| response.status == 403);
+        let Some(local) = refusal.and_then(connect_locally) else {
+            return Ok(response);
+        };
+        HAS_USED_SOCKET.store(true, Ordering::Relaxed);
+        return anonymous.send(local, ADMIN_RESPONSE_BYTES_MAX);
+    }
+    // A refused change would enter the audit trail, so a probe asks for the socket first.
+    let probe = Request {
+        method: "GET",
+        path: "/healthz",
+        body: &[],
+        ..anonymous
+    };
+    match connect_locally(&probe.send(stream, ADMIN_RESPONSE_BYTES_MAX)?) {
+        Some(local) => anonymous.send(local, ADMIN_RESPONSE_BYTES_MAX),
+        None => exchange(request, tls, server),
+    }
+}
+
+/// Connects to the Unix socket that a response names; `None` on any machine but the broker's.
+fn connect_locally(response: &Response) -> Option<UnixStream> {
+    let name = response.local_socket.as_deref();
     let name = name.filter(|name| local_socket::is_name(name))?;
     let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
     Some(stream)
+}
+
+fn connect(
+    tls: Option<Arc<rustls::ClientConfig>>,
+    server: &HostPort,
+) -> io::Result<BlockingStream> {
+    let stream = secure(dial(&server.host, server.port)?, tls, &server.host)?;
+    stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    Ok(stream)
 }
 
 pub(super) fn exchange(
@@ -206,9 +245,7 @@ pub(super) fn exchange(
     tls: Option<Arc<rustls::ClientConfig>>,
     server: &HostPort,
 ) -> Result<Response, HttpError> {
-    let stream = secure(dial(&server.host, server.port)?, tls, &server.host)?;
-    stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    request.send(stream, ADMIN_RESPONSE_BYTES_MAX)
+    request.send(connect(tls, server)?, ADMIN_RESPONSE_BYTES_MAX)
 }
 
 const NOT_ADMIN: &str =
