@@ -16,6 +16,7 @@ from support.secure import PASSWORD, SecureMqtt, Site, table
 from support.transforms import deploy_builtin
 
 FLASH = SETTINGS | {"storage.flash": "on"}
+PAUSE_AFTER_FLUSH_SECONDS = 5
 
 
 def flushes(broker):
@@ -254,6 +255,7 @@ def test_on_flash_events_wait_for_a_reading_or_the_stop(tmp_path):
         sensor.publish("first", "creates its topic", qos=1, packet_id=1)
         sensor.receive()
         expect(partial(records, broker), {"sensor": ["connected"]})
+        time.sleep(PAUSE_AFTER_FLUSH_SECONDS)
         before = flushes(broker)
         for _ in range(20):
             Client(broker.mqtt_port, "visitor").disconnect()
@@ -290,3 +292,17 @@ def test_on_flash_events_alone_flush_once_in_ten_seconds(tmp_path, pause_seconds
         row = flow(broker, "events", TOPIC)
         assert row["passed"] + row["missed"] == number
         assert len(histories(records(broker))) == min(number, 301)
+
+
+def test_a_mirror_that_starts_from_now_gets_the_connected_clients(tmp_path):
+    gateway = with_short_timeouts(Broker(tmp_path / "gateway", SETTINGS))
+    with Broker(tmp_path / "centre") as centre, gateway:
+        centre.cli("topic", "create", TOPIC)
+        Client(gateway.mqtt_port, "gone").disconnect()
+        stable = Client(gateway.mqtt_port, "stable", keep_alive=0)
+        wait_until(lambda: len(records(gateway)) == 3, "the events")
+        keys = {"name": "hq", "bootstrap": centre.bootstrap, "topics": [TOPIC], "start": "latest"}
+        settings = f'mqtt.events.topic = "{TOPIC}"\n' + table("mirror", keys)
+        site_settings.apply(gateway, settings, "--force")
+        wait_until(lambda: online(records(centre)) == {"stable"}, "the client at the centre")
+        assert len(records(centre)) == 1 and stable.is_quiet()

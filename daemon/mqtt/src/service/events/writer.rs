@@ -11,15 +11,16 @@ use bytes::Bytes;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
-use mqtt::activity::events::{Change, Checkpoint, DUE_WAIT, EARLY_WAIT, Event, Pace, Turn};
+use mqtt::activity::events::{Change, Checkpoint, DUE_WAIT, Event, Pace, Turn};
 use node::append::{Location, append_request, own_request};
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use node::peers::{Order, Sequence};
+use node::readers::{Reader, ReaderKind, start};
 use node::shard::Shard;
 use runtime::promise::{Promise, promise};
 use runtime::task;
-use storage::Urgency;
 use storage::disk::Clock as _;
+use storage::{LogKey, Urgency};
 
 use super::load::{self, Places};
 use super::state;
@@ -153,7 +154,7 @@ impl Writer {
             let in_flight_bytes = self.in_flight_bytes();
             let (bytes_max, urgency) = match self.pace.poll(now, in_flight_bytes) {
                 _ if state.is_flushing.get() => (usize::MAX, Urgency::Prompt),
-                Turn::Early(bytes_max) => (bytes_max, Urgency::within(EARLY_WAIT)),
+                Turn::Early(bytes_max, wait) => (bytes_max, Urgency::within(wait)),
                 Turn::Due(bytes_max) => {
                     state.count_omitted(state.queue.borrow_mut().thin_above(bytes_max));
                     (bytes_max, Urgency::within(DUE_WAIT))
@@ -296,21 +297,45 @@ impl Writer {
     }
 }
 
-/// Keeps a record of each connected client in the topic. It never returns.
+/// Keeps a record of each connected client in the topic, and within what each mirror forwards. It
+/// never returns.
 async fn repeat_deleted_records(shard: &Rc<Shard>, place: Location) {
     let state = state(shard);
+    let mut next_repeat = Duration::ZERO;
+    let mut known_omitted_end = 0;
     loop {
         task::sleep(RETENTION_CHECK_INTERVAL / shard.config().timeout_divisor()).await;
         let Ok(fetched) = task::boxed(fetch::fetch(shard, place, i64::MAX, 0)).await else {
             continue;
         };
         let now = shard.clock().now();
-        let log_start = fetched.log_start_offset;
-        if state.queue.borrow_mut().handle_log_start(now, log_start) {
+        let omitted_end = omitted_end(shard, place);
+        let is_new_start = std::mem::replace(&mut known_omitted_end, omitted_end) != omitted_end;
+        let first_offset = match is_new_start {
+            true => omitted_end,
+            false if now >= next_repeat => fetched.log_start_offset,
+            false => continue,
+        };
+        if state.queue.borrow_mut().handle_log_start(now, first_offset) {
             state.changed.notify();
-            task::sleep(REPEAT_INTERVAL).await;
+            next_repeat = now + REPEAT_INTERVAL;
         }
     }
+}
+
+/// The end of the records that a mirror with `start = "latest"` leaves out; 0 if none does.
+fn omitted_end(shard: &Shard, place: Location) -> i64 {
+    let key = LogKey {
+        topic_id: place.topic_id.0,
+        partition: place.index,
+    };
+    let catalog = shard.catalog();
+    let settings = shard.settings();
+    let ends = settings.mirrors.iter().filter_map(|mirror| {
+        let reader = Reader::new(ReaderKind::Mirror, &mirror.name);
+        start::omitted_end(&catalog, &reader, key)
+    });
+    ends.map(|end| end.offset).max().unwrap_or(0)
 }
 
 async fn or_never<F: Future>(future: Option<F>) -> F::Output {

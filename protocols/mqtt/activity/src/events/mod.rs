@@ -20,7 +20,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::pace::{DUE_WAIT, EARLY_WAIT, Pace, Turn};
+pub use self::pace::{DUE_WAIT, Pace, Turn};
 pub use self::record::{Change, Connection, Event};
 pub use self::roster::{Checkpoint, Roster};
 

@@ -12,7 +12,11 @@ const DISK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long an early append waits for a reading. It exceeds the interval, so that the events
 /// which were held back join its commit.
-pub const EARLY_WAIT: Duration = Duration::from_millis(10_200);
+const EARLY_WAIT: Duration = Duration::from_millis(10_200);
+
+/// The time after a commit in which nothing is appended early. A mirror flushes its intent for the
+/// committed events then. That would commit further events, which would cause another intent.
+const EARLY_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long any other append waits for a reading. A cluster allows no more.
 pub const DUE_WAIT: Duration = Duration::from_secs(1);
@@ -43,8 +47,8 @@ pub struct Pace {
 /// What to do with the records that wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Append up to this many bytes, for the commit of a reading. They may wait [`EARLY_WAIT`].
-    Early(usize),
+    /// Append up to this many bytes, for the commit of a reading. They may wait for this time.
+    Early(usize, Duration),
     /// Append up to this many bytes, for a commit of their own. They may wait [`DUE_WAIT`].
     Due(usize),
     /// Ask again at this time.
@@ -77,7 +81,14 @@ impl Pace {
     /// Decides on the records that wait. Those in flight are appended and have no result yet.
     pub fn poll(&mut self, now: Duration, in_flight_bytes: usize) -> Turn {
         if in_flight_bytes < self.early_bytes_max {
-            return Turn::Early(self.early_bytes_max - in_flight_bytes);
+            let bytes_max = self.early_bytes_max - in_flight_bytes;
+            return match self.last_flush {
+                Some(last) if now < last + EARLY_PAUSE => Turn::WaitUntil(last + EARLY_PAUSE),
+                Some(last) if now < last + self.interval => {
+                    Turn::Early(bytes_max, (last + EARLY_WAIT).saturating_sub(now))
+                }
+                Some(_) | None => Turn::Early(bytes_max, EARLY_WAIT),
+            };
         }
         if in_flight_bytes >= self.bytes_max {
             return Turn::WaitForResult;

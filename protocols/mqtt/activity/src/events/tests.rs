@@ -276,8 +276,13 @@ fn a_roster_ignores_other_topics_and_the_offset_of_a_deleted_one() {
     }
 }
 
-/// The times of the commits of a journal without readings, during two minutes of events.
-fn commit_times(is_clustered: bool, period_ms: u64) -> Vec<Duration> {
+/// The times of the commits of a journal without readings, during two minutes of events. A mirror
+/// adds one `intent_delay` after each commit of events.
+fn commit_times(
+    is_clustered: bool,
+    period_ms: u64,
+    intent_delay: Option<Duration>,
+) -> Vec<Duration> {
     let mut pace = Pace::new(true, is_clustered);
     let mut commits = Vec::new();
     let mut commit_due = Duration::MAX;
@@ -288,15 +293,17 @@ fn commit_times(is_clustered: bool, period_ms: u64) -> Vec<Duration> {
         if now >= commit_due || in_flight_bytes >= 64 << 10 {
             commits.push(now);
             commit_due = Duration::MAX;
-            in_flight_bytes = 0;
-            pace.handle_result(now);
+            if std::mem::take(&mut in_flight_bytes) > 0 {
+                pace.handle_result(now);
+                commit_due = intent_delay.map_or(Duration::MAX, |delay| now + delay);
+            }
         }
         if now_ms % period_ms == 0 {
             waiting_bytes += 200;
         }
         while waiting_bytes > 0 {
             let (bytes_max, wait) = match pace.poll(now, in_flight_bytes) {
-                Turn::Early(bytes_max) => (bytes_max, EARLY_WAIT),
+                Turn::Early(bytes_max, wait) => (bytes_max, wait),
                 Turn::Due(bytes_max) => (bytes_max, DUE_WAIT),
                 Turn::WaitUntil(_) | Turn::WaitForResult => break,
             };
@@ -314,10 +321,20 @@ fn commit_times(is_clustered: bool, period_ms: u64) -> Vec<Duration> {
 fn events_alone_flush_once_in_ten_seconds_and_do_not_wait_much_longer() {
     for is_clustered in [false, true] {
         for period_ms in [1, 20, 49, 50, 700, 3000] {
-            let commits = commit_times(is_clustered, period_ms);
+            let commits = commit_times(is_clustered, period_ms, None);
             assert!(commits.len() >= 9, "{period_ms} ms: {commits:?}");
             let mut gaps = commits.windows(2).map(|pair| pair[1] - pair[0]);
             assert!(gaps.all(|gap| gap.as_secs() >= 10), "{commits:?}");
+        }
+    }
+}
+
+#[test]
+fn the_intents_of_a_mirror_and_the_events_do_not_cause_each_other() {
+    for delay_ms in [600, 1500, 4000, 6000] {
+        for period_ms in [20, 300, 1000] {
+            let commits = commit_times(false, period_ms, Some(Duration::from_millis(delay_ms)));
+            assert!(commits.len() <= 2 * 12, "{delay_ms} ms: {commits:?}");
         }
     }
 }
