@@ -49,8 +49,9 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
             "{reader} {amount}; the centre deleted the last ones on arrival, because their \
              timestamps were older than its retention; last in {partition} ({cause})"
         );
-        let advice = "correct this machine's clock or raise retention.ms at the centre, then send \
-                      the offsets in `sluice losses` again with `sluice mirror replay`";
+        let advice = "correct the clock of this machine or of the sender, or raise retention.ms at \
+                      the centre, then send the offsets in `sluice losses` again with `sluice \
+                      mirror replay`";
         return Some(Finding::warning("losses", detail).advise(advice));
     }
     let loss = match last.reader_kind {

@@ -6,6 +6,10 @@ pub const RULES_MAX: usize = 256;
 /// Headers that one rule adds.
 pub const RULE_HEADERS_MAX: usize = 16;
 
+/// The earliest time of a device: 2020-01-01. An earlier one is the default of its clock, or an
+/// uptime of 12 to 18 days in milliseconds. Such a message gets the time of its arrival.
+pub const DEVICE_TIME_MIN_MS: i64 = 1_577_836_800_000;
+
 /// How far a device's time may be ahead of a confirmed clock; Kafka 4 allows as much by default. A
 /// message with a later time gets that of its arrival.
 pub const DEVICE_AHEAD_MAX_MS: i64 = 3_600_000;

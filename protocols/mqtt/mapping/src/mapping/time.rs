@@ -3,9 +3,9 @@
 //! Source: docs/features/readings/time.md.
 
 use jiff::fmt::temporal::DateTimeParser;
-use kafka_lite::wall_clock::{CLOCK_SET_MS, elapsed_ms};
+use kafka_lite::wall_clock::elapsed_ms;
 
-use crate::limits::{APPEND_DELAY_MAX_MS, DEVICE_AHEAD_MAX_MS};
+use crate::limits::{APPEND_DELAY_MAX_MS, DEVICE_AHEAD_MAX_MS, DEVICE_TIME_MIN_MS};
 
 /// The digits of milliseconds since 1970, from 2001 to 2286.
 const MILLISECOND_DIGITS: usize = 13;
@@ -40,7 +40,7 @@ impl DeviceTime {
     pub(super) fn read(text: Option<&str>) -> Self {
         let time_ms = text.and_then(|text| number_ms(text).or_else(|| date_ms(text)));
         match time_ms {
-            Some(time_ms @ CLOCK_SET_MS..) => Self::Found(time_ms),
+            Some(time_ms @ DEVICE_TIME_MIN_MS..) => Self::Found(time_ms),
             Some(_) | None => Self::Missed,
         }
     }
@@ -99,8 +99,22 @@ fn split_digits(bytes: &[u8]) -> (&[u8], &[u8]) {
 }
 
 fn date_ms(text: &str) -> Option<i64> {
-    let time = DateTimeParser::new().parse_timestamp(text).ok()?;
+    let parse = |text: &str| DateTimeParser::new().parse_timestamp(text).ok();
+    let time = parse(text).or_else(|| parse(&with_zone_attached(text)?))?;
     Some(time.as_millisecond())
+}
+
+/// Go, Ruby and databases put a space before the offset or `UTC`, and Go adds the zone's name.
+fn with_zone_attached(text: &str) -> Option<String> {
+    let mut words = text.split(' ');
+    let date = words.next()?;
+    let time = words.next()?;
+    let zone = match words.next()? {
+        "UTC" => "Z",
+        offset if offset.starts_with(['+', '-']) => offset,
+        _ => return None,
+    };
+    Some(format!("{date}T{time}{zone}"))
 }
 
 #[cfg(test)]
@@ -149,6 +163,9 @@ mod tests {
             (r#""2023-11-14T23:13:20\u002B01:00""#, 0),
             (r#""2023-11-14T17:13:20,5-0500""#, 500),
             (r#""2023-11-14 23:13:20+01""#, 0),
+            (r#""2023-11-14 23:13:20 +0100""#, 0),
+            (r#""2023-11-14 22:13:20 UTC""#, 0),
+            (r#""2023-11-14 23:13:20.5 +0100 CET""#, 500),
             (r#""20231114T221320Z""#, 0),
             (r#""2023-11-14T22:14Z""#, 40_000),
         ] {
@@ -167,6 +184,9 @@ mod tests {
             "86400",
             "999999999",
             "86400000000",
+            // Uptimes of 15 days, in milliseconds and microseconds.
+            "1296000000",
+            "1296000000000",
             "-1700000000",
             "17000000000000000000000",
             "1e999",
@@ -181,6 +201,8 @@ mod tests {
             r#""20231114221320""#,
             r#""2023-11-14""#,
             r#""2023-11-14T22:13:20""#,
+            r#""2023-11-14 22:13:20 CET""#,
+            r#""2023-11-14 10:13:20 PM""#,
             r#""2023-02-30T22:13:20Z""#,
             r#""1970-01-01T00:05:00Z""#,
             r#""2000-01-01T00:00:00Z""#,
