@@ -103,7 +103,7 @@ fn records(number: u64) -> String {
 fn backlog(gateway: &Gateway) -> Reading {
     let waiting = gateway.lag_records?;
     let remark = match gateway.lag_seconds {
-        _ if waiting == 0 => "no record is waiting".to_owned(),
+        _ if waiting == 0 => "no record waits for this centre".to_owned(),
         Some(seconds) => format!("the oldest is {} old", duration(seconds as f64)),
         None => "not yet at the centre".to_owned(),
     };

@@ -63,9 +63,10 @@ pub(crate) fn bytes(number: f64) -> String {
 pub(crate) fn duration(seconds: f64) -> String {
     match seconds {
         ..120.0 => format!("{seconds:.0} s"),
-        ..7200.0 => format!("{:.0} min", seconds / 60.0),
-        ..172_800.0 => format!("{:.0} h", seconds / 3600.0),
-        ..63_072_000.0 => format!("{:.0} days", seconds / 86_400.0),
+        // Rounded down, as in the findings on the same page.
+        ..7200.0 => format!("{:.0} min", seconds.div_euclid(60.0)),
+        ..172_800.0 => format!("{:.0} h", seconds.div_euclid(3600.0)),
+        ..63_072_000.0 => format!("{:.0} days", seconds.div_euclid(86_400.0)),
         ..315_360_000.0 => format!("{:.0} years", seconds / 31_536_000.0),
         _ => "over 10 years".to_owned(),
     }

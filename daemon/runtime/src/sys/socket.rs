@@ -133,8 +133,15 @@ pub fn send_memory_bytes(descriptor: RawFd) -> Option<u32> {
     let mut length = libc::socklen_t::try_from(size_of_val(&figures)).ok()?;
     let value = figures.as_mut_ptr().cast();
     // SAFETY: the kernel writes at most `length` bytes, and `figures` has so many.
-    let code =
-        unsafe { libc::getsockopt(descriptor, libc::SOL_SOCKET, SO_MEMINFO, value, &raw mut length) };
+    let code = unsafe {
+        libc::getsockopt(
+            descriptor,
+            libc::SOL_SOCKET,
+            SO_MEMINFO,
+            value,
+            &raw mut length,
+        )
+    };
     let [.., queued_bytes] = figures;
     (code == 0).then_some(queued_bytes)
 }

@@ -153,7 +153,7 @@ fn flows_screen(heading: &str, rows: &[Row], checks: &[Finding]) -> String {
 /// Breaks `text` at spaces into lines that are indented to the end of `label`.
 fn wrap(label: &str, text: &str) -> Vec<String> {
     let indent = label.chars().count();
-    let lines = fit::wrap(text, COLUMNS.saturating_sub(indent)).into_iter();
+    let lines = fit::wrap(text, COLUMNS.saturating_sub(indent).max(COLUMNS >> 2)).into_iter();
     let prefixes = std::iter::once(label).chain(std::iter::repeat(""));
     prefixes
         .zip(lines)
