@@ -30,5 +30,5 @@ def test_as_many_partitions_fit_as_the_reference_says(machine, has_mirror, claim
     if has_mirror:
         [example] = blocks("docs/features/packages/without-a-site.md", "toml")
         gateway.path("/etc/sluice/conf.d/example.toml").write_text(example.text)
-    gateway.run(f"systemctl start sluice; sluice topic create all -p {count}")
+    gateway.run(f"systemctl start sluice; sluice topic create mqtt -p {count}")
     assert "memory" in gateway.attempt("sluice topic create more -p 500 2>&1").stdout
