@@ -219,3 +219,17 @@ def test_a_client_that_acknowledges_nothing_gets_the_whole_window(tmp_path):
         got = [int(collector.message(acknowledge=False).payload) for _ in range(2048)]
         assert got == list(range(1, 2049))
         assert collector.is_quiet(2)
+
+
+def test_subscribers_that_change_to_the_log_during_a_commit_miss_nothing(tmp_path):
+    count = 6000
+    with Broker(tmp_path, {"memory": "130M", "shards": 1, "storage.flash": "on"}) as broker:
+        publisher = live.publisher(broker, "first")
+        options = {"keep_alive": 0, "receive_maximum": 10}
+        clients = [live.subscriber(broker, "news", 1, f"c{n}", **options) for n in range(6)]
+        for index in range(count):
+            publisher.publish("news", chunk("news", index, 200), 1, index + 1)
+            time.sleep(0.001)
+        for client in clients:
+            for index in range(count):
+                assert client.message().payload == chunk("news", index, 200)
