@@ -8,7 +8,7 @@
 //!                   2. on a listener without authentication no read waits for a shard.
 //!                   3. with authentication, a change is authorized by the rules that a majority
 //!                      has confirmed, and fails if they change before its body has arrived.
-//!                   4. without a login, `admin.remote.changes` decides for all but the Unix socket.
+//!                   4. without a login, `admin.remote.changes` decides, except on the socket.
 
 use std::net::SocketAddr;
 use std::rc::Rc;

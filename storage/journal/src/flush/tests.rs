@@ -42,7 +42,7 @@ fn check(clients: &[Client], holds: impl Fn(&Figures, Setup) -> bool) {
     }
 }
 
-/// For the rules that are statistical: at least half of the runs are `usual`, and all are `possible`.
+/// For statistical rules: at least half of the runs are `usual`, and all are `possible`.
 fn check_spread(
     clients: &[Client],
     measure: impl Fn(&Figures, Setup) -> u32,
