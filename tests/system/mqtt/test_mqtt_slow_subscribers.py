@@ -160,8 +160,10 @@ def test_subscribers_that_stop_reading_stay_within_the_memory(
         assert peak_bytes + cgroup.socket_peak_bytes() <= MEMORY_BYTES
 
 
-def test_persistent_subscribers_with_full_windows_take_little(tmp_path, many_files):
-    with Broker(tmp_path, {"memory": "130M", "shards": 1}) as broker:
+def test_persistent_subscribers_with_full_windows_stay_within_the_memory(tmp_path, many_files, cgroup):
+    broker = Broker(tmp_path, {"memory": "130M", "shards": 1})
+    broker.prefix = cgroup.prefix()
+    with broker:
         live.publisher(broker, "first")
         options = {"clean": False, "session_expiry": 600, "keep_alive": 0}
         clients = [live.subscriber(broker, "news", 1, f"c{n}", **options) for n in range(DEVICES)]
@@ -172,7 +174,8 @@ def test_persistent_subscribers_with_full_windows_take_little(tmp_path, many_fil
         peak_bytes = resident_bytes(broker, "VmHWM")
         print(f"{DEVICES} subscribers: {resident_bytes(broker, 'RssAnon')} bytes anonymous")
         print(f"at most {peak_bytes} resident")
-        assert peak_bytes <= 100_000_000
+        assert cgroup.oom_kills() == 0
+        assert peak_bytes + cgroup.socket_peak_bytes() <= MEMORY_BYTES
 
 
 @pytest.mark.default
