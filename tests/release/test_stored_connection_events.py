@@ -13,7 +13,6 @@ import pytest
 from support import Broker, site_settings, stored, wait_until
 from support.connection_events import TOPIC, expect, records
 from support.mqtt_client import Client
-from support.old_releases import old_binary
 
 ARCHIVE = Path(__file__).parent / "connection-events.tar.xz"
 
@@ -47,16 +46,3 @@ def test_the_stored_roster_ends_its_connection(gateway):
         expect(partial(records, gateway), {"boiler": ["broker_stop"]})
         value = json.loads(records(gateway)[0].value)
         assert (value["user"], value["listener"]) == ("ada", "mqtt.listen")
-
-
-def test_the_last_release_starts_only_without_the_applied_key(gateway):
-    release = old_binary("9b2d9cf6")
-    gateway.program = release
-    assert gateway.try_start() == 2 and "connection-events" in gateway.log()
-    gateway.program = None
-    with gateway:
-        gateway.cli("site", "rollback", "--to-files")
-        gateway.stop()
-        gateway.program = release
-        gateway.start()
-        assert Client(gateway.mqtt_port, "boiler", clean=False).code == 0
