@@ -60,8 +60,8 @@ def variants(files):
     tuning |= {"keep.after.mirrored.ms": 60_000, "status.interval": 60, "status.topic": "fleet"}
     forward = {"retain": False, "message.max.bytes": "1M", "in.flight.max": 7, "keep.ms": 60_000}
     forward |= {"rate.messages.per.second": 9000, "rate.bytes.per.second": "9M"}
-    forward |= {"properties": False, "time.property": "time"}
-    tuning |= {"unredacted": [ALARMS], "headers": "text"}
+    forward |= {"properties": False, "time.property": "time", "start": "latest"}
+    tuning |= {"unredacted": [ALARMS], "headers": "text", "start": "latest"}
     session = {"client.id": "other", "keep.alive.seconds": 20, "protocol.version": "3.1.1"}
     session |= {"unredacted": [ALARMS]}
     remote = {"address": f"mqtts://{closed}", "ssl.alpn": "mqtt", "filters": ["in/#"]}
