@@ -47,8 +47,6 @@ pub(crate) struct Owed {
     withheld: RefCell<Option<Rc<desired::Withheld>>>,
     /// The retained messages of `$SYS` are due, which [`crate::client::sys`] sends.
     pub(crate) has_statistics: Cell<bool>,
-    /// The session had not got all of them when its last connection ended.
-    pub(crate) is_resumed: bool,
     has_ended: Cell<bool>,
     /// The window, or one of the flags above, has changed.
     pub(crate) room: Notify,
@@ -85,7 +83,6 @@ impl Owed {
     pub(crate) fn new(saved: &[(String, String)]) -> Self {
         Self {
             backlog: RefCell::new(Backlog::resume(saved)),
-            is_resumed: !saved.is_empty(),
             ..Self::default()
         }
     }

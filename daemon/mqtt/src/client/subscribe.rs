@@ -478,8 +478,15 @@ pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
         let start_ms = Box::pin(deliver::backlog_start_ms(shard, &deliveries)).await;
         deliveries.owed.select(cut, Values::Before(start_ms));
         let confirmed = sessions::confirm(shard);
-        if !Box::pin(look_up(shard, connection, confirmed, state, wanted)).await {
+        if !Box::pin(look_up(shard, connection, confirmed, state, wanted.clone())).await {
             return;
+        }
+        // A waiting message with QoS 0 is not sent, and may have changed any value after the cut.
+        if start_ms < i64::MAX {
+            let mut backlog = deliveries.owed.backlog.borrow_mut();
+            for (filter, from) in wanted {
+                backlog.defer(&filter, &from.into());
+            }
         }
         owed::start(shard, connection, &deliveries, cut);
     }

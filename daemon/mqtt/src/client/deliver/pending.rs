@@ -430,9 +430,7 @@ impl Context<'_> {
         let (stored, name, offset) = (&message.stored, self.name(), *offset);
         let qos = found.qos.min(stored.message.qos);
         let needs_window = qos != Qos::AtMostOnce;
-        // The retained values of a resumed session are older than the start of its live messages.
-        let may_replace_value = stored.message.retain && deliveries.owed.is_resumed;
-        let was_missed = !needs_window && !self.is_live(offset) && !may_replace_value;
+        let was_missed = !needs_window && !self.is_live(offset);
         let is_resend = deliveries.outbound.borrow().is_resend((name, offset));
         if was_missed
             || (deliveries.gaps.contains(name, offset) && !is_resend)
