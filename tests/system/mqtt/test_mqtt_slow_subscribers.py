@@ -160,7 +160,9 @@ def test_subscribers_that_stop_reading_stay_within_the_memory(
         assert peak_bytes + cgroup.socket_peak_bytes() <= MEMORY_BYTES
 
 
-def test_persistent_subscribers_with_full_windows_stay_within_the_memory(tmp_path, many_files, cgroup):
+def test_persistent_subscribers_with_full_windows_stay_within_the_memory(
+    tmp_path, many_files, cgroup
+):
     broker = Broker(tmp_path, {"memory": "130M", "shards": 1})
     broker.prefix = cgroup.prefix()
     with broker:
