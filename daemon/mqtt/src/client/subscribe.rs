@@ -471,22 +471,15 @@ pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
     successors::take(shard, connection.client_id(), deliveries.live()).await;
     let saved = session.retained.iter();
     let wanted = Vec::from_iter(saved.map(|(filter, from)| (Arc::from(&**filter), &**from)));
-    let state = resume_retained(shard, &deliveries, &wanted);
-    deliver::resume_sources(shard, connection, &deliveries, session).await;
+    let (cut, state) = resume_retained(shard, &deliveries, &wanted).unzip();
+    deliver::resume_sources(shard, connection, &deliveries, session, cut).await;
     sys::start(shard, connection, &deliveries, &[]);
     if let Some(cut) = state.as_ref().map(|state| state.cut) {
         let start_ms = Box::pin(deliver::backlog_start_ms(shard, &deliveries)).await;
         deliveries.owed.select(cut, Values::Before(start_ms));
         let confirmed = sessions::confirm(shard);
-        if !Box::pin(look_up(shard, connection, confirmed, state, wanted.clone())).await {
+        if !Box::pin(look_up(shard, connection, confirmed, state, wanted)).await {
             return;
-        }
-        // A waiting message with QoS 0 is not sent, and may have changed any value after the cut.
-        if start_ms < i64::MAX {
-            let mut backlog = deliveries.owed.backlog.borrow_mut();
-            for (filter, from) in wanted {
-                backlog.defer(&filter, &from.into());
-            }
         }
         owed::start(shard, connection, &deliveries, cut);
     }
@@ -509,13 +502,13 @@ fn resume_retained(
     shard: &Rc<Shard>,
     deliveries: &Rc<Deliveries>,
     wanted: &[(Arc<str>, &str)],
-) -> Option<StateAtCut> {
+) -> Option<(Cut, StateAtCut)> {
     if wanted.is_empty() {
         return None;
     }
     let filters = Vec::from_iter(wanted.iter().map(|(filter, _)| Arc::clone(filter)));
-    let (_cut, state) = make_cut(shard, deliveries, Vec::new(), &filters);
-    state
+    let (cut, state) = make_cut(shard, deliveries, Vec::new(), &filters);
+    Some(cut).zip(state)
 }
 
 /// Sends the retained values that an earlier stage has left out, as after another SUBSCRIBE.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
+use kafka_lite::order::CollectByInsert;
 use mqtt::history::History;
 use mqtt::reason::ReasonCode;
 use mqtt::routing::Progress;
@@ -175,11 +176,15 @@ fn places(
 
 /// Reads the partitions that may hold messages of a session: from its cursors where it has some,
 /// from their first such message those that it gained while it was away, else from the end.
+///
+/// With the `cut` of its retained values, the messages after that count as live. Otherwise a value
+/// that changes with QoS 0 just after the cut would be skipped.
 pub(crate) async fn resume_sources(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
     session: &Session,
+    cut: Option<Cut>,
 ) {
     if deliveries.has_ended() {
         return;
@@ -196,6 +201,7 @@ pub(crate) async fn resume_sources(
     };
     let mut progress = offline::take(shard, connection.client_id(), session).await;
     let last_cut = |name| rules::history(shard).last_cut(name);
+    let mut ranges = Vec::with_capacity(openings.len());
     for opening in openings {
         let (place, name) = (opening.place, name_of(opening.place));
         if deliveries.sources.borrow().contains_key(&name) {
@@ -216,7 +222,13 @@ pub(crate) async fn resume_sources(
             (None, Err(Unreadable)) if shard.is_clustered() => return connection.give_up(shard),
             (None, Err(Unreadable)) => continue,
         };
-        let progress = progress.remove(&name);
+        ranges.push((place, range));
+    }
+    if let Some(cut) = cut {
+        Box::pin(start_live_at(cut, &mut ranges)).await;
+    }
+    for (place, range) in ranges {
+        let progress = progress.remove(&name_of(place));
         add_source(shard, connection, deliveries, place, range, progress);
     }
     Box::pin(add_resend_sources(shard, connection, deliveries)).await;
@@ -226,6 +238,20 @@ pub(crate) async fn resume_sources(
         deliveries.made_behind.set(u64::MAX);
         deliveries.gate.wake();
         joining::resume(shard, Rc::<Deliveries>::clone(deliveries));
+    }
+}
+
+/// Lowers the first offset to read, and that of the live messages, to the place of a cut.
+async fn start_live_at(cut: Cut, ranges: &mut [(Location, (i64, Option<i64>))]) {
+    let ends = ranges
+        .iter()
+        .filter_map(|(place, (_, end))| Some((name_of(*place), (*end)?)));
+    let starts = cut.find_offsets(ends.collect_by_insert()).await;
+    for (place, (next, live_from)) in ranges {
+        if let Some(&start) = starts.get(&name_of(*place)) {
+            *next = start.min(*next);
+            *live_from = Some(start);
+        }
     }
 }
 

@@ -87,22 +87,35 @@ impl Cut {
         next: &[CutId],
         is_due: impl Fn(Option<&str>) -> bool,
     ) -> Offsets {
+        let boundary = self.decide(&ends, next).await;
+        self.receiver
+            .live()
+            .queue
+            .borrow_mut()
+            .handle_earlier_batches(&boundary.earlier, is_due);
+        boundary.starts(ends)
+    }
+
+    /// As [`Cut::find_starts`], for filters that also get the earlier records.
+    pub(crate) async fn find_offsets(mut self, ends: Offsets) -> Offsets {
+        self.decide(&ends, &[]).await.starts(ends)
+    }
+
+    /// Ends the cut, and waits until no later batch can be stored below `ends`.
+    async fn decide(&mut self, ends: &Offsets, next: &[CutId]) -> Boundary {
         let mut boundary = self.close(next.into()).await;
         let shard = &self.shard;
         let live = self.receiver.live();
         receive(shard);
-        let queued = live.queue.borrow().first_batches_after(self.id, &ends);
+        let queued = live.queue.borrow().first_batches_after(self.id, ends);
         boundary.later.extend(queued);
-        if !boundary.is_decided(&ends) {
+        if !boundary.is_decided(ends) {
             // A stalled disk has stored none of these batches.
-            let decided = live.wait_while(shard, || !boundary.is_decided(&ends));
+            let decided = live.wait_while(shard, || !boundary.is_decided(ends));
             stall::unless_stalled(shard, decided).await;
         }
         receive(shard);
-        live.queue
-            .borrow_mut()
-            .handle_earlier_batches(&boundary.earlier, is_due);
-        boundary.starts(ends)
+        boundary
     }
 
     /// Ends the cut on all shards at the call, which pass on what they have accepted before it.
