@@ -95,6 +95,44 @@ def test_the_successor_does_not_wait_for_a_stalled_disk(stalling_broker, is_dete
     assert watcher.message().topic == "script/marker"
 
 
+def connect_in_time(broker, **options):
+    """A successor that waited for the disk would time out, since the test holds the disk."""
+    start = time.monotonic()
+    successor = Client(broker.mqtt_port, "meter", **options)
+    assert time.monotonic() - start < 2 or not os.environ.get("TEST_TIMING")
+    return successor
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize("qos", [1, pytest.param(2, marks=pytest.mark.default)])
+def test_a_session_is_accepted_while_its_publish_waits_for_the_disk(stalling_broker, qos):
+    broker = stalling_broker
+    live.publisher(broker, "plant/meter/a")
+    first = Client(broker.mqtt_port, "meter", clean=False)
+    with live.stalled(broker):
+        first.publish("plant/meter/a", "reading", qos, 7)
+        successor = connect_in_time(broker, clean=False)
+        assert (successor.code, successor.session_present) == (0, True)
+        successor.publish("plant/meter/a", "reading", qos, 7, dup=True)
+        successor.publish("plant/meter/a", "next")
+        successor.is_quiet()
+    successor.expect(PUBREC if qos == 2 else PUBACK, 7)
+    expected = ["reading"] * (3 - qos) + ["next"]
+    wait_until(lambda: texts(read(broker, "plant.meter"))[1:] == expected, "the messages")
+
+
+@pytest.mark.timed
+def test_a_new_session_is_refused_until_old_identifiers_can_be_deleted(stalling_broker):
+    """After a crash, its messages with these identifiers would be dropped as duplicates."""
+    broker = stalling_broker
+    live.publisher(broker, "plant/meter/a")
+    first = Client(broker.mqtt_port, "meter", clean=False)
+    with live.stalled(broker):
+        first.publish("plant/meter/a", "reading", 2, 7)
+        assert connect_in_time(broker).code == 3
+    assert Client(broker.mqtt_port, "meter").code == 0
+
+
 def unsubscribe(worker, topic_filter):
     assert worker.unsubscribe(2, topic_filter) == [0]
 

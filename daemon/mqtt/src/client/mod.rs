@@ -12,6 +12,7 @@ pub(crate) mod reader;
 pub(crate) mod registry;
 pub(crate) mod sender;
 pub(crate) mod subscribe;
+pub(crate) mod successor;
 pub(crate) mod sys;
 pub(crate) mod timers;
 pub(crate) mod users;

@@ -25,9 +25,10 @@ use tracing::debug;
 use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_TAKEOVER_PAUSE};
 use crate::base::{BaseState, refusals, role, stall};
 use crate::client::connection::MqttConnection;
+use crate::client::successor::Successor;
 use crate::client::{ClientState, member, registry, users, wills};
 use crate::routing::router::offline;
-use crate::state::owner::owner_of;
+use crate::state::owner::{Holder, owner_of};
 use crate::state::{StoredState, sessions};
 
 /// A session that was opened.
@@ -130,7 +131,7 @@ async fn check_login(
 
 async fn open(
     shard: &Rc<Shard>,
-    connection: &MqttConnection,
+    connection: &Rc<MqttConnection>,
     connect: &mut Connect,
 ) -> Result<Opened, ReasonCode> {
     check_login(shard, connection, connect).await?;
@@ -158,19 +159,14 @@ async fn open(
     connection
         .wait_for_quota(shard, &client_id, connect)
         .await?;
-    acquire(shard, connection, &client_id).await?;
-    let resumed = match users::check_limits(shard, connection, &client_id, connect).await {
-        Ok(_opening) => resume(shard, connection, &client_id, connect).await,
-        Err(reason) => Err(reason),
+    let earlier = registry::claimants(shard, &client_id).await;
+    let resumed = if earlier.is_empty() {
+        acquire(shard, connection, &client_id).await?;
+        let resumed = open_session(shard, connection, &client_id, connect).await;
+        resumed.inspect_err(|_| release(shard, connection, Arc::clone(&client_id)))?
+    } else {
+        Box::pin(take_over(shard, connection, &earlier, connect)).await?
     };
-    let resumed = match resumed {
-        Ok(resumed) => resumed,
-        Err(reason) => {
-            release(shard, connection, client_id);
-            return Err(reason);
-        }
-    };
-    wills::connect(shard, connection, &client_id, connect, resumed.is_present).await;
     Ok(Opened {
         opened: OpenedSession {
             is_present: resumed.is_present,
@@ -183,14 +179,16 @@ async fn open(
     })
 }
 
-/// Waits until the client identifier belongs to the connection; one whose client gives up before
-/// that waits no longer.
-async fn acquire(
+/// Opens a session whose identifier the `earlier` connections hold or wait for.
+async fn take_over(
     shard: &Rc<Shard>,
-    connection: &MqttConnection,
-    client_id: &Arc<str>,
-) -> Result<(), ReasonCode> {
-    if registry::is_in_use(shard, client_id).await {
+    connection: &Rc<MqttConnection>,
+    earlier: &[Holder],
+    connect: &mut Connect,
+) -> Result<Resumed, ReasonCode> {
+    let client_id = &Arc::clone(&connect.client_id);
+    let successor = Successor::new(shard, connection, connect);
+    if registry::is_any_alive(shard, earlier).await {
         if shard.is_clustered() {
             task::sleep(MQTT_TAKEOVER_PAUSE).await;
         }
@@ -200,6 +198,37 @@ async fn acquire(
         }
         registry::count_takeover(shard, Arc::clone(client_id), connection.peer().ip());
     }
+    let acquired = successor.acquire(acquire(shard, connection, client_id));
+    acquired.await.inspect_err(|_| successor.handle_failed())?;
+    let opened = successor.open(open_session(shard, connection, client_id, connect));
+    let resumed = opened.await;
+    if resumed.is_err() || connection.is_closed() {
+        successor.handle_failed();
+    }
+    resumed.inspect_err(|_| release(shard, connection, Arc::clone(client_id)))
+}
+
+/// Opens the session and registers the will, once the connection holds the identifier.
+async fn open_session(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    client_id: &Arc<str>,
+    connect: &mut Connect,
+) -> Result<Resumed, ReasonCode> {
+    let opening = users::check_limits(shard, connection, client_id, connect).await?;
+    let resumed = resume(shard, connection, client_id, connect).await?;
+    drop(opening);
+    wills::connect(shard, connection, client_id, connect, resumed.is_present).await;
+    Ok(resumed)
+}
+
+/// Waits until the client identifier belongs to the connection; one whose client gives up before
+/// that waits no longer.
+async fn acquire(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    client_id: &Arc<str>,
+) -> Result<(), ReasonCode> {
     if connection.is_closed() {
         return Err(ReasonCode::Unspecified);
     }

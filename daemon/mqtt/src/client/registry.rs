@@ -53,14 +53,19 @@ pub(crate) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
     checked.await
 }
 
-/// Whether a connection that is alive holds the identifier, or waits for it.
-pub(crate) async fn is_in_use(shard: &Rc<Shard>, client_id: &Arc<str>) -> bool {
+/// The connections that hold the identifier, or wait for it.
+pub(crate) async fn claimants(shard: &Rc<Shard>, client_id: &Arc<str>) -> Vec<Holder> {
     let name = Arc::clone(client_id);
     let claimants = shard.call(owner_of(shard, client_id), move |there| {
         let registry = &ClientState::of(there).registry;
         registry.borrow().claimants(&name)
     });
-    for holder in claimants.await {
+    claimants.await
+}
+
+/// Whether one of these connections is alive.
+pub(crate) async fn is_any_alive(shard: &Rc<Shard>, holders: &[Holder]) -> bool {
+    for &holder in holders {
         let is_alive = shard.call(holder.shard, move |there| {
             let connection = ClientState::of(there).connection(holder.connection);
             connection.is_some_and(|connection| connection.is_alive())

@@ -129,6 +129,8 @@ pub struct Connection {
     version: Version,
     /// Another broker that bridges to this one with a version before MQTT 5.
     is_bridge: bool,
+    /// Its CONNACK has accepted it, perhaps before the session was open.
+    is_accepted: bool,
     inbound: Inbound,
     aliases: Vec<Option<Arc<str>>>,
     keep_alive_ms: u64,
@@ -160,6 +162,7 @@ impl Connection {
             state: State::New,
             version: Version::V311,
             is_bridge: false,
+            is_accepted: false,
             inbound: Inbound::default(),
             aliases: Vec::new(),
             keep_alive_ms: 0,

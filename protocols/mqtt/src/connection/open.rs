@@ -83,7 +83,16 @@ impl Connection {
         self.state = State::Open;
         self.last_heard_ms = now_ms;
         self.inbound = Inbound::with_received(opened.received_ids);
-        self.put_connack(connect, opened.is_present, opened.assigned_client_id);
+        if !std::mem::replace(&mut self.is_accepted, true) {
+            self.put_connack(connect, opened.is_present, opened.assigned_client_id);
+        }
+    }
+
+    /// CONNACK leaves now, and the client's packets wait for [`Connection::handle_opened`].
+    pub fn accept_early(&mut self, connect: &Connect, is_present: bool) {
+        if self.state == State::Opening && !std::mem::replace(&mut self.is_accepted, true) {
+            self.put_connack(connect, is_present, None);
+        }
     }
 
     fn put_connack(&mut self, connect: &Connect, is_present: bool, assigned: Option<Arc<str>>) {
@@ -117,7 +126,8 @@ impl Connection {
 
     pub(super) fn refuse(&mut self, version: Version, reason: ReasonCode) {
         let properties = ConnackProperties::default();
-        if version == Version::V5 || reason.connect_return_code().is_some() {
+        let has_code = version == Version::V5 || reason.connect_return_code().is_some();
+        if has_code && !self.is_accepted {
             encode::connack(&mut self.out, version, false, reason, &properties);
             self.fits_client(0, 0);
         }

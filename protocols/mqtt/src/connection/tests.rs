@@ -423,6 +423,25 @@ fn a_client_without_a_name_needs_a_clean_start() {
 }
 
 #[test]
+fn a_client_that_is_accepted_early_gets_no_second_connack() {
+    for is_refused_later in [false, true] {
+        let mut connection = new();
+        connection.handle_frame(0, &connect3());
+        let connect = take_open(&mut connection);
+        connection.accept_early(&connect, true);
+        assert_eq!(connection.poll_send(), [0x20, 2, 1, 0]);
+        assert!(!connection.can_take(0x30));
+        if is_refused_later {
+            connection.handle_refused(ReasonCode::ServerUnavailable);
+        } else {
+            connection.handle_opened(0, &connect, OpenedSession::default());
+        }
+        assert!(connection.poll_send().is_empty());
+        assert_eq!(connection.is_open(), !is_refused_later);
+    }
+}
+
+#[test]
 fn a_quality_that_is_not_served_is_refused() {
     let options = ConnectionOptions {
         qos_max: Qos::AtLeastOnce,

@@ -35,6 +35,12 @@ impl Intents {
         self.is_changed
     }
 
+    /// Whether no packet identifier is in use.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     /// An identifier is in use. Its message counts as stored, unless the intent is `unsettled`.
     pub(crate) fn set(&mut self, packet_id: u16, unsettled: Option<Intent>) {
         self.remove(packet_id);
@@ -62,6 +68,14 @@ impl Change {
 }
 
 impl SessionStore {
+    /// Whether the log may have an intent of this client.
+    #[must_use]
+    pub fn has_intents(&self, client_id: &str) -> bool {
+        self.clients
+            .get(client_id)
+            .is_some_and(|client| !client.intents.is_empty() || !client.undeleted.is_empty())
+    }
+
     /// The commit of these [`Change::deleted_intents`] failed. Their client's next CONNECT repeats
     /// it. Otherwise a load would attach them to a later session, and drop its messages with these
     /// identifiers as duplicates.
