@@ -65,7 +65,14 @@ def assert_transactions_work(cluster):
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     ("release", "version"),
-    [("e69becd", 2), ("42fb9c4d", 3), ("809d1856", 3), ("a9a7af3b", 3), (LAST_RELEASE, 3)],
+    [
+        ("e69becd", 2),
+        ("42fb9c4d", 3),
+        ("809d1856", 3),
+        ("a9a7af3b", 3),
+        ("beb1c876", 3),
+        (LAST_RELEASE, 3),
+    ],
 )
 def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
     make_cluster, tmp_path, release, version
