@@ -1,7 +1,17 @@
 """The gate on the cost of an operator's requests. SLUICE names the binary, which may be older.
 
-Each site is built at its usual size and at ten times it. The gate fails if the CPU time of a
-request grows much faster than the site. The longest wait of a pinging MQTT client is only reported.
+Each site has one shard, and is large in one respect, such as mirrored partitions or MQTT rules. It
+is built at its usual size and at ten times it. `./tests/bench gates` does not include this gate.
+
+CPU is that of the broker and the command until the broker is idle again, the lower of two rounds.
+Growth divides it by the CPU time at the usual size, or by 2 ms if that is more. Linear work gives
+about 10 and quadratic work 100, and the gate fails above 18.
+
+Two figures of a further round at the large size are only reported. Wait is the longest time from an
+MQTT client's PINGREQ to its PINGRESP, with a ping every millisecond. Its target is 20 ms, on an
+idle machine. A ping is not stored, so it omits the pause of publishers at a change of the rules.
+Stall is the most CPU time that the shard used during one such wait, to within a tick of the
+scheduler. It shows whether a long wait was due to the shard or to other processes.
 """
 
 import argparse

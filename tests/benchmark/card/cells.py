@@ -150,7 +150,10 @@ def bare_rate(file: int, seconds: float) -> float:
 
 
 def throttle(plan: Plan) -> Measurements:
-    """A fast disk under a blkio throttle: `auto` and a fixed 5 ms take turns, in three rounds."""
+    """A fast disk under a blkio throttle of 200 writes/s and 10 MB/s.
+
+    `auto` and a fixed 5 ms take turns, in three rounds of 5 s each.
+    """
     rates: dict[str, list[float]] = {"auto": [], "5": []}
     for _ in range(3):
         for interval, measured in rates.items():
@@ -166,7 +169,10 @@ def throttle(plan: Plan) -> Measurements:
 
 
 def baseline(plan: Plan) -> Measurements:
-    """This binary and BASELINE take turns, in five rounds of short windows."""
+    """This binary and BASELINE take turns, in five rounds of short windows.
+
+    The loads are random bytes, JSON, the throttle and compaction.
+    """
     if "BASELINE" not in os.environ:
         return
     rounds: dict[str, list[Figures]] = {"versus": [], "versus baseline": []}
@@ -337,6 +343,7 @@ def fast(plan: Plan) -> Measurements:
 
 
 def shards(plan: Plan) -> Measurements:
+    """The CPU for a 1 KiB record with 1, 16 and 64 shards, without a card."""
     for count in SHARD_COUNTS:
         with broker({"shards": count, "memory": "2G"}, on_card=False, partitions=64) as system:
             system.load(64, 1, size=1024, batch=128)

@@ -37,11 +37,13 @@ pub(super) enum Cell {
     FanIn(usize),
     /// Publishers alone: their number, the messages in flight of each, and the payload bytes.
     Publish(usize, usize, usize),
-    /// So many persistent sessions return after a backlog for others.
+    /// So many persistent sessions return, 64 at a time, after `--backlog` messages for others.
+    /// It is timed from the first CONNECT until each has received a new message.
     Return(usize),
-    /// The same after all nodes were killed.
+    /// The same after all nodes were killed, which Mosquitto's sessions would not survive.
     Restart(usize),
-    /// So many publishers send a message per second each.
+    /// So many publishers send a message per second each. Latency runs from the scheduled send to
+    /// the PUBACK.
     Sensors(usize),
     /// So many connections do nothing.
     Idle(usize),
