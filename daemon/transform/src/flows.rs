@@ -13,6 +13,7 @@ pub(super) fn describe(shard: &Shard, running: &Running) -> Flow {
     let source = &definition.input_topic;
     let mut flow = Flow::new(Kind::Transform, name, source, &route(definition));
     flow.targets.clone_from(&definition.output_topics);
+    flow.is_redaction = definition.on != Place::Topic && definition.removes_members();
     let status = status::of_transform(shard, running);
     flow.waiting = (definition.on == Place::Topic).then_some(status.lag_records);
     flow.delay = match shard.catalog().entry(PAUSED, name) {

@@ -75,6 +75,15 @@ fn a_run_warns_from_its_threshold_until_a_hit_or_until_its_time_is_over() {
 }
 
 #[test]
+fn commands_without_a_key_warn_if_they_recur_between_good_ones() {
+    let mut flow = Counted::new(Cause::CommandKey);
+    assert!(!flow.count(0, false, 3).count(0, true, 1).warns());
+    assert!(flow.count(0, false, 1).count(0, true, 1).warns());
+    flow.now_seconds += 300;
+    assert!(!flow.count(0, true, 1).warns());
+}
+
+#[test]
 fn what_needs_no_action_or_has_another_check_never_warns() {
     for cause in [Cause::OptionalField, Cause::Expired, Cause::Rejected] {
         assert!(!Counted::new(cause).count(0, false, 100_000).warns());
@@ -179,6 +188,7 @@ fn a_source_with_almost_the_name_of_another_warns() {
     use Kind::{BridgeForward, Downlink, Mirror, Publish, Rule, Transform};
     let cases: &[(&[(Kind, &str)], &str)] = &[
         (&[(Rule, "Meters/#"), (Rule, "#")], "meters/7"),
+        (&[(Rule, "plant/alram"), (Rule, "plant/#")], "plant/alarm"),
         (&[(BridgeForward, "alrams/#")], "alarms/fire"),
         (&[(Transform, "readigns>clean")], "readings"),
         (&[(Publish, "to.plant7")], "to.plant-7"),
@@ -189,6 +199,21 @@ fn a_source_with_almost_the_name_of_another_warns() {
     ];
     for (configured, topics) in cases {
         assert!(is_mistyped(configured, topics), "{configured:?}");
+    }
+}
+
+#[test]
+fn a_redaction_warns_if_nothing_has_or_will_make_its_input() {
+    for (rule, topics, warns) in [
+        ("door/#>people", "people", true),
+        ("door/#>people", "people staff", false),
+        ("door/#>people", "", false),
+        ("door/#>staff", "people", false),
+    ] {
+        let mut flows = [flow(Kind::Transform, "staff"), flow(Kind::Rule, rule)];
+        flows[0].is_redaction = true;
+        find_absent_sources(&mut flows, &names(topics), &names(""));
+        assert_eq!(judge(&flows[0]).is_some(), warns, "{rule}, {topics}");
     }
 }
 

@@ -23,7 +23,8 @@ impl Definition {
     }
 
     /// It only removes members, so a second run changes nothing.
-    fn removes_members(&self) -> bool {
+    #[must_use]
+    pub fn removes_members(&self) -> bool {
         matches!(self.builtin, Some(Builtin::Redact | Builtin::Keep))
     }
 

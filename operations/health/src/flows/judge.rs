@@ -87,9 +87,16 @@ fn of_run(flow: &Flow, misses: &Misses) -> Option<Problem> {
         }
     };
     let is_recent = misses.age_seconds.unwrap_or(0) < warning_time.as_secs();
-    (tally.run >= run_min && is_recent).then(|| Problem {
+    // With several producers, the good commands of one would hide the bad ones of another.
+    let recurs = misses.cause == Cause::CommandKey && tally.misses > tally.longest_gap;
+    let cause = match tally.run >= run_min {
+        true => format!("the last {}", describe_misses(misses, tally.run)),
+        false if recurs => describe_misses(misses, tally.misses),
+        false => return None,
+    };
+    is_recent.then(|| Problem {
         check: check_name(flow),
-        cause: format!("the last {}", describe_misses(misses, tally.run)),
+        cause,
         advice,
     })
 }
@@ -134,6 +141,7 @@ fn of_absence(flow: &Flow) -> Option<Problem> {
             format!("a publish rule or a transform waits for {name}")
         }
         Absence::Similar(name) => format!("the closest name is {name}"),
+        Absence::Unrelated(name) if flow.is_redaction => format!("{name} is not redacted by it"),
         Absence::Unrelated(name) => format!("{name} is not forwarded"),
     };
     let source = &flow.source;

@@ -85,6 +85,9 @@ pub struct Flow {
     pub source: String,
     /// The local topics that it is configured to write to.
     pub targets: Vec<String>,
+    /// It removes private members on ingest or on a mirror. With a wrong source, they leave.
+    #[serde(default)]
+    pub is_redaction: bool,
     /// Records that have passed.
     pub passed: u64,
     /// The time since the last of them, from the [`Tracker`].
@@ -172,7 +175,7 @@ pub enum Absence {
     Awaited,
     /// This name is almost the same, and nothing takes its records.
     Similar(String),
-    /// Its mirror forwards nothing at all, although this topic exists.
+    /// Its mirror or redaction reads nothing at all, although this topic exists.
     Unrelated(String),
 }
 
@@ -248,6 +251,7 @@ impl Flow {
             name,
             source: source.to_owned(),
             targets: Vec::new(),
+            is_redaction: false,
             passed: 0,
             passed_age_seconds: None,
             waiting: None,

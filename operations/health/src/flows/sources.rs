@@ -81,12 +81,19 @@ fn of_filter(flow: &Flow, flows: &[Flow], names: &Names, untaken: &mut Untaken) 
     if names.has_match(&flow.source) {
         return None;
     }
-    // The catch-all gets what no rule takes.
-    let is_taken = |name: &str| {
-        let mut others = siblings(flow, flows).filter(|other| other.source != "#");
-        others.any(|other| (names.matches)(&other.source, name))
-    };
     let find_untaken = || {
+        // A broader filter also gets the messages that a mistyped one misses.
+        let is_broader = |other: &&Flow| {
+            let mut narrower = siblings(flow, flows).filter(|third| third.source != other.source);
+            other.source == "#"
+                || narrower.any(|third| (names.matches)(&other.source, &third.source))
+        };
+        let takers = Vec::from_iter(siblings(flow, flows).filter(|other| !is_broader(other)));
+        let is_taken = |name| {
+            takers
+                .iter()
+                .any(|other| (names.matches)(&other.source, name))
+        };
         let candidates = names.candidates().filter(|name| !is_taken(name));
         candidates.map(str::to_owned).collect()
     };
@@ -111,7 +118,7 @@ fn of_topic(flow: &Flow, flows: &[Flow], topics: &Names) -> Option<Absence> {
     }
     let has_source =
         |other: &Flow| topics.has_match(&other.source) || is_written(&other.source, flows, topics);
-    if flow.kind == Kind::Mirror
+    if (flow.kind == Kind::Mirror || flow.is_redaction)
         && !siblings(flow, flows).any(has_source)
         && let Some(name) = topics.candidates().find(may_be_meant)
     {
