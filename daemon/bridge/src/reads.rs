@@ -272,7 +272,10 @@ pub(super) async fn read(
     let topic = catalog.topic_by_id(&key.topic_id.0);
     let topic: &str = &topic.ok_or("it was deleted")?.name;
     let (history, clock) = (rules::history(&shard), shard.expiry_clock());
-    let decoder = rules::decoder(&history, topic, name_of(key)).for_bridge();
+    let is_downlink = (shard.settings().mirrors.iter())
+        .flat_map(|mirror| &mirror.brought)
+        .any(|downlink| downlink.centre_of(topic).is_some());
+    let decoder = rules::decoder(&history, topic, name_of(key)).for_bridge(is_downlink);
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
     let mut unnamed = Vec::new();

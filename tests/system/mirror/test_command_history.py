@@ -17,11 +17,12 @@ from support.device_commands import (
     wait_for_position,
     wait_until_copied,
 )
+from support.forwarding import LimitedBroker, bridge_table
 from support.kafka import Connection, Record, batch
 from support.old_releases import old_binary
 from support.producers import produce
 from support.relay import Relay
-from support.rules import session
+from support.rules import change, session
 from support.site_settings import reload, reloadable
 from support.timeline import DAY, HOUR
 
@@ -122,6 +123,19 @@ def test_an_added_topic_holds_its_history(centre, gateway, is_restored):
         centre.link.mend()
         assert received(gateway, "new") == ["new"]
         assert held_count(gateway) == 1
+
+
+def test_a_bridge_sends_no_command_from_before_the_first_rule(centre, gateway):
+    send_old(centre, TOPIC, "old", 5 * DAY)
+    gateway.settings["mqtt.publish.rules"] = "off"
+    with LimitedBroker() as remote:
+        gateway.tables += bridge_table(remote.port, forward=["cmd/#"])
+        with gateway:
+            wait_until_copied(gateway, 1)
+            change(gateway, SETTINGS)
+            send(centre, "new")
+            wait_until(lambda: remote.arrivals, "a command")
+        assert [arrival.payload for arrival in remote.arrivals] == [b"new"]
 
 
 def test_a_renamed_mirror_keeps_the_moment(centre, gateway):

@@ -7,11 +7,13 @@ import time
 import pytest
 
 from support import Broker, activity, wait_until
+from support.device_commands import TOPIC as COMMANDS
+from support.device_commands import mirror_table as downlink_table
 from support.flows import flow, warnings
 from support.kafka import Connection
 from support.mqtt5_client import Client5
 from support.mqtt_client import PUBACK, PUBREC, Client
-from support.producers import produce_at, publish
+from support.producers import deliver, produce_at, publish
 from support.readers import FAST_RETENTION, count, mirror_table, readers
 from support.rules import change, session
 from support.secure import table
@@ -151,6 +153,21 @@ def test_expiry_quiet_sensors_and_lag_count_from_the_arrival(tmp_path):
         assert row["age_ms"] < 600_000
         wait_until(lambda: readers(broker, "lag_records") == {"mirror": 1}, "the backlog")
         assert wait_until(lambda: readers(broker, "oldest_age_seconds")["mirror"], "an age") < 600
+
+
+@pytest.mark.parametrize("is_from_centre", [False, True])
+def test_a_command_does_not_expire_by_the_arrival_of_its_reading(tmp_path, stack, is_from_centre):
+    """Kafka Streams keeps the headers of the reading."""
+    centre = stack.enter_context(Broker(tmp_path / "centre"))
+    centre.cli("topic", "create", COMMANDS)
+    rule = {"mqtt.publish.rules": f"{COMMANDS} -> cmd/{{key}} topic=rule expiry=1h"}
+    tables = downlink_table(centre.bootstrap) if is_from_centre else ""
+    gateway = stack.enter_context(Broker(tmp_path / "gateway", rule, tables))
+    valve = session(gateway, "valve", "cmd/valve")
+    target = centre if is_from_centre else gateway
+    deliver(target, COMMANDS, [b"close"], key=b"valve", headers={"mqtt.arrival": str(OLD_MS)})
+    deliver(target, COMMANDS, [b"next"], key=b"valve")
+    assert valve.message()[1] == b"close"
 
 
 def assert_kept(broker):

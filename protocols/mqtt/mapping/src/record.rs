@@ -255,6 +255,10 @@ impl StoredMessage {
                 stored.read_header(&mut properties, header.key, value);
             }
         }
+        // Another gateway's clock gave that arrival. A mirror corrects only the timestamp.
+        if stored.provenance != Provenance::Local {
+            stored.timestamp_ms = record.timestamp;
+        }
         stored.message.properties = properties.boxed();
         stored
     }

@@ -30,7 +30,8 @@ pub struct Decoder<'a> {
     /// Under any rules, because a home of an older release stores messages without a cut. Retained
     /// messages are read from an internal topic.
     has_publishers: bool,
-    is_for_bridge: bool,
+    /// From this offset on, a record that was stored without a publish rule has the next rule.
+    unnamed_from: i64,
     published: Option<&'a PublishedTopics>,
 }
 
@@ -69,7 +70,7 @@ impl History {
             topic,
             partition: name.partition,
             spans,
-            is_for_bridge: false,
+            unnamed_from: i64::MAX,
             published,
             incoming: &self.rules.incoming,
             present_rule: self.rules.outgoing.rule(topic),
@@ -83,10 +84,14 @@ impl History {
 impl Decoder<'_> {
     /// A bridge also forwards the records from before their topic got its publish rule, as a new
     /// bridge forwards history. For a subscriber they might be commands that nobody has published.
+    ///
+    /// In the copy of a downlink, those from before its first rule are commands of any age, because
+    /// only a topic with a rule has its history held.
     #[must_use]
-    pub fn for_bridge(self) -> Self {
+    pub fn for_bridge(self, is_downlink: bool) -> Self {
+        let first = self.spans.first().filter(|_| is_downlink);
         Self {
-            is_for_bridge: true,
+            unnamed_from: first.map_or(0, |span| span.end(self.partition)),
             ..self
         }
     }
@@ -138,7 +143,7 @@ impl Decoder<'_> {
         let span = span_at(self.spans, self.partition, record.offset);
         let rule = span.map_or(self.present_rule, |one| one.meaning.publish_rule.as_ref());
         let is_unnamed = span.is_some_and(|one| one.basis == Basis::Unnamed);
-        let rule = rule.filter(|_| self.is_for_bridge || !is_unnamed);
+        let rule = rule.filter(|_| !is_unnamed || record.offset >= self.unnamed_from);
         // A desired value may be older than its rule, and is no message after that rule.
         let retaining_rule = self.present_rule.filter(|rule| rule.retains());
         let rule = retaining_rule.or_else(|| rule.filter(|rule| !rule.retains()));
@@ -155,6 +160,9 @@ impl Decoder<'_> {
                 let mut stored = self.apply_rule(rule, record, named)?;
                 if is_derived {
                     stored.message.qos = rule.qos();
+                } else {
+                    // A command may have inherited the arrival of a reading.
+                    stored.timestamp_ms = record.timestamp;
                 }
                 Some(stored)
             }
