@@ -24,7 +24,7 @@ use storage::{LogKey, Urgency};
 
 use super::load::{self, Places};
 use super::state;
-use crate::base::{refusals, role};
+use crate::base::{BaseState, refusals, role};
 use crate::log::{LogState, fetch, forward, leader_reads, topics};
 
 /// Time between a failure and the next attempt.
@@ -258,7 +258,10 @@ impl Writer {
                 .borrow_mut()
                 .roster
                 .handle_checkpoint_failed(checkpoint);
-            refusals::APPEND.reached(describe(MQTT_SESSIONS_TOPIC, &fault));
+            // At a stop, its log may be closed. The next start reads the events instead.
+            if !BaseState::of(&self.shard).stopping.get() {
+                refusals::APPEND.reached(describe(MQTT_SESSIONS_TOPIC, &fault));
+            }
             task::sleep(RETRY_PAUSE).await;
         }
     }
