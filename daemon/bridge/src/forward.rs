@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::client::Terms;
-use super::history::{self, ECHOES, LETTERS, LetterCounts, ROUTES, partition_key};
+use super::history::{self, DESIRED_RULES, ECHOES, LETTERS, LetterCounts, ROUTES, partition_key};
 use super::reads::{self, Query, Selector};
 use super::sources::{Followed, NO_END, Sources};
 use super::state::{self, Holds, Stored, log_key};
@@ -258,6 +258,8 @@ impl Forward {
             }
         };
         let mut stored = adopted.stored;
+        let desired_rules = history::read(&stored, DESIRED_RULES);
+        self.core().restore_desired_rules(desired_rules);
         if adopted.has_new_topics {
             self.core().request_resend();
             // Also for a broker that retains nothing.
@@ -720,6 +722,9 @@ impl Forward {
             now.is_disputed =
                 control.ask(self.shard, |one| one.is_time_disputed()).await != Ok(false);
         }
+        // Before the saves, so that those include what these rules have deferred.
+        let desired_rules = self.core().unsaved_desired_rules();
+        let desired_rules = desired_rules.filter(|_| self.has_opened_all());
         let saves = self.core().poll_saves(&now, is_sweep);
         if is_sweep || !saves.is_empty() {
             // A skip is listed before a cursor beyond it is stored.
@@ -731,6 +736,11 @@ impl Forward {
         let mut records = Vec::from_iter((echoes != stored.0).then(|| (ECHOES, encode(&echoes))));
         records.extend((letters != stored.1).then(|| (LETTERS, encode(&letters))));
         records.extend(saves.iter().flat_map(|save| save.records.clone()));
+        records.extend(
+            desired_rules
+                .iter()
+                .map(|rules| (DESIRED_RULES, encode(rules))),
+        );
         if !records.is_empty() {
             let name = self.config.name.clone();
             let idle = self.core().idle_saves(&now, &saves);
@@ -744,6 +754,9 @@ impl Forward {
             if self.note(Task::State, saved.await).is_some() {
                 self.core().handle_saved(&saves);
                 *lock(&self.stored) = (echoes, letters);
+                if let Some(rules) = desired_rules {
+                    self.core().handle_desired_rules_saved(rules);
+                }
             }
         }
         let holds: Vec<_> = {

@@ -29,6 +29,8 @@ pub(super) const REMOVED: SourceKey = own_key(-5);
 /// A version of the MQTT rules. The bridge owes nothing of rules that had ended by then, unless it
 /// has a cursor for them.
 pub(super) const RULES_VERSION: SourceKey = own_key(-6);
+/// The rules of desired state whose values the stored cursors account for.
+pub(super) const DESIRED_RULES: SourceKey = own_key(-7);
 
 /// By dead-letter topic: the letters of the bridge since its last retry.
 pub(super) type LetterCounts = std::collections::BTreeMap<String, u64>;

@@ -97,7 +97,7 @@ impl Sources {
         let mut rules = DesiredRules::new();
         for topic in self.catalog.topics() {
             if let Some(rule) = outgoing.rule(&topic.name).filter(|rule| rule.retains()) {
-                rules.insert(topic.topic_id, rule.clone());
+                rules.insert(topic.topic_id, String::from(rule.clone()));
             }
         }
         rules

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mirror::{Now, SourceKey};
-use mqtt_mapping::mapping::OutgoingRule;
 
 use super::deferred::DESIRED_VALUES;
 use super::{Entry, Forwarder, State};
 
-/// The publish rules with `retain=true`, by the id of their Kafka topic.
-pub type DesiredRules = BTreeMap<[u8; 16], OutgoingRule>;
+/// The texts of the publish rules with `retain=true`, by the id of their Kafka topic.
+pub type DesiredRules = BTreeMap<[u8; 16], String>;
 
 /// The partition and the offset of a record.
 pub type RecordId = (SourceKey, i64);
@@ -21,6 +20,7 @@ pub type RecordId = (SourceKey, i64);
 #[derive(Debug, Default)]
 pub(super) struct Desired {
     rules: DesiredRules,
+    stored_rules: DesiredRules,
     /// The values were requested, which also holds for the partitions that open later.
     is_requested: bool,
     pub(super) is_connected: bool,
@@ -34,14 +34,38 @@ impl Entry {
 }
 
 impl Forwarder {
+    /// Takes the rules that were stored with the cursors.
+    pub fn restore_desired_rules(&mut self, rules: DesiredRules) {
+        self.desired.stored_rules.clone_from(&rules);
+        self.desired.rules = rules;
+    }
+
     /// Takes the rules in force. The broker lacks the values of a rule that has changed.
     pub fn set_desired_rules(&mut self, rules: DesiredRules) {
         let earlier = std::mem::replace(&mut self.desired.rules, rules);
+        let is_changed = |(topic_id, rule)| earlier.get(topic_id) != Some(rule);
+        self.desired.is_requested |= self.desired.rules.iter().any(is_changed);
         for key in Vec::from_iter(self.cursors.keys()) {
             if earlier.get(&key.topic_id.0) != self.desired.rules.get(&key.topic_id.0) {
                 self.defer_desired(key);
             }
         }
+    }
+
+    /// The rules, unless they are stored. They may follow the saves of all partitions.
+    #[must_use]
+    pub fn unsaved_desired_rules(&self) -> Option<DesiredRules> {
+        let Desired {
+            rules,
+            stored_rules,
+            ..
+        } = &self.desired;
+        (rules != stored_rules).then(|| rules.clone())
+    }
+
+    /// These rules are durable.
+    pub fn handle_desired_rules_saved(&mut self, rules: DesiredRules) {
+        self.desired.stored_rules = rules;
     }
 
     /// The broker may lack the desired values.

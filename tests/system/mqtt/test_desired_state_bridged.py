@@ -169,3 +169,26 @@ def test_a_new_home_sends_the_values_to_a_broker_that_has_lost_them(tmp_path, ma
         remote.stop()
         remote.start()
         wait_until(lambda: retained_values(remote.port) == CURRENT, "the values after the loss")
+
+
+@pytest.mark.parametrize("earlier_rule", ["old/{key} retain=true", "set/{key} topic=rule"])
+def test_a_rule_that_changes_at_a_restart_sends_the_values_once(gateway, earlier_rule):
+    with LimitedBroker() as remote:
+        gateway.settings["mqtt.publish.rules"] = f"{TOPIC} -> {earlier_rule}"
+        # Otherwise the missing session at this broker would bring the values.
+        keys = {"forward": ["old/#", "set/#"], "forward.retain": False}
+        restart_with(gateway, table(remote.port, **keys))
+        write(gateway, "fan", "last")
+        wait_until(lambda: b"last" in remote.first_copies(), "the last value")
+        write(gateway, "fan", None)
+        wait_for_counts(gateway, lag_records=0)
+        gateway.stop()
+        remote.arrivals.clear()
+        gateway.settings |= SETTINGS
+        gateway.start()
+        wait_for_values(remote, CURRENT)
+        wait_for_counts(gateway, lag_records=0)
+        restart_with(gateway, gateway.tables)
+        write(gateway, "valve", "open")
+        wait_for_values(remote, {"set/valve": b"open"})
+        assert values_at(remote) == sorted((CURRENT | {"set/valve": b"open"}).items())

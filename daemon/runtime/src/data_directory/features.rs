@@ -665,6 +665,14 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["sources.tar.xz"],
     },
     Feature {
+        version: "1.61",
+        change: "The rules of desired state in the \
+            [settings of a bridge](mqtt-sessions.md#settings-of-a-bridge)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.6.0 ignores it",
+        fixtures: &["bridge-desired-rules.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",

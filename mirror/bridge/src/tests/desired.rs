@@ -3,14 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mqtt_mapping::mapping::Outgoing;
-
 use super::{ForwardOptions, World, key};
 use crate::{BrokerLimits, DesiredRules};
 
 fn rules(mqtt_topic: &str) -> DesiredRules {
-    let parsed = Outgoing::parse(&format!("t -> {mqtt_topic} retain=true")).unwrap();
-    DesiredRules::from([(key(0).topic_id.0, parsed.rules()[0].clone())])
+    DesiredRules::from([(key(0).topic_id.0, format!("t -> {mqtt_topic}"))])
 }
 
 impl World {
