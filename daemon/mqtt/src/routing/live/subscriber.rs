@@ -15,7 +15,7 @@ use runtime::notify::Notify;
 use runtime::task;
 
 use super::{Announcement, has_memory, joining, state};
-use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES};
+use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES, MQTT_LIVE_STALL_TIME};
 use crate::base::now_ms;
 use crate::log::messages::{Deliverable, Read};
 use crate::routing::RoutingState;
@@ -114,12 +114,17 @@ impl LiveSubscriber {
         joining::catch_up(shard, self);
     }
 
-    /// Makes no attempt to become live until `progress` ends: each would take memory in vain.
+    /// If `progress` takes long, it makes no attempt to become live until then: each would take
+    /// memory in vain.
     pub(crate) async fn while_stalled(
         &self,
         shard: &Rc<Shard>,
-        progress: impl Future<Output = ()>,
+        mut progress: impl Future<Output = ()> + Unpin,
     ) {
+        let waited = Box::pin(task::timeout(MQTT_LIVE_STALL_TIME, &mut progress));
+        if waited.await.is_ok() {
+            return;
+        }
         self.is_stalled.set(true);
         if self.mode() != Mode::Live {
             self.stop_listening();

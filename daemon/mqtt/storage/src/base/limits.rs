@@ -342,6 +342,10 @@ pub const MQTT_LIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two attempts of a subscriber to become live again.
 pub const MQTT_LIVE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Time for which a subscriber may have a full window or socket, and still try to become live. It
+/// is below that pause, so a subscriber that has stopped reading makes no further attempt.
+pub const MQTT_LIVE_STALL_TIME: Duration = Duration::from_millis(250);
+
 /// Matched records above which a subscriber makes no such attempt.
 pub const MQTT_LIVE_BACKLOG_MAX: i64 = 256;
 
