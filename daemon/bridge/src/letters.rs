@@ -16,6 +16,7 @@ use mqtt::filter::{is_clean, is_topic_name, matches};
 use mqtt::mapping::CATCH_ALL_TOPIC;
 use mqtt::message::MessageProperties;
 use mqtt::record::RETAIN;
+use mqtt_server::bridging::desired;
 use mqtt_server::refusals;
 use node::dead_letter;
 use node::shard::Shard;
@@ -189,18 +190,22 @@ pub(super) async fn read(
                 bytes < BRIDGE_CHUNK_BYTES
             })?;
     }
+    let is_of_rule = desired::ownership(shard);
     for (mut message, refusal) in std::mem::take(&mut chunk.messages) {
-        if message.is_retained {
-            let topic = message.topic.get(selection.prefix.len()..);
-            let current = retained_of(shard, topic.unwrap_or_default()).await;
-            // It must not replace a newer retained message at the broker.
-            message.is_retained = match &current {
+        let topic = message.topic.get(selection.prefix.len()..);
+        let topic = topic.unwrap_or_default();
+        // With `forward.retain = false`, the letter of a desired value has no retain flag.
+        if message.is_retained || (selection.clears_retain && is_of_rule(topic)) {
+            let current = retained_of(shard, topic).await;
+            let is_current = match &current {
                 Some(current) => has_payload(current, &message.payload),
                 None => message.payload.is_empty(),
             };
-            if !message.is_retained && current.is_some_and(|value| value.stored.is_desired()) {
+            if !is_current && current.is_some_and(|value| value.stored.is_desired()) {
                 continue;
             }
+            // It must not replace a newer retained message at the broker.
+            message.is_retained &= is_current;
         }
         chunk.messages.push((message, refusal));
     }

@@ -116,20 +116,24 @@ def test_a_reconnect_sends_nothing_again(gateway, make_mosquitto):
     assert forwarding(gateway)["messages"] == 1
 
 
-def test_a_retry_sends_only_the_dead_letters_that_are_still_current(gateway):
+@pytest.mark.parametrize("retains", [False, True])
+def test_a_retry_sends_only_the_dead_letters_that_are_still_current(gateway, retains):
+    """With `retains`, the missing session at this broker brings the current value too."""
     large = "x" * 2000
+    keys = {"forward.retain": retains}
     with LimitedBroker() as remote:
-        restart_with(gateway, table(remote.port, **{"forward.message.max.bytes": 1024}))
+        restart_with(gateway, table(remote.port, **keys | {"forward.message.max.bytes": 1024}))
         write(gateway, "fan", large)
         write(gateway, "valve", large)
         wait_for_counts(gateway, dead_letters=2)
         write(gateway, "fan", "off")
         wait_for_values(remote, {"set/fan": b"off"})
-        restart_with(gateway, table(remote.port))
+        restart_with(gateway, table(remote.port, **keys))
         gateway.cli("mqtt", "retry", "cloud")
         wait_for_values(remote, {"set/valve": large.encode()})
-        large_ones = [arrival for arrival in remote.arrivals if len(arrival.payload) > 1024]
-        assert large_ones == [("set/valve", large.encode(), True)]
+        wait_for_counts(gateway, lag_records=0)
+        large_ones = {arrival for arrival in remote.arrivals if len(arrival.payload) > 1024}
+        assert large_ones == {("set/valve", large.encode(), retains)}
 
 
 def test_a_restored_gateway_forwards_no_value_until_it_has_caught_up(tmp_path):
