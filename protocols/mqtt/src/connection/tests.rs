@@ -538,6 +538,7 @@ fn a_malformed_connect_opens_no_session() {
         ("no CONNACK fits", with(&[&[0x27, 0, 0, 0, 4]])),
         ("only a refusal fits", with(&[&[0x27, 0, 0, 0, 15]])),
         ("response wildcard", will(&[&[0x08], &string("#")], "w")),
+        ("response empty", will(&[&[0x08], &string("")], "w")),
         ("content type", will(&[&[0x03], &nul], "w")),
         ("will property", will(&[&[0x26], &string("\0"), &text], "w")),
         ("will topic", will(&[], "w\r")),

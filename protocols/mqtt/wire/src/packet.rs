@@ -315,7 +315,7 @@ fn will_from_v5(will: v5::LastWill) -> Result<Will, FramingError> {
         payload_is_utf8: properties.payload_is_utf8,
         expiry_seconds: effective_expiry(properties.message_expiry_interval),
         content_type: properties.content_type,
-        response_topic: response_topic(properties.response_topic.as_deref()),
+        response_topic: properties.response_topic.map(|topic| (*topic).into()),
         correlation_data: properties.correlation_data,
         user_properties: user_properties(&properties.user_properties),
     };
