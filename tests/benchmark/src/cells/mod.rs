@@ -37,7 +37,8 @@ pub(crate) enum Cell {
     Throughput(usize, i32),
     /// 200 small producers beside one that saturates the disk.
     SmallBehindBulk,
-    /// 1,000 partitions × one 200 B record per second from 200 connections.
+    /// 1,000 partitions × one 200 B record per second from 200 connections. Its flash wear needs
+    /// `--seconds 40`.
     ManyPartitions,
     /// The same beside one partition that gets 1,000 records of 1 KiB per second.
     QuietBesideBusy,
