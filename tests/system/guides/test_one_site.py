@@ -78,6 +78,9 @@ def maintain(site):
     site.run("echo PASSWORD > new.password")
     site.follow("rotate-secrets", "The password at the centre")
     site.follow("rotate-secrets", "Install the bundles")
+    # That guide asks for the topics of commands and their ACLs at the new centre.
+    create_topics = blocks("docs/guides/send-commands.md", "sh")[0].text
+    site.run(create_topics.replace("centre.toml", "new-centre.toml"))
     site.follow("move-to-a-new-centre")
 
 

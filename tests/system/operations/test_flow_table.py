@@ -70,7 +70,9 @@ def test_a_filter_on_a_mixed_topic_is_quiet_until_its_member_disappears(tmp_path
         broker.cli("topic", "create", "mixed", "--partitions", 2)
         deploy_builtin(broker, "hot", "filter", "-i mixed -o alarms --var WHERE=celsius>80")
         for number in range(1, 9):
-            produce(broker, "mixed", ['{"celsius":20}', '{"celsius":95}'])
+            produce(broker, "mixed", ['{"celsius":20}'])
+            # A shard that has never had the member counts no miss.
+            produce(broker, "mixed", ['{"celsius":95}'], partition=1)
             wait_for_flow(broker, "transform", "hot", passed=number)
             produce(broker, "mixed", ['{"bar":2}'] * 300, partition=1)
             wait_for_flow(broker, "transform", "hot", missed=300 * number, state="ok")
