@@ -10,6 +10,7 @@ import pytest
 
 from support.damage import KINDS, damage, used_bytes
 from support.kafka import Connection, Record, batch
+from support.torn_writes import wait_for_contacts
 from support.waiting import wait_until
 
 TOPIC = "events"
@@ -149,7 +150,8 @@ def test_a_lost_segment_and_a_reverted_head_together_cost_the_large_batch(site):
     """A known limit (docs/internals/behaviour/repair.md). Change that page when this fails."""
     site.write(b"late", b"last" + LARGE)
     site.intact.kill()
-    wait_until(lambda: report(site.victim)["health"]["leaderless"], "the victim to be alone")
+    # Until the victim has stored that it is alone, it would wait for the other node.
+    wait_for_contacts([site.victim])
     site.victim.kill()
     damage(site.path("head"), "older", older=site.image / HEAD)
     damage(site.path("segment"), "empty")
