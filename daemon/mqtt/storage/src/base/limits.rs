@@ -279,7 +279,7 @@ pub const MQTT_TAKEOVER_WAIT: Duration = Duration::from_secs(1);
 /// Longest time that the CONNACK of the successor waits. Its packets may wait longer.
 pub const MQTT_SUCCESSOR_CONNACK_WAIT: Duration = Duration::from_millis(1500);
 
-/// Bytes that are read ahead during a takeover, so that a DISCONNECT is seen. Further ones are lost.
+/// Bytes that are read ahead at a takeover, so that a DISCONNECT is seen. Further ones are lost.
 pub const MQTT_TAKEOVER_READ_BYTES: usize = 1024 * 1024;
 
 /// Largest retained message that shares the flush of its publish. A larger one fills its pages.
