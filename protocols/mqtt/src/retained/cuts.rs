@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::snapshot::Origin;
 use super::{Retained, Snapshot, Ticket, text};
 use crate::filter_set::FilterSet;
 use crate::live::CutId;
@@ -56,15 +57,15 @@ impl OpenCut {
             }
             Effect::Accepted(value) => {
                 self.pending.remove(&ticket);
-                self.add_value(Some(value.number), &value.message);
+                self.add_value(ticket, Some(value.number), &value.message);
             }
             Effect::Committed => {}
         }
     }
 
-    fn add_value(&mut self, number: Option<u64>, message: &PackedMessage) {
+    fn add_value(&mut self, ticket: Ticket, number: Option<u64>, message: &PackedMessage) {
         self.snapshot
-            .take_if(|snapshot| !snapshot.insert(number, message));
+            .take_if(|snapshot| !snapshot.insert(Origin { ticket, number }, message));
     }
 }
 
@@ -85,9 +86,9 @@ impl Retained {
                 continue;
             }
             if let Some(updates) = self.updates.get(&publish.topic)
-                && let Some((.., message)) = &updates.newest
+                && let Some((newest_ticket, _, message)) = &updates.newest
             {
-                cut.add_value(updates.newest_number, message);
+                cut.add_value(*newest_ticket, updates.newest_number, message);
             }
             cut.add_publish(*ticket, effect);
         }
@@ -131,7 +132,7 @@ impl Retained {
             if cut.pending.remove(&ticket)
                 && let Some(message) = message
             {
-                cut.add_value(None, message);
+                cut.add_value(ticket, None, message);
             }
         }
     }

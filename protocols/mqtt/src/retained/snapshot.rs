@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::entry::{Entry, NO_OFFSET};
-use super::{Located, Page, entry_bytes};
+use super::{Located, Page, Ticket, entry_bytes};
 use crate::filter::matches;
 use crate::limits::{RETAINED_REPLACED_BYTES_MAX, RETAINED_UNINDEXED_BYTES_MAX};
 use crate::packed::PackedMessage;
@@ -21,19 +21,39 @@ pub struct Snapshot {
     /// It has the changes of the index below this version.
     pub(super) end: i64,
     /// The values that were not in the index yet. An empty payload clears its topic.
-    unindexed: BTreeMap<Arc<str>, (Option<u64>, StoredMessage)>,
+    unindexed: BTreeMap<Arc<str>, (Origin, StoredMessage)>,
     unindexed_bytes: usize,
     /// The same for all snapshots.
     total_bytes: Arc<AtomicUsize>,
     _reader: Arc<()>,
 }
 
+/// The publish of a value that is not in the index yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Origin {
+    pub(super) ticket: Ticket,
+    /// Its [`super::AcceptedValue::number`], if it took effect before its commit.
+    pub(super) number: Option<u64>,
+}
+
+impl Origin {
+    fn replaces(self, known: Self) -> bool {
+        match (self.number, known.number) {
+            (Some(number), Some(known_number)) => number > known_number,
+            // The index passes on only the commits that replace its value.
+            (None, None) => true,
+            // A publish that waited for its commit may be older than one that did not.
+            (Some(_), None) | (None, Some(_)) => self.ticket > known.ticket,
+        }
+    }
+}
+
 impl Snapshot {
-    /// Sets the value of a topic, unless it has one with a higher number. False without memory.
-    pub(super) fn insert(&mut self, number: Option<u64>, message: &PackedMessage) -> bool {
+    /// Sets the value of a topic, unless it has a later one. False without memory.
+    pub(super) fn insert(&mut self, origin: Origin, message: &PackedMessage) -> bool {
         let view = message.view();
         let known = self.unindexed.get(view.topic);
-        if number.is_some() && known.is_some_and(|(known, _)| *known >= number) {
+        if known.is_some_and(|(known, _)| !origin.replaces(*known)) {
             return true;
         }
         let stored = StoredMessage {
@@ -46,7 +66,7 @@ impl Snapshot {
             .size_bytes()
             .saturating_sub(known.map_or(0, |(_, known)| known.size_bytes()));
         self.unindexed
-            .insert(Arc::clone(&stored.message.topic), (number, stored));
+            .insert(Arc::clone(&stored.message.topic), (origin, stored));
         self.unindexed_bytes += added_bytes;
         let earlier_bytes = self.total_bytes.fetch_add(added_bytes, Ordering::Relaxed);
         earlier_bytes + added_bytes <= RETAINED_UNINDEXED_BYTES_MAX

@@ -23,6 +23,22 @@ enum Bug {
     ForgetsRefusedValues,
 }
 
+/// When publishes take effect.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Delivery {
+    Committed,
+    Live,
+    /// As in a cluster with a transform, where a leader's report can come after the commit.
+    MostlyLive,
+}
+
+/// A publish that is not committed yet.
+struct Append {
+    ticket: Ticket,
+    number: usize,
+    is_live: bool,
+}
+
 /// An append to `__mqtt_retained`.
 enum Write {
     Committed(Ticket, PackedMessage),
@@ -31,12 +47,12 @@ enum Write {
 
 struct World {
     retained: Retained,
-    is_live: bool,
+    delivery: Delivery,
     bug: Option<Bug>,
     is_disk_full: bool,
     /// In the order of acceptance; `None` once a publish has failed without an effect.
     published: Vec<Option<StoredMessage>>,
-    appending: VecDeque<(Ticket, usize)>,
+    appending: VecDeque<Append>,
     partition_end: i64,
     writing: VecDeque<Write>,
     log: Vec<StoredMessage>,
@@ -75,22 +91,37 @@ impl World {
         };
         let stored = retained_message(topic, &payload);
         let ticket = self.retained.admit(&topic.into(), clears, 0).unwrap();
+        let is_live = match self.delivery {
+            Delivery::Committed => false,
+            Delivery::Live => true,
+            Delivery::MostlyLive => !random.one_in(4),
+        };
         self.retained.handle_accepted(
             ticket,
             self.last_cut,
-            self.is_live.then(|| accepted(number, &stored)),
+            is_live.then(|| accepted(number, &stored)),
         );
         self.published.push(Some(stored));
-        self.appending.push_back((ticket, number));
+        self.appending.push_back(Append {
+            ticket,
+            number,
+            is_live,
+        });
     }
 
     fn append(&mut self, random: &mut Random) {
         // With live delivery, a later publish of another shard may be appended first.
-        if self.is_live && self.appending.len() > 1 && random.one_in(4) {
+        let first_two = self.appending.iter().take(2);
+        if first_two.filter(|append| append.is_live).count() == 2 && random.one_in(4) {
             self.appending.swap(0, 1);
         }
         self.partition_end += 1;
-        let Some((ticket, number)) = self.appending.pop_front() else {
+        let Some(Append {
+            ticket,
+            number,
+            is_live,
+        }) = self.appending.pop_front()
+        else {
             return;
         };
         if !self.is_disk_full {
@@ -100,7 +131,7 @@ impl World {
                     .handle_appended(ticket, (partition(0), self.partition_end), message);
             return self.writing.push_back(Write::Committed(ticket, write));
         }
-        if !self.is_live {
+        if !is_live {
             self.published[number] = None;
         }
         if self.bug != Some(Bug::ForgetsRefusedValues) {
@@ -152,7 +183,11 @@ impl World {
             self.snapshots
                 .push_back((self.retained.close_cut(id).unwrap(), count));
         } else {
-            assert!(!self.is_live, "a live subscription waits for no commit");
+            assert_ne!(
+                self.delivery,
+                Delivery::Live,
+                "a live subscription waits for no commit"
+            );
         }
     }
 
@@ -191,11 +226,11 @@ impl World {
     }
 }
 
-fn run(seed: u64, is_live: bool, bug: Option<Bug>) -> Result<(), &'static str> {
+fn run(seed: u64, delivery: Delivery, bug: Option<Bug>) -> Result<(), &'static str> {
     let random = &mut Random(seed);
     let mut world = World {
         retained: index(2 * TOPICS.len(), 10_000),
-        is_live,
+        delivery,
         bug,
         is_disk_full: false,
         published: Vec::new(),
@@ -239,11 +274,11 @@ fn run(seed: u64, is_live: bool, bug: Option<Bug>) -> Result<(), &'static str> {
 #[test]
 fn a_subscription_gets_the_state_at_its_cut_and_the_log_gets_the_last_values() {
     for seed in test_seeds::shifted(0..200) {
-        for is_live in [false, true] {
+        for delivery in [Delivery::Committed, Delivery::Live, Delivery::MostlyLive] {
             assert_eq!(
-                run(seed, is_live, None),
+                run(seed, delivery, None),
                 Ok(()),
-                "seed {seed}, live: {is_live}"
+                "seed {seed}, {delivery:?}"
             );
         }
     }
@@ -251,14 +286,14 @@ fn a_subscription_gets_the_state_at_its_cut_and_the_log_gets_the_last_values() {
 
 #[test]
 fn the_simulator_finds_each_planted_bug() {
-    for (bug, is_live) in [
-        (Bug::ReadsTheCurrentState, false),
-        (Bug::ReadsTheCurrentState, true),
-        (Bug::ClosesIncompleteCut, false),
-        (Bug::ForgetsRefusedValues, true),
+    for (bug, delivery) in [
+        (Bug::ReadsTheCurrentState, Delivery::Committed),
+        (Bug::ReadsTheCurrentState, Delivery::Live),
+        (Bug::ClosesIncompleteCut, Delivery::Committed),
+        (Bug::ForgetsRefusedValues, Delivery::Live),
     ] {
         assert!(
-            (0..20).any(|seed| run(seed, is_live, Some(bug)).is_err()),
+            (0..20).any(|seed| run(seed, delivery, Some(bug)).is_err()),
             "{bug:?}"
         );
     }
