@@ -35,6 +35,17 @@ def restart(site, node, tables):
     site.wait_until_in_sync(TOPIC)
 
 
+def forget_after_failover(node, command):
+    """The command refuses until the new leaders of all topics have loaded their positions."""
+
+    def is_forgotten():
+        result = node.cli(*command, check=False)
+        assert result.returncode == 0 or "are not loaded; try again" in result.stderr, result.stderr
+        return result.returncode == 0
+
+    wait_until(is_forgotten, "the positions of all topics")
+
+
 def test_readers_that_are_removed_node_by_node_hold_across_a_failover(make_cluster):
     site = make_site(make_cluster, all_tables())
     site.start()
@@ -65,7 +76,7 @@ def test_readers_that_are_removed_node_by_node_hold_across_a_failover(make_clust
     wait_until(lambda: "sluice mqtt forget cloud" in other.status_text(), "the warning")
     for command in FORGET.values():
         assert count(other) == 5
-        other.cli(*command)
+        forget_after_failover(other, command)
     wait_until(lambda: count(other) == 0, "retention")
     site.start(dead)
     wait_for_readers(dead, "name")

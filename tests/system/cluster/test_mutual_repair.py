@@ -32,7 +32,15 @@ from support.two_gateways import WitnessedCluster, roles
 from support.waiting import wait_until
 
 PATCHED = "repaired the damaged segments of the replica"
+WITNESS_DROP_SECONDS = 15
 WITHOUT_SECOND = [0, *range(2, RECORDS + 1)]
+
+
+def wait_until_dropped(witness):
+    """A witness also lacks segments before it has written them, so it must have had some first."""
+    dropped_by = time.monotonic() + WITNESS_DROP_SECONDS
+    wait_until(lambda: files(witness) or time.monotonic() > dropped_by, "the witness's segments")
+    wait_until(lambda: not files(witness), "the witness to drop the records")
 
 
 def stopped(cluster):
@@ -40,7 +48,7 @@ def stopped(cluster):
     wait_until_whole(cluster)
     nodes = cluster.live()
     if isinstance(cluster, WitnessedCluster):
-        wait_until(lambda: len(files(cluster.witness)) < 2, "the witness to drop the records")
+        wait_until_dropped(cluster.witness)
     for node in cluster.nodes:
         node.stop()
     return nodes
