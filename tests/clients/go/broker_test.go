@@ -21,7 +21,7 @@ const deadline = 120 * time.Second
 
 var (
 	bootstrap = os.Getenv("BOOTSTRAP")
-	// Whether the broker serves what Sluice refuses.
+	// Whether the broker is Apache Kafka, the reference.
 	isKafka = os.Getenv("BROKER") == "kafka"
 	names   atomic.Int64
 )
@@ -62,6 +62,15 @@ func eventually(t *testing.T, what string, look func() bool) {
 		if time.Now().After(end) {
 			t.Fatalf("%s: not within %s", what, deadline)
 		}
+	}
+}
+
+// awaitOnKafka waits for a change that Apache Kafka applies only after its response. Sluice must
+// show the change at once.
+func awaitOnKafka(t *testing.T, what string, isApplied func() bool) {
+	t.Helper()
+	if isKafka {
+		eventually(t, what, isApplied)
 	}
 }
 

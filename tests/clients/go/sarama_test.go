@@ -359,6 +359,10 @@ func TestSaramaAdmin(t *testing.T) {
 			admin := saramaAdmin(t, config)
 			topic := saramaTopic(t, config, 1)
 			must(t, admin.CreatePartitions(topic, 3, nil, false))
+			awaitOnKafka(t, "new partitions", func() bool {
+				described, err := admin.DescribeTopics([]string{topic})
+				return err == nil && len(described[0].Partitions) == 3
+			})
 			described, err := admin.DescribeTopics([]string{topic})
 			must(t, err)
 			equal(t, 3, len(described[0].Partitions), "partitions")
@@ -368,8 +372,13 @@ func TestSaramaAdmin(t *testing.T) {
 			value := "70000"
 			must(t, admin.AlterConfig(
 				sarama.TopicResource, topic, map[string]*string{"retention.ms": &value}, false))
-			entries, err := admin.DescribeConfig(sarama.ConfigResource{
-				Type: sarama.TopicResource, Name: topic, ConfigNames: []string{"retention.ms"}})
+			retention := sarama.ConfigResource{
+				Type: sarama.TopicResource, Name: topic, ConfigNames: []string{"retention.ms"}}
+			awaitOnKafka(t, "new retention", func() bool {
+				entries, err := admin.DescribeConfig(retention)
+				return err == nil && entries[0].Value == value
+			})
+			entries, err := admin.DescribeConfig(retention)
 			must(t, err)
 			equal(t, value, entries[0].Value, "retention.ms")
 			saramaNumbers(t, config, topic, 2, 20)

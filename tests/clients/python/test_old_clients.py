@@ -24,9 +24,14 @@ def admin(bootstrap):
 
 
 @pytest.fixture
-def topic(admin):
+def topic(admin, bootstrap):
     name = fresh("old")
     admin.create_topics([NewTopic(name, 2, REPLICAS)])
+    # Apache Kafka responds before the partitions have leaders, and a retry would reorder records.
+    if os.environ.get("BROKER") == "kafka":
+        consumer = KafkaConsumer(bootstrap_servers=bootstrap)
+        consumer.end_offsets([TopicPartition(name, 0), TopicPartition(name, 1)])
+        consumer.close()
     return name
 
 
