@@ -79,7 +79,8 @@ impl Drop for Turn {
             queue.first = queue.first.wrapping_add(1);
         }
         if queue.places.is_empty() {
-            queue.places.shrink_to_fit();
+            // One place stays, so that a client with one message in flight does not allocate.
+            queue.places.shrink_to(1);
         }
         let next = queue
             .places
