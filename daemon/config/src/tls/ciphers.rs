@@ -32,6 +32,10 @@ pub fn has_aes_instructions() -> bool {
 
 /// All of `ring`'s algorithms, in the order that suits this CPU.
 pub fn provider() -> Arc<CryptoProvider> {
+    #[expect(
+        deprecated,
+        reason = "it lacks post-quantum key exchange, which needs a second crypto library"
+    )]
     let mut provider = rustls::crypto::ring::default_provider();
     if !has_aes_instructions() {
         let suites = provider.cipher_suites.into_iter();

@@ -80,7 +80,7 @@ fn is_signed_by(list: &RevocationList<'_>, issuer: &Certificate<'_>) -> bool {
     let Some((kind, key)) = issuer.public_key() else {
         return false;
     };
-    let supported = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let supported = super::ciphers::provider().signature_verification_algorithms;
     supported.all.iter().any(|one| {
         one.public_key_alg_id().as_ref() == kind
             && one.signature_alg_id().as_ref() == list.algorithm

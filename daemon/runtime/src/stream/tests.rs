@@ -18,6 +18,10 @@ fn run(test: impl Future<Output = ()>) {
     builder.enable_timer().build().unwrap().block_on(test);
 }
 
+#[expect(
+    deprecated,
+    reason = "the provider of the broker is in a crate above this one"
+)]
 fn configs() -> (Arc<ClientConfig>, Arc<ServerConfig>) {
     let made = rcgen::generate_simple_self_signed(["gateway".to_owned()]).unwrap();
     let mut roots = RootCertStore::empty();
