@@ -10,6 +10,7 @@ mod codec;
 mod engine;
 pub(crate) mod join;
 mod leadership;
+mod local_log;
 mod log_config;
 mod observe;
 mod queue;
@@ -38,6 +39,7 @@ use runtime::task;
 use storage::{AppendError, ChangeError};
 
 pub use self::append::{AppendRequest, AppendedBatch, Author};
+pub use self::local_log::{CompactionPermit, LocalLog};
 pub(crate) use self::log_config::log_config;
 pub(crate) use self::observe::ShardHost;
 pub use self::observe::{AppendFault, AppendObserver, AppendResult};

@@ -7,6 +7,7 @@
 mod deletions;
 mod moves;
 mod placement;
+mod storage_view;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ use storage::{Engine, OpenError};
 use tracing::warn;
 
 pub(crate) use self::moves::moving_partitions;
+pub use self::storage_view::StorageView;
 use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
