@@ -210,6 +210,8 @@ fn services(shard: &Shard) -> Services {
         .with(TierService::new(shard))
         .with(Rc::new(TransformService::default()))
         .with(Rc::new(schema_service::SchemaService::default()))
+        .with(Rc::new(site_service::SiteService::default()))
+        .with(Rc::new(upkeep::UpkeepService::default()))
 }
 
 /// Handles messages of other threads, for ever.

@@ -24,14 +24,15 @@ use fleet::{
 };
 use health::Finding;
 use kafka_lite::catalog::SITE_SPACE;
-use node::site::apply::Refusal;
-use node::site::ledger::{self, Ticket};
-use node::site::{order_copy, routes};
+use node::site::Refusal;
+use node::site::routes;
 use outbound::Meter;
 use outbound::kafka::Problem;
 use outbound::order_topic::OrderTopic;
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
+use site_service::ledger::{self, Ticket};
+use site_service::order_copy;
 use tokio::task::spawn_blocking;
 use tower_service::Service;
 use tracing::{info, warn};

@@ -14,14 +14,15 @@ use config::site::TEXT_BYTES_MAX;
 use config::value::printable;
 use node::readers::{self, Report};
 use node::shard::Shard;
-use node::site::apply::{self, Action, Refusal};
-use node::site::ledger::Ticket;
+use node::site::Refusal;
 use node::site::routes::{Route, accept, for_owner};
 use security::access::Resource;
 use security::acl::Operation;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use site_service::apply::{self, Action};
+use site_service::ledger::Ticket;
 
 use super::Admin;
 use super::access::Caller;

@@ -20,12 +20,12 @@ use mqtt::history::{Decoder, is_dead_letter};
 use mqtt::record::{Provenance, StoredMessage};
 use mqtt_server::bridging::{awaits_time, withhold_restored};
 use mqtt_server::{refusals, rules};
-use node::housekeeping;
 use node::leader_call::Answered;
 use node::leader_read::{ReadQuery, read_at_leader, serve_reads};
 use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition};
 use node::peers::Call;
+use node::repair;
 use node::shard::Shard;
 use node::site::exit::Permit;
 use serde::{Deserialize, Serialize};
@@ -122,7 +122,7 @@ async fn read_checked(
         valid.extend(Some(piece.slice(..valid_bytes)).filter(|front| !front.is_empty()));
         if valid_bytes < piece.len() && valid.is_empty() {
             // Corruption on the disk halts the log, and a cluster repairs it.
-            let examined = housekeeping::examine(shard, partition, first_offset).await;
+            let examined = repair::examine(shard, partition, first_offset).await;
             if examined.is_ok() {
                 partition.forget_cached();
             }

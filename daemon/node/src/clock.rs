@@ -28,7 +28,7 @@ pub(crate) use self::exchange::serve;
 pub use self::exchange::share;
 pub(crate) use self::timeline::{handle_no_agreement, marked, true_time_ms};
 use crate::controller::CONTROLLER_SHARD;
-use crate::housekeeping::ages::note_arrivals;
+use crate::deletion::ages::note_arrivals;
 use crate::limits::TIMELINE_SAVE_INTERVAL;
 use crate::shard::Shard;
 
@@ -293,16 +293,19 @@ async fn save_after_last_shard(shard: &Shard, count: &AtomicU16) {
 }
 
 /// Checks the clock, and saves the state if that is due.
-pub(crate) async fn save_if_due(shard: &Shard) {
-    let is_due = with_ages(shard, |ages| ages.history.poll_save()).unwrap_or_else(|| {
-        let running_seconds = shard.local_time().monotonic.as_secs();
-        let intervals = running_seconds.div_euclid(TIMELINE_SAVE_INTERVAL.as_secs());
-        (shard.process().clock.saved_intervals).swap(intervals, SeqCst) != intervals
-    });
-    timeline::refresh(shard);
-    if is_due {
-        save(shard).await;
-    }
+#[inline(never)]
+pub fn save_if_due(shard: &Shard) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        let is_due = with_ages(shard, |ages| ages.history.poll_save()).unwrap_or_else(|| {
+            let running_seconds = shard.local_time().monotonic.as_secs();
+            let intervals = running_seconds.div_euclid(TIMELINE_SAVE_INTERVAL.as_secs());
+            (shard.process().clock.saved_intervals).swap(intervals, SeqCst) != intervals
+        });
+        timeline::refresh(shard);
+        if is_due {
+            save(shard).await;
+        }
+    })
 }
 
 fn spawn_save(shard: &Rc<Shard>) {

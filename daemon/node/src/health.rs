@@ -3,6 +3,7 @@
 //! What it is not    a cure: a full disk is tried again by the log engine, a failed one ends the
 //!                   process (`shard::failure`), a damaged log halts and is counted here.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use health::ShardFacts;
@@ -15,6 +16,7 @@ use runtime::metrics::{Collector, Family, Kind};
 use runtime::task;
 use storage::disk::Shortage;
 
+use crate::limits::REPORTED_RANGES_MAX;
 use crate::limits::{RECENT_LOSS_AGE_MAX, RECENT_LOSSES_MAX, UNHANDLED_LOSS_AGE_MAX};
 use crate::peers::{self, status::ClusterReport};
 use crate::repair::RepairReport;
@@ -121,7 +123,7 @@ fn damage_facts(shard: &Shard) -> Damage {
     losses.stable_sort_by_key(|one| one.age);
     let recent = losses.iter().filter(|one| one.age < RECENT_LOSS_AGE_MAX);
     let recent = recent.take(RECENT_LOSSES_MAX).map(|one| {
-        let offsets = crate::loss_metrics::describe(&one.ranges);
+        let offsets = describe_ranges(&one.ranges);
         format!("{}/{} at offset {offsets}", one.topic, one.partition)
     });
     let lost_offsets = (losses.iter()).fold(0, |sum, one| one.count.saturating_add(sum));
@@ -245,3 +247,21 @@ static STOPPED: Family = Family {
     help: "Partitions that accept no records because of corruption or a disk failure.",
     kind: Kind::Gauge,
 };
+
+/// The highest ranges, such as `...,60,100-120`.
+fn describe_ranges(ranges: &[Range<i64>]) -> String {
+    let skipped = ranges.len().saturating_sub(REPORTED_RANGES_MAX);
+    let named = ranges
+        .iter()
+        .skip(skipped)
+        .map(|range| match range.end - 1 {
+            last if last == range.start => last.to_string(),
+            last => format!("{}-{last}", range.start),
+        });
+    let earlier = (skipped > 0).then(|| "...".to_owned());
+    earlier
+        .into_iter()
+        .chain(named)
+        .collect::<Vec<_>>()
+        .join(",")
+}

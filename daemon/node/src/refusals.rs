@@ -32,12 +32,14 @@ pub(crate) static DISK_SPACE: Limit = Limit::new(
     "batch refused: no space on disk",
     "free space, lower retention or raise storage.bytes.max",
 );
-pub(crate) static STORAGE_BYTES_MAX: Limit = Limit::new(
+/// The disk limit has deleted records.
+pub static STORAGE_BYTES_MAX: Limit = Limit::new(
     "storage_bytes_max",
     "storage.bytes.max reached: deleting the oldest records",
     "raise storage.bytes.max to keep more",
 );
-pub(crate) static PACKING: Limit = Limit::new(
+/// A segment could not be packed.
+pub static PACKING: Limit = Limit::new(
     "packing",
     "failed to pack a segment",
     "check the disk, and that storage.reserve.bytes is free",

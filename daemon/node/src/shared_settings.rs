@@ -78,7 +78,7 @@ fn site_version(value: &[u8]) -> Option<u64> {
 }
 
 /// Whether the release that a node last ran takes site settings from the catalog.
-pub(crate) fn reads_site(catalog: &CatalogSnapshot, node: i32) -> bool {
+pub fn reads_site(catalog: &CatalogSnapshot, node: i32) -> bool {
     let value = catalog.entry(SPACE, &node.to_string());
     value.is_some_and(|value| value.is_empty() || site_version(value).is_some())
 }

@@ -13,8 +13,8 @@ use config::warnings::warnings_of_change;
 use config::{Config, load};
 use kafka_lite::order::StableSort;
 use node::shard::{Process, Shard};
-use node::site::apply::PROBE_TIMEOUT;
 use node::site::routes::{self, Review};
+use site_service::apply::PROBE_TIMEOUT;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 

@@ -10,9 +10,9 @@ use config::{Config, ineffective};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use node::shard::Process;
 use node::shard::control::NoAnswer;
-use node::site::requests::{self, Proposal, Request, Response};
 use node::site::{self, Source};
 use runtime::lock::lock;
+use site_service::requests::{self, Proposal, Request, Response};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
@@ -213,10 +213,10 @@ impl SiteSettings {
         Ok(())
     }
 
-    /// See [`site::edits::store_base`].
+    /// See [`site_service::base::store_base`].
     async fn store_base(&self) -> bool {
         let own = Arc::clone(&self.state.lock().await.own);
-        let store = move |shard| site::edits::store_base(shard, own);
+        let store = move |shard| site_service::base::store_base(shard, own);
         self.admin.control.run(0, store).await.unwrap_or(false)
     }
 
@@ -264,7 +264,7 @@ impl SiteSettings {
         Ok(())
     }
 
-    /// See [`site::order`].
+    /// See [`site_service::order`].
     async fn wait_for_turn(&self, next: &Config, source: &Source) -> Result<(), NoAnswer> {
         let (process, version) = (&self.admin.process, source.catalog_version);
         let is_applied = version > process.site_source().catalog_version;
@@ -276,10 +276,10 @@ impl SiteSettings {
             );
         }
         let turn = self.admin.control.run(0, move |shard| async move {
-            site::order::set_prepared(&shard, version);
+            site_service::order::set_prepared(&shard, version);
             if is_ordered && is_applied {
                 let is_home = mqtt_server::home::is_here(&shard);
-                site::order::wait_for_others(&shard, version, is_home).await;
+                site_service::order::wait_for_others(&shard, version, is_home).await;
             }
         });
         turn.await

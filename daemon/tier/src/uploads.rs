@@ -10,7 +10,9 @@ use bytes::Bytes;
 use kafka_lite::catalog::TIER_SPACE;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::topic_config::Tiering;
-use node::housekeeping::{check_interval, evictable_end, keep_from};
+use node::deletion::check_interval;
+use node::deletion::eviction::evictable_end;
+use node::deletion::holds::keep_from;
 use node::losses::{Cause, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
@@ -454,7 +456,7 @@ impl Log for LocalLog<'_> {
         let config = partition.config();
         let is_deleting = config.cleanup_policy.is_delete;
         let stable_end = partition.readable_end(Isolation::ReadCommitted);
-        let (wall_ms, aged_end) = node::housekeeping::expiry_bounds(shard, partition);
+        let (wall_ms, aged_end) = node::deletion::ages::expiry_bounds(shard, partition);
         Facts {
             state: partition.tier_state().unwrap_or_default(),
             local_start: partition.local_start_offset(),

@@ -8,11 +8,11 @@ use config::fleet::order_topic;
 use config::load::parse_site;
 use config::mirror::MirrorConfig;
 use fleet::{Claim, InForce, Inbox, Ledger, LocalChanges, Order, Slot};
-use node::site::ledger::Ticket;
-use node::site::order_copy;
 use outbound::kafka::Problem;
 use outbound::order_topic::OrderTopic;
 use runtime::lock::lock;
+use site_service::ledger::Ticket;
+use site_service::order_copy;
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 

@@ -15,8 +15,8 @@ use fleet::renewal::{BundleOrder, Decision, Outcome, Phase, Renewals, Status, re
 use fleet::{Order, OrderResult, Rejection};
 use futures_util::future::BoxFuture;
 use health::Finding;
-use node::site::ledger;
 use runtime::lock::lock;
+use site_service::ledger;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 

@@ -345,7 +345,7 @@ pub(super) async fn make_room(shard: &Shard, reply: &Reply, bytes: usize) {
         None => budgets.small_responses.reserve(wanted).await,
     };
     reply.hold(memory);
-    budgets.large_answers.admit(shard, wanted).await;
+    budgets.large_answers.admit(shard.yield_now(), wanted).await;
 }
 
 #[cfg(test)]

@@ -159,7 +159,7 @@ impl Facts {
                 .iter()
                 .filter(|check| check.needs_attention())
                 .count(),
-            order: node::site::ledger::serial_in_force(shard),
+            order: site_service::ledger::serial_in_force(shard),
             lacks_settings: shard.process().site.lacks_settings.load(Ordering::Relaxed),
             overdue: overdue(shard).await,
             renewal,

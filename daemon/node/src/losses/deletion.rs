@@ -148,11 +148,14 @@ impl Partition {
     }
 
     /// As [`Self::record_deletion`], before the local start moves up to `offset`.
-    pub(crate) async fn record_local_deletion(&self, offset: i64, cause: Cause) {
-        let uploaded_end = self.last_tiered_offset().map_or(0, |last| last + 1);
-        let start = self.log().log_start_offset().max(self.first_offset());
-        self.record_deletion(start.max(uploaded_end)..offset, cause)
-            .await;
+    #[inline(never)]
+    pub fn record_local_deletion(&self, offset: i64, cause: Cause) -> impl Future<Output = ()> {
+        task::boxed(async move {
+            let uploaded_end = self.last_tiered_offset().map_or(0, |last| last + 1);
+            let start = self.log().log_start_offset().max(self.first_offset());
+            self.record_deletion(start.max(uploaded_end)..offset, cause)
+                .await;
+        })
     }
 
     fn store_cause(&self, offsets: Range<i64>, cause: Cause) {

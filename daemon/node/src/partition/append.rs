@@ -21,7 +21,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use cluster::forward::Sequence;
 use cluster::{Admission, Conditions, Refusal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{
@@ -29,87 +28,20 @@ use kafka_lite::record_batch::{
     set_clock_tag,
 };
 use kafka_lite::wall_clock::{ClockTag, UNCONFIRMED_LAG_MAX_MS};
+use node_base::append::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
 use runtime::promise::promise;
 use runtime::task;
+use storage::AppendError;
 use storage::disk::Clock;
-use storage::{AppendError, Urgency};
 
 use super::Partition;
 use super::codec::Prepared;
-use super::observe::{AppendFault, AppendObserver, AppendResult, CommitWaiter};
+use super::observe::CommitWaiter;
 use super::queue::QueuedAppend;
 use crate::append::Callback;
 use crate::refusals;
-
-/// A batch to append.
-#[derive(Clone, Debug)]
-pub struct AppendRequest {
-    /// Exactly one record batch, as it came.
-    pub batch: Bytes,
-    /// Version of the Produce request.
-    pub api_version: i16,
-    /// The broker's wall clock, ms since 1970.
-    pub now_ms: i64,
-    /// Who wrote it.
-    pub author: Author,
-    /// Refuse the batch unless this replica leads in that term.
-    pub term: Option<u32>,
-    /// Enforce `min.insync.replicas`. A majority is required either way.
-    pub acks_all: bool,
-    /// A transform has dropped records of the batch; a client's own batch must have all.
-    pub has_gaps: bool,
-    /// Refuse the batch if the log has a higher fence: see [`Partition::raise_fence`].
-    pub fence: Option<u64>,
-    /// How long it may wait for others on flash.
-    pub urgency: Urgency,
-    /// Refuse the batch if this is aborted. A writer on the partition's shard gives it the verdict
-    /// of each result at once; for a writer on another shard, [`crate::append`] does.
-    pub sequence: Option<Sequence>,
-}
-
-impl AppendRequest {
-    /// Whether the batch would overtake one that has failed.
-    pub(super) fn is_aborted(&self) -> bool {
-        self.sequence.as_ref().is_some_and(Sequence::is_aborted)
-    }
-}
-
-/// Who wrote a batch: that says how long it waits for room.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Author {
-    /// A Kafka client: it is told when its time is over and sends the batch again, which waits as
-    /// long as there is memory for it.
-    Producer,
-    /// An MQTT client: it waits for an answer without a time of its own, and gets one when the disk
-    /// stays full.
-    MqttClient,
-    /// The broker itself, which waits however long that takes.
-    Broker,
-    /// An HTTP client, which waits like an MQTT client. The broker has built its batch, so that may
-    /// carry a watermark. From protocol version 3.
-    HttpClient,
-    /// A single node that retains MQTT messages which are committed already. It can no longer
-    /// refuse them, so it waits even when the reserve is used up. Never sent to another node.
-    Retainer,
-}
-
-impl Author {
-    /// Whether its batches are refused when the disk stays full.
-    pub(super) const fn gives_up_on_full_disk(self) -> bool {
-        matches!(self, Self::MqttClient | Self::HttpClient)
-    }
-}
-
-/// Where a batch stands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AppendedBatch {
-    /// Offset of its first record.
-    pub base_offset: i64,
-    /// The broker's time, ms, where the topic asks for it.
-    pub log_append_time_ms: Option<i64>,
-    /// First offset that is still served.
-    pub log_start_offset: i64,
-}
 
 /// What is to be done with a checked batch.
 enum Checked {

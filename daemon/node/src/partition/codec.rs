@@ -11,7 +11,7 @@ use kafka_lite::record_batch::{
 use runtime::limits::INLINE_WORK_BYTES_MAX;
 
 use super::Partition;
-use super::append::{AppendRequest, Author};
+use super::{AppendRequest, Author};
 
 /// A valid batch.
 pub(super) struct Prepared {

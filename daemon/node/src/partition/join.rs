@@ -27,9 +27,9 @@ use storage::journal::Collector;
 use storage::{LogKey, Urgency};
 
 use super::Partition;
-use super::append::{AppendRequest, AppendedBatch, Author};
-use super::observe::{AppendFault, AppendObserver, AppendResult};
 use super::queue::QueuedAppend;
+use super::{AppendFault, AppendObserver, AppendResult};
+use super::{AppendRequest, AppendedBatch, Author};
 use crate::limits::{JOINED_BATCH_BYTES, JOINED_STATE_BATCH_BYTES};
 use crate::shard::Shard;
 use crate::shared_settings;

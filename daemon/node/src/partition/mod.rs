@@ -32,22 +32,22 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::DecompressLimits;
 use kafka_lite::topic_config::TopicConfig;
+pub use node_base::append::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
 use runtime::memory_budget::MemoryBudget;
 use runtime::task;
 use storage::{AppendError, ChangeError};
 
-pub use self::append::{AppendRequest, AppendedBatch, Author};
 pub use self::local_log::{CompactionPermit, LocalLog};
 pub(crate) use self::log_config::log_config;
 pub(crate) use self::observe::ShardHost;
-pub use self::observe::{AppendFault, AppendObserver, AppendResult};
 use self::queue::WaitingAppend;
 pub use self::read::{DownloadPause, Isolation, Records};
 pub use self::search::SearchError;
-pub use self::tiered::RemoteRead;
-pub(crate) use self::tiered::remote_log;
+pub use self::tiered::{RemoteRead, remote_log};
 use crate::losses::Cause;
 use crate::readers::PartitionReaders;
 use crate::repair;
@@ -105,7 +105,7 @@ impl std::fmt::Debug for Partition {
 
 impl Observer for Partition {
     fn hold_from(&self) -> Option<i64> {
-        crate::housekeeping::holds::compaction_end(&*self.shard.upgrade()?, self)
+        crate::deletion::holds::compaction_end(&*self.shard.upgrade()?, self)
     }
 
     fn may_return_to(&self, node: replication::NodeId) -> bool {
@@ -168,7 +168,8 @@ impl Observer for Partition {
             Event::Installed => return,
             Event::LogStartRequested(offset) => {
                 if let Some(shard) = self.shard.upgrade() {
-                    crate::housekeeping::handle_log_start_request(&shard, self.log().key(), offset);
+                    let requests = &shard.state().log_start_requests;
+                    requests.add(self.log().key(), false, offset);
                 }
                 return;
             }

@@ -15,9 +15,9 @@ use runtime::memory_budget::Reservation;
 use runtime::task;
 
 use super::Partition;
-use super::append::{AppendRequest, Author};
 use super::codec::Prepared;
-use super::observe::{AppendFault, AppendObserver};
+use super::{AppendFault, AppendObserver};
+use super::{AppendRequest, Author};
 use crate::limits::MQTT_ROOM_PATIENCE;
 use crate::refusals;
 

@@ -39,7 +39,8 @@ pub enum RemoteRead {
     Gap(i64),
 }
 
-pub(crate) fn remote_log(shard: &Shard) -> Option<&dyn RemoteLog> {
+/// The bucket, if a service provides one.
+pub fn remote_log(shard: &Shard) -> Option<&dyn RemoteLog> {
     shard.services().find_map(Service::remote_log)
 }
 
@@ -141,8 +142,8 @@ impl Partition {
             if !self.replica.assume_tiered(is_safe) {
                 return false;
             }
-            let end = crate::housekeeping::evictable_end(&shard, self);
-            let evicted = crate::housekeeping::eviction::request(&shard, self, end).await;
+            let end = crate::deletion::eviction::evictable_end(&shard, self);
+            let evicted = crate::deletion::eviction::request(&shard, self, end).await;
             evicted.is_ok()
         })
     }

@@ -11,7 +11,8 @@ use kafka_lite::record_batch::BatchHeader;
 use runtime::task;
 use storage::{AppendError, ReadError};
 
-use super::observe::{AppendFault, AppendResult, CommitWaiter};
+use super::observe::CommitWaiter;
+use super::{AppendFault, AppendResult};
 use super::{AppendedBatch, Partition};
 use crate::append::Callback;
 use crate::limits::{MARKER_ATTEMPTS, MARKER_RETRY_PAUSE};

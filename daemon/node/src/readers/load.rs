@@ -154,33 +154,40 @@ pub fn reload(shard: &Shard) {
 
 /// Updates a follower's positions of one kind, which the floor may not cover. After a failure the
 /// earlier ones stay, which hold more.
-pub(crate) async fn refresh(shard: &Rc<Shard>, partition: &Partition, kind: ReaderKind) {
-    let role = partition.role();
-    let is_due = !partition.decides_start()
-        && partition
-            .readers()
-            .iter()
-            .any(|one| one.reader.kind == kind);
-    if let Some(store) = super::store_of(shard, kind).filter(|_| is_due)
-        && let Ok(all) = call_store(
-            shard,
-            store,
-            StoreRequest::Load(vec![partition.log().key()]),
-        )
-        .await
-        && !partition.decides_start()
-    {
-        let own = all
-            .iter()
-            .filter_map(|(_, name, at)| Some((store.reader(name)?, *at)))
-            .collect();
-        let selected = store.selected(shard, partition.topic());
-        (partition.registered.positions.borrow_mut()).handle_loaded(
-            (kind, role),
-            Some(own),
-            &selected,
-        );
-    }
+#[inline(never)]
+pub fn refresh<'a>(
+    shard: &'a Rc<Shard>,
+    partition: &'a Partition,
+    kind: ReaderKind,
+) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        let role = partition.role();
+        let is_due = !partition.decides_start()
+            && partition
+                .readers()
+                .iter()
+                .any(|one| one.reader.kind == kind);
+        if let Some(store) = super::store_of(shard, kind).filter(|_| is_due)
+            && let Ok(all) = call_store(
+                shard,
+                store,
+                StoreRequest::Load(vec![partition.log().key()]),
+            )
+            .await
+            && !partition.decides_start()
+        {
+            let own = all
+                .iter()
+                .filter_map(|(_, name, at)| Some((store.reader(name)?, *at)))
+                .collect();
+            let selected = store.selected(shard, partition.topic());
+            (partition.registered.positions.borrow_mut()).handle_loaded(
+                (kind, role),
+                Some(own),
+                &selected,
+            );
+        }
+    })
 }
 
 /// Whether the loads of a kind have failed for longer than a failover takes.

@@ -27,10 +27,9 @@ pub use storage::readers::{
 use storage::room::Unmirrored;
 
 pub use self::forget::{ForgetError, forget};
-pub(crate) use self::load::refresh;
-pub use self::load::{announce, reload};
-pub(crate) use self::report::{collect, sample};
-pub use self::report::{of_cluster, of_node, of_shard};
+pub use self::load::{announce, refresh, reload};
+pub(crate) use self::report::collect;
+pub use self::report::{of_cluster, of_node, of_shard, sample};
 use crate::partition::{Partition, remote_log};
 use crate::shard::Shard;
 use crate::shard::long_work::Coalesced;
@@ -163,7 +162,7 @@ impl Partition {
     }
 
     /// Whether a load is under way that may add to [`Self::readers`], or move them.
-    pub(crate) fn awaits_positions(&self) -> bool {
+    pub fn awaits_positions(&self) -> bool {
         self.shard().is_some_and(|shard| {
             stores(&shard).any(|store| {
                 self.awaits_load(&shard, store) && !load::is_overdue(&shard, store.kind())
@@ -172,7 +171,7 @@ impl Partition {
     }
 
     /// What must not be deleted.
-    pub(crate) fn holds(&self, shard: &Shard) -> Holds {
+    pub fn holds(&self, shard: &Shard) -> Holds {
         let is_disk_full = shard.state().engine().full_since().is_some();
         let mut holds = Holds::of(&self.readers(), is_disk_full);
         for store in stores(shard) {

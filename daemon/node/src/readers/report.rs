@@ -14,7 +14,7 @@ use storage::readers::Backlog;
 
 use super::load::is_overdue;
 use super::{Lag, ReaderState, Report, store_of, stores};
-use crate::housekeeping::ages;
+use crate::deletion::ages;
 use crate::limits::{BACKLOG_READ_TIMEOUT, PARTITIONS_PER_STEP, READERS_REPORT_TIMEOUT};
 use crate::partition::{Isolation, Partition};
 use crate::peers::{self, Call};
@@ -100,7 +100,7 @@ pub fn of_cluster(shard: &Rc<Shard>) -> impl Future<Output = Report> {
 }
 
 /// Keeps the ages of backlogs current between reports.
-pub(crate) fn sample(shard: &Shard, partition: &Partition, has_changed: bool) {
+pub fn sample(shard: &Shard, partition: &Partition, has_changed: bool) {
     if has_changed || !partition.registered.backlogs.borrow().is_empty() {
         observe(shard, partition);
     }

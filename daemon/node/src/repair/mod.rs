@@ -4,6 +4,7 @@
 //!                   for the journal, and the start for a whole data directory.
 
 mod batches;
+mod examine;
 mod spares;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,8 @@ use storage::{AppendError, ChangeError, LogKey};
 use tracing::{error, info, warn};
 
 pub(crate) use self::batches::request_batches;
+pub use self::examine::examine;
+pub(crate) use self::examine::look_at_known_damage;
 use crate::controller::{self, CONTROLLER_SHARD};
 use crate::partition::Partition;
 use crate::peers::{self, Call};
@@ -211,20 +214,23 @@ pub(crate) fn forget(shard: &Shard, partition: &Partition) {
 }
 
 /// Verifies the shard's journal and checkpoint, and repairs them from memory.
-pub(crate) async fn scrub_journal(shard: &Rc<Shard>) {
-    match shard.state().engine().scrub_journal().await {
-        Ok(None) | Err(ChangeError::Closed) => {}
-        Ok(Some(damage)) => {
-            warn!(%damage, "scrub found a corrupt journal or checkpoint; repaired it");
-            state(shard).journals += 1;
-            handle_fault(shard);
+#[inline(never)]
+pub fn scrub_journal(shard: &Rc<Shard>) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        match shard.state().engine().scrub_journal().await {
+            Ok(None) | Err(ChangeError::Closed) => {}
+            Ok(Some(damage)) => {
+                warn!(%damage, "scrub found a corrupt journal or checkpoint; repaired it");
+                state(shard).journals += 1;
+                handle_fault(shard);
+            }
+            Err(ChangeError::Corrupt(damage)) => {
+                error!(%damage, "scrub failed to repair a corrupt journal or checkpoint");
+                handle_fault(shard);
+            }
+            Err(ChangeError::Disk(error)) => warn!(%error, "failed to scrub the journal"),
         }
-        Err(ChangeError::Corrupt(damage)) => {
-            error!(%damage, "scrub failed to repair a corrupt journal or checkpoint");
-            handle_fault(shard);
-        }
-        Err(ChangeError::Disk(error)) => warn!(%error, "failed to scrub the journal"),
-    }
+    })
 }
 
 fn handle_fault(shard: &Rc<Shard>) {
@@ -273,12 +279,15 @@ pub fn avoid_leaderships(shard: &Rc<Shard>, is_needed: Box<dyn Fn() -> bool>) {
 }
 
 /// For [`ANNOUNCEMENT_LIFETIME`], this node leads only where no other voter can.
-pub(crate) async fn give_up_leaderships(shard: Rc<Shard>) {
-    // The others first, so that they hand nothing back.
-    if shard.state().try_catalog().is_some() {
-        drop(peers::call_others(&shard, FailingDisk, ANNOUNCE_INTERVAL).await);
-    }
-    handle_failing_disk(&shard, shard.node_id());
+#[inline(never)]
+pub fn give_up_leaderships(shard: Rc<Shard>) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        // The others first, so that they hand nothing back.
+        if shard.state().try_catalog().is_some() {
+            drop(peers::call_others(&shard, FailingDisk, ANNOUNCE_INTERVAL).await);
+        }
+        handle_failing_disk(&shard, shard.node_id());
+    })
 }
 
 fn handle_failing_disk(shard: &Rc<Shard>, node: i32) {

@@ -10,11 +10,9 @@
 //!                      new request.
 //! Reading order     [`Shard`], then [`service`], [`control`].
 
-pub mod budgets;
 pub mod control;
 pub(crate) mod core_options;
 pub(crate) mod long_work;
-pub mod pace;
 mod pressure;
 pub mod service;
 pub mod share;
@@ -32,6 +30,7 @@ use std::sync::{Arc, Mutex};
 use config::{Config, HostPort};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::topic_config::ConfigMap;
+pub use node_base::{ShardId, budgets};
 use runtime::data_directory::Identity;
 use runtime::failure::Failure;
 use runtime::io::clock::ShardClock;
@@ -55,9 +54,6 @@ use crate::peers::{Endpoint, Peers};
 use crate::readers;
 use crate::shard_state::ShardState;
 use crate::state::StateLogs;
-
-/// Number of a shard, from 0.
-pub type ShardId = u16;
 
 /// Number of a connection, unique on its shard.
 pub type ConnectionId = u64;

@@ -5,11 +5,11 @@
 //! budget. They are the large ones, and can shrink while the process runs.
 
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use config::Config;
 use kafka_lite::catalog::{Command, NodeState};
+pub use node_base::share::{CurrentShare, Share};
 use runtime::task;
 
 use super::{Protocol, Shard};
@@ -17,43 +17,6 @@ use crate::controller;
 
 /// Pause between attempts while the controller has no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The denominator of the fraction.
-const WHOLE: u64 = 1 << 16;
-
-/// The budgets keep an eighth, whatever transforms need.
-const FRACTION_MAX: u64 = WHOLE - (WHOLE >> 3);
-
-/// A fraction of the budgets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Share(u64);
-
-impl Share {
-    /// The fraction that frees `bytes` in the process of this shard.
-    pub fn of(shard: &Shard, bytes: u64) -> Self {
-        let plan = &shard.budgets.plan;
-        let each =
-            plan.requests_bytes + plan.responses_bytes + plan.partitions_bytes + plan.mqtt_bytes;
-        let all = each.saturating_mul(shard.shard_count().into()).max(1);
-        Self(bytes.saturating_mul(WHOLE).div_ceil(all).min(FRACTION_MAX))
-    }
-
-    /// What is left of a budget, or of the number of items that it holds.
-    pub fn rest_of(self, planned: u64) -> u64 {
-        planned - planned.saturating_mul(self.0).div_ceil(WHOLE)
-    }
-}
-
-/// The share that is in force in the process.
-#[derive(Debug, Default)]
-pub struct CurrentShare(AtomicU32);
-
-impl CurrentShare {
-    /// Its value.
-    pub fn get(&self) -> Share {
-        Share(self.0.load(Ordering::Relaxed).into())
-    }
-}
 
 impl Shard {
     /// What the transforms of the process take from the other budgets.
@@ -72,13 +35,12 @@ impl Shard {
     pub(crate) fn update_share(self: &Rc<Self>) {
         let settings = self.settings();
         let share = Share::of(
-            self,
+            &self.budgets.plan,
+            self.shard_count(),
             self.transform_bytes.get() + self.uplink_bytes(&settings),
         );
         if self.budgets.set_share(share, !settings.mirrors.is_empty()) && self.id() == 0 {
-            let fraction = u32::try_from(share.0).unwrap_or(u32::MAX);
-            let CurrentShare(current) = &self.process.transform_share;
-            current.store(fraction, Ordering::Relaxed);
+            self.process.transform_share.set(share);
             if self.is_clustered() {
                 task::spawn(publish_replicas_max(Rc::clone(self)));
             }
@@ -101,7 +63,7 @@ impl Shard {
     pub fn check_share(&self, settings: &Config, transform_bytes: u64) -> Result<(), String> {
         let (process, catalog) = (self.process(), self.catalog());
         let bytes = transform_bytes + self.uplink_bytes(settings);
-        let share = Share::of(self, bytes);
+        let share = Share::of(&self.budgets.plan, self.shard_count(), bytes);
         let adds_uplinks = self.uplink_bytes(settings) > self.uplink_bytes(&self.settings());
         let (users, remedy) = match (bytes > transform_bytes, adds_uplinks) {
             (false, _) => ("transforms", "or lower the transform's memory limit"),
@@ -115,7 +77,7 @@ impl Shard {
             "the {users} would take {} MiB of `memory`",
             bytes.div_ceil(1 << 20)
         );
-        if adds_uplinks && share.0 == FRACTION_MAX {
+        if adds_uplinks && share.is_largest() {
             return Err(format!(
                 "{taken}, which leaves too little; raise `memory` {remedy}"
             ));

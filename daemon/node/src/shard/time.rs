@@ -55,7 +55,7 @@ impl Shard {
     }
 
     /// The latest time at which a file with this date may have been written.
-    pub(crate) fn file_time_ms(&self, modified_ms: i64) -> i64 {
+    pub fn file_time_ms(&self, modified_ms: i64) -> i64 {
         let time = self.cluster_time().filter(|_| modified_ms >= CLOCK_SET_MS);
         modified_ms.saturating_add(time.map_or(0, SharedTime::largest_lag_ms))
     }

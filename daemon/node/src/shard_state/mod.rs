@@ -25,14 +25,15 @@ use tracing::warn;
 pub(crate) use self::moves::moving_partitions;
 pub use self::storage_view::StorageView;
 use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
+use crate::deletion::Shortage;
+use crate::deletion::log_start_requests::LogStartRequests;
 use crate::health;
-use crate::housekeeping::{self, RoomOrders};
 use crate::partition::join::{self, OpenBatches};
 use crate::partition::set::PartitionSet;
 use crate::partition::{Groups, LogEngine, RemoteWaits};
 use crate::shard::Shard;
 use crate::shard::core_options::engine_options;
-use crate::{losses, shared_settings, storage_metrics};
+use crate::{losses, shared_settings};
 
 /// The logs and the catalog of one shard.
 pub struct ShardState {
@@ -40,7 +41,10 @@ pub struct ShardState {
     pub(crate) first_batches: RefCell<cluster::FirstBatches>,
     pub(crate) open_batches: OpenBatches,
     remote_waits: RemoteWaits,
-    room_orders: RoomOrders,
+    /// What is known of a lack of space.
+    pub shortage: Shortage,
+    /// What followers on other nodes want of this shard.
+    pub log_start_requests: LogStartRequests,
     loss_signals: losses::Signals,
     moves: moves::Moves,
     /// Logs that are yet to be deleted. A task works on them while there are any.
@@ -97,7 +101,8 @@ impl ShardState {
             first_batches: RefCell::default(),
             open_batches: OpenBatches::default(),
             remote_waits: RemoteWaits::default(),
-            room_orders: RoomOrders::default(),
+            shortage: Shortage::default(),
+            log_start_requests: LogStartRequests::default(),
             loss_signals: losses::Signals::default(),
             moves: moves::Moves::default(),
             deleting: RefCell::default(),
@@ -165,16 +170,14 @@ impl ShardState {
             }
             crate::clock::serve(shard);
             crate::readers::serve(shard);
-            crate::site::requests::serve(shard);
             state.open_placed(shard).await;
             state.settle_orphans(shard).await;
-            housekeeping::look_at_known_damage(shard).await;
+            crate::repair::look_at_known_damage(shard).await;
             crate::clock::handle_opened(shard).await;
             state.opening.take();
             controller::serve(shard);
             state.follow_moves(shard);
             controller::wait_until_listed(shard).await?;
-            storage_metrics::register(shard, state.engine());
             for service in shard.services() {
                 service.start(shard);
             }
@@ -182,9 +185,6 @@ impl ShardState {
             crate::site::routes::start(shard);
             if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
                 task::spawn(shared_settings::register(Rc::clone(shard)));
-            }
-            if !shard.config().storage_discard {
-                housekeeping::start(shard);
             }
             Ok(())
         })
@@ -298,11 +298,6 @@ impl ShardState {
     /// The replicas of this shard.
     pub(crate) fn groups(&self) -> &Rc<Groups> {
         self.partitions.groups()
-    }
-
-    /// What other shards want of the one that makes room.
-    pub(crate) fn room_orders(&self) -> &RoomOrders {
-        &self.room_orders
     }
 
     pub(crate) fn loss_signals(&self) -> &losses::Signals {

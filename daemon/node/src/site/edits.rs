@@ -1,17 +1,12 @@
 //! Applied settings with the edits of this node's files. The rules are in [`config::site::edits`].
 
-use std::rc::Rc;
-use std::sync::Arc;
-
 use config::Config;
-use config::site::edits::{Base, SPACE, base_entries};
+use config::site::edits::Base;
 use config::site::parse_stored;
 use kafka_lite::catalog::CatalogSnapshot;
-use runtime::task;
 use tracing::warn;
 
-use crate::controller;
-use crate::shard::{Process, Shard};
+use crate::shard::Process;
 
 /// The site settings of a revision on this node, and the edits of its files that have no effect.
 pub type Edited = (Config, Vec<String>);
@@ -67,27 +62,4 @@ impl Process {
             Ok((applied, vec![ignored]))
         })
     }
-}
-
-/// Stores what this node's `files` say as its base for the settings in force, if that is due.
-/// Returns `false` if the controller has not confirmed it.
-#[inline(never)]
-pub fn store_base(shard: Rc<Shard>, files: Arc<Config>) -> impl Future<Output = bool> {
-    task::boxed(async move {
-        let node = shard.process().identity.node_id;
-        let is_due = !base_entries(&shard.catalog(), node, &files.site_text).is_empty();
-        if !is_due || shard.config().is_witness {
-            return true;
-        }
-        let stored = controller::change(&shard, move |catalog, context| {
-            let view = catalog.view();
-            let layers = view.layers(context.node_id, &context.static_configs);
-            let mut planner = context.planner(catalog, layers);
-            let entries = base_entries(view, node, &files.site_text).into_iter();
-            // The planner reports a refusal. Without a base, each edit is reported as ignored.
-            let commands = entries.flat_map(|(key, value)| planner.set_entry(SPACE, &key, value));
-            (commands.collect(), ())
-        });
-        stored.await.is_ok()
-    })
 }

@@ -1,16 +1,11 @@
 //! The site settings of a running node: mirrors, bridges, MQTT rules and declared transforms.
 //!
 //! The control thread makes every change, one at a time, whether a reload or the catalog asks for
-//! it: [`prepare`] on all shards, then [`switch`] on each. [`apply`] changes the catalog.
+//! it: [`prepare`] on all shards, then [`switch`] on each. `daemon-site` changes the catalog.
 
-pub mod apply;
 pub mod edits;
 pub mod exit;
-pub mod ledger;
-pub mod order;
-pub mod order_copy;
 pub mod order_gate;
-pub mod requests;
 pub mod routes;
 
 use std::cell::Cell;
@@ -25,6 +20,7 @@ use config::Config;
 use config::site::edits::SPACE as BASES_SPACE;
 use config::site::history::History;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
+use kafka_lite::order::StableSort;
 use runtime::lock::lock;
 use runtime::notify::Notify;
 use runtime::task;
@@ -41,7 +37,8 @@ const LINK_GRACE: Duration = Duration::from_millis(750);
 /// The longest wait for the catalog while a majority is reachable.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a task that waits for the control thread or for another node checks again.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Which settings a node has in force.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +55,15 @@ pub struct Source {
     pub ignored_edits: Vec<String>,
     /// Why the node cannot use the applied settings.
     pub error: Option<String>,
+}
+
+/// Why nothing was changed, or why that is not known.
+#[derive(Debug)]
+pub enum Refusal {
+    /// The settings cannot be used.
+    Invalid(String),
+    /// It may succeed later.
+    Unavailable(String),
 }
 
 /// What the threads of a process share.
@@ -97,7 +103,6 @@ impl SiteState {
 #[derive(Default)]
 pub(crate) struct ShardSite {
     catalog_version: Cell<u64>,
-    prepared_version: Cell<u64>,
     pub(crate) changed: Notify,
     loaded_at: Cell<Duration>,
     /// The end of [`wait_until_current`], on the shard's clock.
@@ -227,6 +232,19 @@ pub fn switch(shard: &Rc<Shard>, next: Arc<Config>, catalog_version: u64) {
     readers::reload(shard);
     shard.site.changed.notify();
     shard.site.routes.changed.notify();
+}
+
+/// The members that are up, and the others. Witnesses come last, and otherwise this node first.
+pub fn members(shard: &Shard, catalog: &CatalogSnapshot) -> (Vec<i32>, Vec<i32>) {
+    if !shard.is_clustered() {
+        return (vec![shard.node_id()], Vec::new());
+    }
+    let mut nodes = Vec::from_iter(catalog.nodes().keys().copied());
+    nodes.retain(|node| !catalog.is_removed(*node));
+    nodes.stable_sort_by_key(|node| (catalog.is_witness(*node), *node != shard.node_id()));
+    nodes
+        .into_iter()
+        .partition(|node| peers::is_up(shard, *node))
 }
 
 /// The [`Source::catalog_version`] of this shard's settings.

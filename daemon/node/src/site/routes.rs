@@ -21,8 +21,8 @@ use runtime::task;
 use storage::LogKey;
 use tracing::{debug, warn};
 
-use super::apply::{Refusal, members};
 use super::exit::Hold;
+use super::{Refusal, members};
 use crate::controller::{self, CONTROLLER_SHARD};
 use crate::shard::Shard;
 use crate::shared_settings;
@@ -173,7 +173,7 @@ pub fn current(shard: &Shard) -> Arc<Routes> {
 
 /// Whether the timestamps of a topic may be those of devices, which say nothing about its age. A
 /// site that has never had a rule with `time=` derives no routes for this.
-pub(crate) fn has_device_times(shard: &Shard, topic: &str) -> bool {
+pub fn has_device_times(shard: &Shard, topic: &str) -> bool {
     let catalog = shard.catalog();
     let version = catalog.entries_changed_at(SPACE);
     let known = &shard.site.routes.has_timed_topics;

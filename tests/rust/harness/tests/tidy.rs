@@ -447,10 +447,8 @@ fn only_the_node_compiles_the_engine() {
     ];
     // Their futures call the engine only through functions that are not generic.
     let may_be_async = [
-        "admission.rs",
         "append.rs",
         "leader_call.rs",
-        "partition/observe.rs",
         "peers/calls.rs",
         "peers/tunnel.rs",
         "shard/",
@@ -506,7 +504,8 @@ fn unsafe_code_is_in_one_room() {
 /// `tests/system/limits/test_shared_locks.py` sees only the locks that are counted.
 #[test]
 fn mutexes_that_shards_share_are_counted() {
-    let crates = "access bridge http kafka mirror mqtt mqtt/storage node schema tier transform";
+    let crates = "access bridge http kafka mirror mqtt mqtt/storage node node/base schema site tier \
+                  transform upkeep";
     let is_of_shards = |path: &String| {
         let is_in = |name| path.starts_with(&format!("daemon/{name}/src/"));
         crates.split(' ').any(is_in)
@@ -670,6 +669,7 @@ fn front_ends_read_the_whole_log() {
     // Fetch reads ahead only after it has chosen the tier.
     let exempt = [
         "daemon/node/",
+        "daemon/upkeep/",
         "daemon/tier/",
         "daemon/kafka/src/handlers/fetch/read_ahead.rs",
     ];

@@ -14,9 +14,9 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, DecompressLimits, Record};
 use mqtt::session::PartitionName;
 use node::append::Location;
-use node::housekeeping;
 use node::limits::{MQTT_FETCH_BYTES, TIER_READ_TIMEOUT};
 use node::partition::{Isolation, Partition, ReadSignal};
+use node::repair;
 use node::shard::Shard;
 use runtime::task;
 use storage::{LogRead, ReadError, for_each_batch};
@@ -351,7 +351,7 @@ fn hand_over_state(partition: &Partition, offset: i64) -> bool {
 async fn find_damage(shard: &Rc<Shard>, partition: &Rc<Partition>, mut offset: i64) {
     let mut sound_bytes = 0;
     while sound_bytes <= MQTT_FETCH_BYTES
-        && let Ok(Some(step)) = housekeeping::examine(shard, partition, offset).await
+        && let Ok(Some(step)) = repair::examine(shard, partition, offset).await
     {
         sound_bytes += step.bytes as usize;
         offset = step.next_offset;
@@ -380,7 +380,7 @@ async fn intact(
             Ok(found.take_front(0, true).pieces)
         }
         Some(0) => {
-            if housekeeping::examine(shard, partition, from).await.is_ok() {
+            if repair::examine(shard, partition, from).await.is_ok() {
                 warn!(
                     ?partition,
                     from,

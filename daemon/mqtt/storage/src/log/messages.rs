@@ -344,7 +344,8 @@ pub async fn read_wanted(
     if wanted.end <= from {
         task::sleep(MQTT_EMPTY_READ_PAUSE).await;
     }
-    shard.budgets().deliveries.admit(shard, examined).await;
+    let pace = &shard.budgets().deliveries;
+    pace.admit(shard.yield_now(), examined).await;
     Ok(Some(wanted))
 }
 

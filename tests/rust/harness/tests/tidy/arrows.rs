@@ -1,7 +1,7 @@
 //! The dependencies between the crates, as ARCHITECTURE.md describes them.
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-pub(crate) const ARROWS: [(&str, &[&str]); 51] = [
+pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -151,10 +151,10 @@ pub(crate) const ARROWS: [(&str, &[&str]); 51] = [
     (
         "daemon-node",
         &[
-            "admin-api",
             "clock-timeline",
             "cluster",
             "daemon-config",
+            "daemon-node-base",
             "daemon-runtime",
             "fleet",
             "health",
@@ -164,6 +164,39 @@ pub(crate) const ARROWS: [(&str, &[&str]); 51] = [
             "security",
             "storage",
             "tier",
+        ],
+    ),
+    (
+        "daemon-node-base",
+        &[
+            "cluster",
+            "daemon-config",
+            "daemon-runtime",
+            "health",
+            "kafka-lite",
+            "security",
+            "storage",
+        ],
+    ),
+    (
+        "daemon-upkeep",
+        &[
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "kafka-lite",
+            "storage",
+        ],
+    ),
+    (
+        "daemon-site",
+        &[
+            "admin-api",
+            "daemon-config",
+            "daemon-node",
+            "daemon-runtime",
+            "fleet",
+            "kafka-lite",
         ],
     ),
     (
@@ -248,6 +281,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 51] = [
             "daemon-outbound",
             "daemon-runtime",
             "daemon-schema",
+            "daemon-site",
             "fleet-status",
             "health",
             "kafka-lite",
@@ -334,6 +368,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 51] = [
             "daemon-outbound",
             "daemon-runtime",
             "daemon-schema",
+            "daemon-site",
             "daemon-tier",
             "daemon-transform",
             "fleet",
@@ -365,8 +400,10 @@ pub(crate) const ARROWS: [(&str, &[&str]); 51] = [
             "daemon-outbound",
             "daemon-runtime",
             "daemon-schema",
+            "daemon-site",
             "daemon-tier",
             "daemon-transform",
+            "daemon-upkeep",
             "health",
             "kafka-lite",
             "schema",

@@ -1,0 +1,285 @@
+//! `sluice site export`, `apply` and `rollback`, on shard 0 of any node.
+//!
+//! Every node that is up checks the settings. One change of the catalog then commits them, unless
+//! other settings were committed in between.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use admin_api::site::{ChangeReport, Outcome};
+use config::site::history::{FILES_KEY, History, Step};
+use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
+use kafka_lite::order::CollectByInsert;
+use node::shard::Shard;
+use node::site::{Refusal, members};
+use node::{controller, peers, shared_settings};
+use runtime::task;
+
+use super::ledger::{Entry, Ticket, serial_in_force};
+use super::requests::{Proposal, Request, Response, ask, is_temporary};
+
+/// The time for a node to try its changed uplinks.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The time for all of a node's checks.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(11);
+
+/// The time after which a change no longer waits for nodes. The command waits for 15 s.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(13);
+
+const OLD_RELEASE: &str = "it has not run a release that knows applied settings; upgrade it";
+
+const CHANGED_LOCALLY: &str = "the settings were changed at the site since the last order; see \
+    them with `sluice fleet get site`, and add --overwrite to replace them";
+
+/// What the user asks for.
+#[derive(Clone, Debug)]
+pub enum Action {
+    /// Put a file in force.
+    Apply {
+        /// For messages.
+        name: String,
+        /// Its contents.
+        text: String,
+        /// Whether changed uplinks are not tried.
+        is_forced: bool,
+    },
+    /// Return to the previous settings.
+    Rollback,
+    /// Return to the nodes' own files.
+    UseFiles,
+}
+
+/// The responses of the data nodes among `nodes`. There is at least one.
+async fn ask_data_nodes(
+    shard: &Rc<Shard>,
+    nodes: &[i32],
+    request: &Request,
+) -> Result<Vec<(i32, Response)>, Refusal> {
+    let mut responses = Vec::new();
+    for (node, result) in ask(shard, nodes, request, CHECK_TIMEOUT).await {
+        let response = result.map_err(|error| {
+            let cause = match shared_settings::reads_site(&shard.catalog(), node) {
+                false if node != shard.node_id() => OLD_RELEASE.to_owned(),
+                _ => error.to_string(),
+            };
+            Refusal::Unavailable(format!("node {node}: {cause}; nothing was changed"))
+        })?;
+        let response = response.map_err(|reason| match is_temporary(&reason) {
+            true => Refusal::Unavailable(on_node(shard, node, &reason)),
+            false => Refusal::Invalid(on_node(shard, node, &reason)),
+        })?;
+        if !shard.catalog().is_witness(node) {
+            responses.push((node, response));
+        }
+    }
+    match responses.is_empty() {
+        true => Err(Refusal::Unavailable("no data node is reachable".to_owned())),
+        false => Ok(responses),
+    }
+}
+
+fn on_node(shard: &Shard, node: i32, text: &str) -> String {
+    match shard.is_clustered() {
+        true => format!("node {node}: {text}"),
+        false => text.to_owned(),
+    }
+}
+
+/// The settings in force on this node, or for a witness on a data node, as TOML.
+///
+/// # Errors
+/// No data node responds.
+#[inline(never)]
+pub fn export(shard: &Rc<Shard>) -> impl Future<Output = Result<String, Refusal>> {
+    task::boxed(async move {
+        let (mut nodes, _) = members(shard, &shard.catalog());
+        nodes.truncate(1);
+        let responses = ask_data_nodes(shard, &nodes, &Request::Export).await?;
+        Ok(responses.into_iter().map(|(_, one)| one.text).collect())
+    })
+}
+
+/// Checks a change on all nodes and, unless it is a dry run, commits it and waits for them. The
+/// same commit accepts the `order` that asks for the change, if there is one.
+///
+/// # Errors
+/// A node refuses the settings, or the catalog cannot be changed now.
+#[inline(never)]
+pub fn change(
+    shard: &Rc<Shard>,
+    action: Action,
+    is_dry: bool,
+    order: Option<Ticket>,
+) -> impl Future<Output = Result<Outcome, Refusal>> {
+    task::boxed(async move {
+        let began = Instant::now();
+        controller::catch_up(shard).await.map_err(|_| {
+            let reason = "this node cannot reach a majority of the cluster; nothing was changed";
+            Refusal::Unavailable(reason.to_owned())
+        })?;
+        let catalog = shard.catalog();
+        let (nodes, nodes_away) = members(shard, &catalog);
+        // Those that are up prove it by responding.
+        if let Some(node) = nodes_away
+            .iter()
+            .find(|node| !shared_settings::reads_site(&catalog, **node))
+        {
+            return Err(Refusal::Unavailable(format!(
+                "node {node}: {OLD_RELEASE}, or remove it from the cluster; nothing was changed"
+            )));
+        }
+        let history = History::of(&catalog).map_err(Refusal::Invalid)?;
+        if order.as_ref().is_some_and(|order| !order.overwrite)
+            && serial_in_force(shard).is_some_and(|(_, is_changed)| is_changed)
+        {
+            return Err(Refusal::Invalid(CHANGED_LOCALLY.to_owned()));
+        }
+        let request = request_for(&action, &history, &catalog).map_err(Refusal::Invalid)?;
+        let responses = ask_data_nodes(shard, &nodes, &request).await?;
+        let files: BTreeSet<_> = responses
+            .iter()
+            .map(|(_, one)| one.own_checksum)
+            .collect_by_insert();
+        let files = Vec::from_iter(files.into_iter().flatten());
+        let (mut outcome, text) = merge(shard, responses, order.is_some());
+        if order.as_ref().is_some_and(|order| order.is_restore) {
+            outcome.warnings.append(&mut outcome.failed_uplinks);
+        }
+        (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);
+        let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
+        let is_same = outcome.changes.is_empty() && in_force == Some(&text);
+        let step = match action {
+            Action::Apply { .. } if is_same => {
+                let is_noted = catalog.entry(SITE_SPACE, FILES_KEY) == Some(&files);
+                (!is_noted || order.is_some()).then_some(Step::Keep)
+            }
+            Action::Apply { .. } => Some(Step::Apply(text)),
+            Action::Rollback => Some(Step::Undo),
+            Action::UseFiles => history.applied().map(|_| Step::UseFiles),
+        };
+        let Some(step) = step.filter(|_| !is_dry && outcome.failed_uplinks.is_empty()) else {
+            return Ok(outcome);
+        };
+        outcome.revision = history.after(&step).map_err(Refusal::Invalid)?.applied();
+        commit(shard, history, step, files, order).await?;
+        outcome.committed = true;
+        let left = CHANGE_TIMEOUT.saturating_sub(began.elapsed());
+        for (node, result) in ask(shard, &nodes, &Request::Follow, left).await {
+            match result.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(_) => outcome.nodes_in_force.push(node),
+                Err(_) if !peers::is_up(shard, node) => outcome.nodes_away.push(node),
+                Err(reason) => outcome.unconfirmed.push(format!("node {node}: {reason}")),
+            }
+        }
+        outcome.nodes_in_force.sort_unstable();
+        Ok(outcome)
+    })
+}
+
+/// A rollback tries no uplink: it must also work while the link is down.
+fn request_for(
+    action: &Action,
+    history: &History,
+    catalog: &CatalogSnapshot,
+) -> Result<Request, String> {
+    let earlier = match action.clone() {
+        Action::Apply {
+            name,
+            text,
+            is_forced,
+        } => {
+            return Ok(Request::Check(Proposal::File { name, text }, !is_forced));
+        }
+        Action::Rollback => history.after(&Step::Undo)?.text(catalog)?,
+        Action::UseFiles => None,
+    };
+    let stored = earlier.map(|(revision, text)| Proposal::Stored(revision, text.to_owned()));
+    Ok(Request::Check(stored.unwrap_or(Proposal::OwnFiles), false))
+}
+
+/// What any node has found, and the text of the first. For an order, only this node's uplinks must
+/// work, because a site may have one modem and nobody to force the change.
+fn merge(shard: &Shard, responses: Vec<(i32, Response)>, is_order: bool) -> (Outcome, String) {
+    let (mut outcome, mut changes, mut text) = (Outcome::default(), Vec::new(), None);
+    for (node, mut response) in responses {
+        if text.is_some() && response.changes != changes {
+            let warning = format!("node {node} has other settings now, so its changes differ");
+            outcome.warnings.push(warning);
+        }
+        response.changes.retain(|change| !changes.contains(change));
+        changes.append(&mut response.changes);
+        response
+            .warnings
+            .retain(|one| !outcome.warnings.contains(one));
+        outcome.warnings.append(&mut response.warnings);
+        outcome.routes.append(&mut response.routes);
+        let failed = (response.failed_uplinks.iter()).map(|line| on_node(shard, node, line));
+        match is_order && node != shard.node_id() {
+            true => outcome.warnings.extend(failed),
+            false => outcome.failed_uplinks.extend(failed),
+        }
+        text.get_or_insert(response.text);
+    }
+    let report = |change| ChangeReport {
+        change,
+        waiting_records: None,
+    };
+    outcome.changes = changes.into_iter().map(report).collect();
+    (outcome, text.unwrap_or_default())
+}
+
+async fn commit(
+    shard: &Rc<Shard>,
+    checked: History,
+    step: Step,
+    files: Vec<u8>,
+    order: Option<Ticket>,
+) -> Result<(), Refusal> {
+    let revision = checked.after(&step).map_err(Refusal::Invalid)?.applied();
+    let mut entries = checked.entries(&step).map_err(Refusal::Invalid)?;
+    entries.push((FILES_KEY.to_owned(), Some(files)));
+    let plan = move |catalog: &CatalogSnapshot| {
+        if History::of(catalog).as_ref() != Ok(&checked) {
+            let reason =
+                "the settings were changed meanwhile; check them with `sluice site export`";
+            return Err(Refusal::Unavailable(reason.to_owned()));
+        }
+        let accepted = order.as_ref().map(|order| order.entry(catalog, revision));
+        let settings = entries.iter().cloned();
+        let settings = settings.map(|(key, value)| Ok((SITE_SPACE, key, value)));
+        settings
+            .chain(accepted)
+            .collect::<Result<Vec<Entry>, Refusal>>()
+    };
+    commit_entries(shard, plan).await
+}
+
+/// Commits in one batch the entries that `plan` derives from the controller's catalog.
+pub(super) async fn commit_entries(
+    shard: &Rc<Shard>,
+    plan: impl Fn(&CatalogSnapshot) -> Result<Vec<Entry>, Refusal> + Send + 'static,
+) -> Result<(), Refusal> {
+    let changed = controller::change(shard, move |catalog, context| {
+        let view = catalog.view();
+        let entries = match plan(view) {
+            Ok(entries) => entries.into_iter(),
+            Err(refusal) => return (Vec::new(), Err(refusal)),
+        };
+        let layers = view.layers(context.node_id, &context.static_configs);
+        let mut planner = context.planner(catalog, layers);
+        let commands = entries.map(|(space, key, value)| planner.set_entry(space, &key, value));
+        match commands.collect::<Result<Vec<_>, _>>() {
+            Ok(commands) => (commands, Ok(())),
+            Err(fault) => (Vec::new(), Err(Refusal::Invalid(fault.to_string()))),
+        }
+    });
+    changed.await.map_err(|code| {
+        Refusal::Unavailable(format!(
+            "the controller did not confirm the change ({}); `sluice site export` shows what is \
+             in force",
+            code.name()
+        ))
+    })?
+}

@@ -1,0 +1,96 @@
+//! How much this node and its peers can store.
+//!
+//! A node that is much smaller than a majority falls out of sync rather than delete their backlog.
+//! Otherwise one small card, or the foreign files on one node, would cost the records of all.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use node::limits::{AUTO_DISK_LIMIT_PARTS, PEER_CAPACITY_TIME};
+use node::partition::Partition;
+use node::shard::Shard;
+use storage::disk::Clock;
+use storage::disk_budget::DeviceSpace;
+
+/// The bytes that other programs and the reserve leave to the logs, and the size of the device.
+async fn measure(shard: &Shard) -> Option<(u64, u64)> {
+    let used_bytes = shard.process().disk_use.bytes();
+    let (free_bytes, total_bytes) = shard.disk().space().await.ok()?;
+    let space = DeviceSpace {
+        free_bytes,
+        total_bytes,
+        reserve: shard.config().storage_reserve_bytes,
+    };
+    // Segments that were deleted meanwhile must not count twice.
+    let used_bytes = used_bytes.min(shard.process().disk_use.bytes());
+    let left = used_bytes.saturating_add(free_bytes);
+    Some((left.saturating_sub(space.reserve_bytes()), total_bytes))
+}
+
+/// `storage.bytes.max`. With `auto`, it is between 75 % and all of what other programs leave now.
+pub(super) async fn limit_bytes(shard: &Shard) -> u64 {
+    let (config, disk_use) = (shard.config(), &shard.process().disk_use);
+    let mut bound = u64::MAX;
+    if config.is_storage_bytes_max_auto
+        && let Some((left, total_bytes)) = measure(shard).await
+    {
+        disk_use.raise_limit(left.div_euclid(4) * 3);
+        bound = left.max(total_bytes.div_euclid(AUTO_DISK_LIMIT_PARTS));
+    }
+    let limit = disk_use.limit_bytes(config.storage_bytes_max);
+    limit.map_or(bound, |bytes| bytes.min(bound))
+}
+
+/// What this node can store, by its limit and by its device.
+pub(super) async fn own_bytes(shard: &Shard) -> u64 {
+    let left = measure(shard).await.map_or(0, |(left, _)| left);
+    limit_bytes(shard).await.min(left)
+}
+
+/// What the other nodes have reported of their [`own_bytes`], and when.
+pub(super) struct Capacities {
+    started_at: Duration,
+    reports: RefCell<BTreeMap<i32, (u64, Duration)>>,
+}
+
+impl Capacities {
+    pub(super) fn new(shard: &Shard) -> Self {
+        Self {
+            started_at: shard.clock().now(),
+            reports: RefCell::default(),
+        }
+    }
+
+    pub(super) fn handle_report(&self, now: Duration, node: i32, bytes: u64) {
+        self.reports.borrow_mut().insert(node, (bytes, now));
+    }
+
+    /// The nodes that can store one and a half times `limit_bytes`. After a start, those that have
+    /// not reported yet are assumed to be like the largest that has.
+    pub(super) fn larger_nodes(&self, shard: &Shard, limit_bytes: u64) -> Vec<i32> {
+        let (reports, now) = (self.reports.borrow(), shard.clock().now());
+        let Some(largest) = reports.values().map(|(bytes, _)| *bytes).max() else {
+            return Vec::new();
+        };
+        let is_larger = |node: &i32| {
+            let (bytes, at) = (reports.get(node).copied()).unwrap_or((largest, self.started_at));
+            *node != shard.node_id()
+                && now < at + PEER_CAPACITY_TIME
+                && bytes >= limit_bytes.saturating_add(limit_bytes >> 1)
+        };
+        let catalog = shard.catalog();
+        catalog.nodes().keys().copied().filter(is_larger).collect()
+    }
+}
+
+/// Whether `nodes` alone can acknowledge the partition's records.
+pub(super) fn can_commit(partition: &Partition, nodes: &[i32]) -> bool {
+    if nodes.is_empty() {
+        return false;
+    }
+    let [voters, _] = partition.voters();
+    let count = voters.iter().filter(|node| nodes.contains(node)).count();
+    let copies = usize::try_from(partition.config().min_insync_replicas).unwrap_or(1);
+    count * 2 > voters.len() && count >= copies
+}

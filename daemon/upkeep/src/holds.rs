@@ -1,0 +1,61 @@
+//! The holds that only compaction and retention need: those on tombstones, and those of orphans.
+
+use node::deletion::holds::has_space;
+pub(super) use node::deletion::holds::{compaction_end, hold_from, local_hold_from, when_full};
+use node::partition::Partition;
+use node::readers::ReaderKind;
+use node::shard::Shard;
+
+/// A device is nearly full once the logs take this many times its free space: 95 %.
+const NEARLY_FULL_RATIO: u64 = 19;
+
+/// First offset whose tombstone must stay, or else a destination would keep the deleted key.
+pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i64> {
+    if may_delete_elsewhere(shard, partition) {
+        return Some(0);
+    }
+    let held = partition.readers().into_iter().filter_map(|one| {
+        if one.reader.kind == ReaderKind::Transform {
+            return has_space(shard, partition).then_some(one.hold_from);
+        }
+        // The floor, which a follower takes for the hold, may have passed it for lack of space.
+        let stored = || partition.position(&one.reader).map_or(0, |at| at.hold_from);
+        (one.when_full.is_some() && super::is_follower(partition)).then(stored)
+    });
+    held.chain(hold_from(shard, partition)).min()
+}
+
+/// Whether a tombstone may be all that hides a desired value of another partition.
+fn may_delete_elsewhere(shard: &Shard, partition: &Partition) -> bool {
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic(partition.topic()) else {
+        return false;
+    };
+    let settings = shard.settings();
+    let mut names = catalog.topics().map(|other| &*other.name);
+    let rules = &settings.mqtt_publish_rules;
+    !topic.is_internal()
+        && rules.may_delete_elsewhere(&topic.name, topic.partitions.len(), &mut names)
+}
+
+/// Whether this node's device is so full that orphans stop holding retention.
+pub(super) fn is_nearly_full(shard: &Shard) -> bool {
+    let budget = shard.storage().disk_budget();
+    budget.device_bytes().saturating_mul(NEARLY_FULL_RATIO) <= budget.used_bytes()
+}
+
+/// The offset below which orphans stop holding retention: if the device of a replica is nearly
+/// full, the end of the oldest segment. One segment at a time keeps as much as fits.
+pub(super) fn orphans_yield_below(shard: &Shard, partition: &Partition) -> Option<i64> {
+    let reported = &super::room_orders(shard).on_nearly_full_peers;
+    if !reported.borrow_mut().remove(&partition.local_log().key()) && !is_nearly_full(shard) {
+        return None;
+    }
+    let segments = partition.local_log().segments();
+    let oldest = segments.closed.first();
+    let end = oldest.map_or_else(|| partition.high_watermark(), |one| one.next_offset);
+    partition
+        .holds(shard)
+        .release_orphans_below(end)
+        .then_some(end)
+}
