@@ -1,4 +1,4 @@
-//! The segments of a partition on this node, for the tasks that roll, delete, pack and compact them.
+//! The segments of a partition on this node, for the tasks that delete, pack and compact them.
 //!
 //! Each method calls its namesake in [`storage::PartitionLog`] or [`cluster::Replica`], which
 //! documents it. Those are generic, and only this crate may compile them.
