@@ -369,7 +369,7 @@ pub const TAIL_CHECKS_MAX: u32 = 3;
 /// Epochs at which a new producer id may start. The upper half of the range is left for bumps.
 pub const FIRST_EPOCHS: i64 = 16_384;
 
-/// Time in which a batch that the leader has appended is either replicated or discarded: Kafka
+/// Time in which a batch that the leader has appended is usually replicated or discarded: Kafka
 /// drops a follower from the in-sync replicas after 1.5 times `replica.lag.time.max.ms` at the
 /// latest. A batch whose resend may not be recognised waits this long to appear below the high
 /// watermark.

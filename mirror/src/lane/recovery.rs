@@ -63,6 +63,21 @@ impl Lane {
         self.adaptations.forgets_producers() || intents.any(|intent| is_old(now, intent))
     }
 
+    /// Precedes a resend after a refusal. Below `min.insync.replicas`, a leader keeps an appended
+    /// batch above its high watermark for any length of time, and may forget the producer
+    /// meanwhile. So an earlier tail check says nothing about a batch in doubt.
+    pub(crate) fn repeat_check_if_in_doubt(&mut self, now: &Now) {
+        if !self.may_be_forgotten(now) {
+            return;
+        }
+        for batch in &mut self.batches {
+            batch.may_have_left |= batch.is_in_doubt;
+        }
+        if self.is_in_doubt() && self.outstanding() == 0 {
+            self.enter_placing();
+        }
+    }
+
     /// Whether the centre may have, or still get, a batch in flight.
     pub(crate) fn is_in_doubt(&self) -> bool {
         let is_sent =

@@ -65,7 +65,7 @@ impl Verdict {
 
 impl Lane {
     /// What to do about refusals, once nothing is outstanding.
-    pub(crate) fn poll_verdict(&self, now: &Now) -> Option<(Verdict, ErrorCode, String)> {
+    pub(crate) fn poll_verdict(&self) -> Option<(Verdict, ErrorCode, String)> {
         if !self.has_failed() || (self.outstanding() > 0 && !planted!(ResendsWhileUnanswered)) {
             return None;
         }
@@ -82,13 +82,9 @@ impl Lane {
             };
             return Some((verdict, ErrorCode::None, String::new()));
         };
-        let verdict = verdict(*code);
-        let verdict = if has_overtaken {
-            Verdict::Overtaken
-        } else if verdict == Verdict::Unreplicated && self.may_be_forgotten(now) {
-            Verdict::Unsure
-        } else {
-            verdict
+        let verdict = match has_overtaken {
+            true => Verdict::Overtaken,
+            false => verdict(*code),
         };
         Some((verdict, *code, sentence.clone()))
     }

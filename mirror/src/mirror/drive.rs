@@ -235,7 +235,7 @@ impl Mirror {
 
     /// What follows from refusals.
     fn handle_verdict(&mut self, now: &Now, lane: &mut Lane) {
-        let Some((verdict, code, sentence)) = lane.poll_verdict(now) else {
+        let Some((verdict, code, sentence)) = lane.poll_verdict() else {
             return;
         };
         let text = format!("{} {sentence}", code.name()).trim().to_owned();
@@ -250,7 +250,7 @@ impl Mirror {
             Verdict::Retry | Verdict::Unreplicated => {
                 lane.retry_later(now, &mut self.random);
                 lane.forgive();
-
+                lane.repeat_check_if_in_doubt(now);
                 self.counters.retries += 1;
             }
             Verdict::Relocate => {
@@ -266,7 +266,10 @@ impl Mirror {
                 self.counters.tail_checks += 1;
                 lane.begin_check(now);
             }
-            Verdict::Codec => self.fall_back(now, lane),
+            Verdict::Codec => {
+                self.fall_back(now, lane);
+                lane.repeat_check_if_in_doubt(now);
+            }
             // A broker validates a batch before it looks for a duplicate: it may have an earlier
             // copy of the one that it refuses now.
             Verdict::Untimely | Verdict::Narrow if lane.is_in_doubt() => lane.recut_after_check(),

@@ -93,6 +93,7 @@ impl Mirror {
             lane.refused.probe_misses += 1;
             lane.refused.code = None;
         }
+        lane.repeat_check_if_in_doubt(now);
     }
 }
 

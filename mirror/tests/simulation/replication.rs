@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::api::ApiKey;
+use kafka_lite::error_code::ErrorCode;
 
 use crate::centre::Faults;
 use crate::world::{TOPIC, Weather, World};
@@ -140,5 +141,25 @@ fn a_batch_that_the_leader_had_is_looked_for_again_after_a_cut_before_its_resend
         world.centre.forget_producers();
         world.finish(60_000);
         assert_eq!(world.judge(&BTreeSet::new()), 10);
+    }
+}
+
+/// Below `min.insync.replicas`, Kafka refuses new batches and keeps its high watermark.
+#[test]
+fn a_batch_that_waits_for_replicas_for_over_a_day_is_not_doubled() {
+    for bytes in [100, 100_000] {
+        let mut world = World::new(1, 1, Weather::CALM, |_| {});
+        world.append(0, 10);
+        world.run_until(5_000);
+        world.centre.is_alone = true;
+        world.append_large(0, bytes);
+        world.run_while(10_000, |world| world.centre.seen(TOPIC).len() == 10);
+        world.centre.refusal = Some(ErrorCode::NotEnoughReplicas);
+        world.run_until(24 * 3_600_000);
+        world.centre.forget_producers();
+        world.run_until(26 * 3_600_000);
+        (world.centre.is_alone, world.centre.refusal) = (false, None);
+        world.finish(3_600_000);
+        assert_eq!(world.judge(&BTreeSet::new()), 11);
     }
 }
