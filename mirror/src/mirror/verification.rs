@@ -259,6 +259,9 @@ impl Mirror {
             (&self.link.metadata, &entry.topic, entry.query.partition);
         let count = match metadata.fault(topic) {
             _ if metadata.is_missing(topic) => 0,
+            Some(fault) if fault.missing_right.is_some() => {
+                return Some(Response::Refused(fault.to_string()));
+            }
             Some(fault) => return Some(Response::Unavailable(fault.to_string())),
             None => i32::try_from(metadata.topic(topic)?.leaders.len()).unwrap_or(i32::MAX),
         };

@@ -12,6 +12,7 @@ use self::run::Run;
 use self::session::{Session, Source, failure};
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
+use super::complain;
 use super::mirror_replay::start;
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Report, Table};
@@ -110,13 +111,20 @@ impl VerifyArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let session = Session::new(&self.admin, &self.name);
         let mut run = Run::plan(&session, self.topic.as_deref(), &self.from)?;
+        if !run.has_results() {
+            return fail_with(&run, None);
+        }
         write_to_terminal(&run.announcement());
         let report = Report::default().field("ESTIMATED-BYTES", run.estimated_bytes);
         if self.dry_run {
-            return Ok(Output::new(self.output).report(&report)?);
+            Output::new(self.output).report(&report)?;
+            return fail_with(&run, None);
         }
         run.may_exceed_estimate = self.yes;
         let results = run.compare()?;
+        if !run.has_results() {
+            return fail_with(&run, None);
+        }
         let omitted = omitted::table(&self.admin, &self.name, self.topic.as_deref())?;
         let report = tabulate(
             report.field("DOWNLOADED-BYTES", run.downloaded_bytes),
@@ -125,11 +133,11 @@ impl VerifyArguments {
             self.output,
         );
         let printed = Output::new(self.output).report(&report);
-        self.judge(&results)?;
+        fail_with(&run, self.describe_missing(&results))?;
         Ok(printed?)
     }
 
-    fn judge(&self, results: &[(Source, Findings)]) -> Result<(), CommandError> {
+    fn describe_missing(&self, results: &[(Source, Findings)]) -> Option<String> {
         let incomplete = results
             .iter()
             .filter(|(_, found)| !found.missing.is_empty());
@@ -144,14 +152,21 @@ impl VerifyArguments {
             )
         }));
         commands.dedup();
-        match count {
-            0 => Ok(()),
-            _ => Err(failure(format!(
-                "{count} records are missing at the centre; run {}",
-                commands.join(" and ")
-            ))),
-        }
+        let commands = commands.join(" and ");
+        (count > 0).then(|| format!("{count} records are missing at the centre; run {commands}"))
     }
+}
+
+/// Fails with one line for each topic that could not be verified, and one for missing records.
+fn fail_with(run: &Run<'_>, missing: Option<String>) -> Result<(), CommandError> {
+    let mut lines = Vec::from_iter(run.failures.values().cloned().chain(missing));
+    // The topics of a merged target fail together.
+    lines.dedup();
+    let Some(last) = lines.pop() else {
+        return Ok(());
+    };
+    lines.into_iter().for_each(complain);
+    Err(failure(last))
 }
 
 fn tabulate(

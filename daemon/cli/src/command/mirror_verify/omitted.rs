@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use storage::losses::{RecipientKind, Report};
 
-use super::session::unexpected;
+use super::session::unexpected_response;
 use crate::command::admin_client::AdminOptions;
 use crate::command::client::CommandError;
 use crate::command::output::Table;
@@ -17,7 +17,7 @@ pub(super) fn table(
     only: Option<&str>,
 ) -> Result<Table, CommandError> {
     let listed: Report =
-        serde_json::from_value(admin.ask_json("/losses")?).map_err(|_| unexpected())?;
+        serde_json::from_value(admin.ask_json("/losses")?).map_err(|_| unexpected_response())?;
     let mut lost: BTreeMap<Option<String>, u64> = BTreeMap::new();
     for row in listed.losses {
         let is_own = row.reader_kind == RecipientKind::Mirror && row.reader == mirror;
@@ -40,7 +40,7 @@ pub(super) fn table(
     let readers = response
         .get("readers")
         .and_then(Value::as_array)
-        .ok_or_else(unexpected)?;
+        .ok_or_else(unexpected_response)?;
     let is_own = |one: &&Value| {
         (one.get("kind"), one.get("name")) == (Some(&json!("mirror")), Some(&json!(mirror)))
     };

@@ -2,6 +2,7 @@
 //!
 //! Invariants        1. a cursor is taken before the target's end, so every record below it has had
 //!                      its chance to be seen. 2. sources that share a target share its download.
+//!                   3. a topic that fails has no result, and does not stop the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,7 +15,7 @@ use mirror::verify::{
     Allowance, Comparison, Findings, Plan, Request, Response, SourceId, Subject, Verdict, passes,
 };
 
-use super::session::{Session, Source, failure, unexpected};
+use super::session::{Session, Source, StepError, failure, unexpected};
 use crate::command::client::CommandError;
 use crate::command::progress::{size, write_to_terminal};
 use crate::command::terminal::confirm;
@@ -41,6 +42,8 @@ pub(super) struct Run<'a> {
     session: &'a Session<'a>,
     sources: BTreeMap<SourceId, (Source, Findings)>,
     passes: Vec<Pass>,
+    /// The topics that cannot be verified, each with the first reason.
+    pub(super) failures: BTreeMap<String, String>,
     pub(super) estimated_bytes: u64,
     pub(super) downloaded_bytes: u64,
     allowance: Allowance,
@@ -66,6 +69,7 @@ impl<'a> Run<'a> {
             session,
             sources: BTreeMap::new(),
             passes: Vec::new(),
+            failures: BTreeMap::new(),
             estimated_bytes: 0,
             downloaded_bytes: 0,
             allowance: Allowance::default(),
@@ -76,9 +80,19 @@ impl<'a> Run<'a> {
         };
         let mut by_target: BTreeMap<String, (Source, Vec<Plan>)> = BTreeMap::new();
         for source in session.sources(topic)? {
+            if run.failures.contains_key(&source.topic) {
+                continue;
+            }
             // This makes its leader connect and check the receipts.
-            session.query(&source, 0, Subject::Topic)?;
-            let (plan, mut found) = (session.plan(&source, from)?, Findings::default());
+            let connected = session.query(&source, 0, Subject::Topic);
+            let plan = match connected.and_then(|_| session.plan(&source, from)) {
+                Ok(plan) => plan,
+                Err(error) => {
+                    run.note_failure(vec![source.topic], error)?;
+                    continue;
+                }
+            };
+            let mut found = Findings::default();
             found
                 .counts
                 .insert(Verdict::Waiting, plan.unstable_count.unsigned_abs());
@@ -89,13 +103,40 @@ impl<'a> Run<'a> {
         }
         for (reader, plans) in by_target.into_values() {
             for plans in passes(plans) {
-                run.plan_pass(reader.clone(), plans)?;
+                let topics = run.topics_of(&plans);
+                let planned = run.plan_pass(reader.clone(), plans);
+                planned.or_else(|error| run.note_failure(topics, error))?;
             }
         }
         Ok(run)
     }
 
-    fn plan_pass(&mut self, reader: Source, plans: Vec<Plan>) -> Result<(), CommandError> {
+    fn topics_of(&self, plans: &[Plan]) -> Vec<String> {
+        let sources = plans
+            .iter()
+            .filter_map(|plan| self.sources.get(&plan.source));
+        sources.map(|(source, _)| source.topic.clone()).collect()
+    }
+
+    fn note_failure(&mut self, topics: Vec<String>, error: StepError) -> Result<(), CommandError> {
+        let reason = match error {
+            StepError::Topic(reason) => reason,
+            StepError::Fatal(error) => return Err(error),
+        };
+        for topic in topics {
+            self.failures.entry(topic).or_insert_with(|| reason.clone());
+        }
+        Ok(())
+    }
+
+    /// Whether some topic can still get a result, or none has failed.
+    pub(super) fn has_results(&self) -> bool {
+        let mut sources = self.sources.values();
+        self.failures.is_empty()
+            || sources.any(|(source, _)| !self.failures.contains_key(&source.topic))
+    }
+
+    fn plan_pass(&mut self, reader: Source, plans: Vec<Plan>) -> Result<(), StepError> {
         let Response::Topic(centre, count) = self.session.query(&reader, 0, Subject::Topic)? else {
             return Err(unexpected());
         };
@@ -156,28 +197,35 @@ impl<'a> Run<'a> {
 
     pub(super) fn compare(&mut self) -> Result<Vec<(Source, Findings)>, CommandError> {
         for pass in std::mem::take(&mut self.passes) {
-            let mut comparison = Comparison::new(&pass.plans);
-            for download in &pass.downloads {
-                self.read_centre(&pass.reader, download, &mut comparison)?;
-            }
-            let sources = pass
-                .plans
-                .iter()
-                .filter_map(|plan| self.sources.get(&plan.source));
-            let rejected = sources
-                .filter(|one| one.0.has_dead_letters)
-                .map(|one| &one.0.topic);
-            for topic in BTreeSet::from_iter(rejected) {
-                self.read_dead_letters(topic, &mut comparison)?;
-            }
-            for plan in &pass.plans {
-                self.read_source(plan, &pass.centre, &mut comparison)?;
-            }
+            let compared = self.compare_pass(&pass);
+            compared.or_else(|error| self.note_failure(self.topics_of(&pass.plans), error))?;
         }
         self.show_progress();
-        let mut results = Vec::from_iter(std::mem::take(&mut self.sources).into_values());
+        let mut results = Vec::from_iter(self.sources.values().cloned());
+        results.retain(|(source, _)| !self.failures.contains_key(&source.topic));
         results.stable_sort_by(|one, other| one.0.cmp(&other.0));
         Ok(results)
+    }
+
+    fn compare_pass(&mut self, pass: &Pass) -> Result<(), StepError> {
+        let mut comparison = Comparison::new(&pass.plans);
+        for download in &pass.downloads {
+            self.read_centre(&pass.reader, download, &mut comparison)?;
+        }
+        let sources = pass
+            .plans
+            .iter()
+            .filter_map(|plan| self.sources.get(&plan.source));
+        let rejected = sources
+            .filter(|one| one.0.has_dead_letters)
+            .map(|one| &one.0.topic);
+        for topic in BTreeSet::from_iter(rejected) {
+            self.read_dead_letters(topic, &mut comparison)?;
+        }
+        for plan in &pass.plans {
+            self.read_source(plan, &pass.centre, &mut comparison)?;
+        }
+        Ok(())
     }
 
     fn read_centre(
@@ -185,7 +233,7 @@ impl<'a> Run<'a> {
         reader: &Source,
         download: &Download,
         comparison: &mut Comparison,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), StepError> {
         let (partition, mut left, mut has_holes) =
             (download.partition, download.offsets.clone(), false);
         comparison.handle_target_start(partition, download.log_start_offset);
@@ -226,7 +274,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn check_allowance(&mut self) -> Result<(), CommandError> {
+    fn check_allowance(&mut self) -> Result<(), StepError> {
         let Some(estimate) = self.allowance.poll_new_estimate() else {
             return Ok(());
         };
@@ -240,14 +288,10 @@ impl<'a> Run<'a> {
         }
         let line = "stopped without a result, because the download exceeds its estimate; add \
                     --yes, or compare less with --topic or --from";
-        Err(failure(line.to_owned()))
+        Err(failure(line.to_owned()).into())
     }
 
-    fn read_dead_letters(
-        &self,
-        topic: &str,
-        comparison: &mut Comparison,
-    ) -> Result<(), CommandError> {
+    fn read_dead_letters(&self, topic: &str, comparison: &mut Comparison) -> Result<(), StepError> {
         let topic = format!("{topic}{DEAD_LETTER_SUFFIX}");
         let letters = Source {
             topic,
@@ -274,8 +318,12 @@ impl<'a> Run<'a> {
         plan: &Plan,
         centre: &str,
         comparison: &mut Comparison,
-    ) -> Result<(), CommandError> {
-        let (source, mut found) = self.sources.remove(&plan.source).ok_or_else(unexpected)?;
+    ) -> Result<(), StepError> {
+        let (source, mut found) = self
+            .sources
+            .get(&plan.source)
+            .ok_or_else(unexpected)?
+            .clone();
         let mut left = plan.offsets.clone();
         while !left.is_empty() {
             let request = Request::Source(left.clone(), centre.to_owned());
@@ -294,9 +342,9 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn advance(&mut self, left: &mut Range<i64>, next: i64) -> Result<(), CommandError> {
+    fn advance(&mut self, left: &mut Range<i64>, next: i64) -> Result<(), StepError> {
         if next <= left.start {
-            return Err(failure(
+            return Err(StepError::Topic(
                 "a log was truncated during the verification; repeat it".to_owned(),
             ));
         }

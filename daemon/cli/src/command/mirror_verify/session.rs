@@ -1,5 +1,6 @@
 //! The steps of a verification as requests to the admin listener, repeated across failovers.
 
+use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -31,14 +32,34 @@ pub(super) struct Session<'a> {
     admin: &'a AdminOptions,
     mirror: &'a str,
     run: u64,
+    /// Only the first step that stays unavailable is waited for: an outage affects all topics.
+    has_timed_out: Cell<bool>,
+}
+
+/// Why a step has failed.
+pub(super) enum StepError {
+    /// The topic cannot be verified, for this reason. The others may.
+    Topic(String),
+    /// The command cannot continue.
+    Fatal(CommandError),
+}
+
+impl From<CommandError> for StepError {
+    fn from(error: CommandError) -> Self {
+        Self::Fatal(error)
+    }
 }
 
 pub(super) fn failure(line: String) -> CommandError {
     ClientError::Other(line).into()
 }
 
-pub(super) fn unexpected() -> CommandError {
+pub(super) fn unexpected_response() -> CommandError {
     failure("unexpected response; does the broker run this release?".to_owned())
+}
+
+pub(super) fn unexpected() -> StepError {
+    unexpected_response().into()
 }
 
 impl<'a> Session<'a> {
@@ -47,6 +68,7 @@ impl<'a> Session<'a> {
             admin,
             mirror,
             run: RandomState::new().hash_one(mirror),
+            has_timed_out: Cell::new(false),
         }
     }
 
@@ -55,7 +77,7 @@ impl<'a> Session<'a> {
         let mirror = self.mirror;
         let topics = self.admin.ask_json(&format!("/mirrors/{mirror}/verify"))?;
         let mut topics: Vec<(String, i32, bool)> =
-            serde_json::from_value(topics).map_err(|_| unexpected())?;
+            serde_json::from_value(topics).map_err(|_| unexpected_response())?;
         topics.retain(|(topic, ..)| only.is_none_or(|only| only == topic));
         if let Some(topic) = only.filter(|_| topics.is_empty()) {
             return Err(failure(format!(
@@ -75,7 +97,7 @@ impl<'a> Session<'a> {
     }
 
     /// The plan of a source, once its receipts are checked or that has taken too long.
-    pub(super) fn plan(&self, source: &Source, request: &Request) -> Result<Plan, CommandError> {
+    pub(super) fn plan(&self, source: &Source, request: &Request) -> Result<Plan, StepError> {
         let began = Instant::now();
         loop {
             let Response::Plan(plan) = self.step(source, request)? else {
@@ -94,7 +116,7 @@ impl<'a> Session<'a> {
         source: &Source,
         partition: i32,
         subject: Subject,
-    ) -> Result<Response, CommandError> {
+    ) -> Result<Response, StepError> {
         self.step(
             source,
             &Request::Centre(Query {
@@ -110,7 +132,7 @@ impl<'a> Session<'a> {
         source: &Source,
         partition: i32,
         subject: Subject,
-    ) -> Result<i64, CommandError> {
+    ) -> Result<i64, StepError> {
         let Response::Offset(offset) = self.query(source, partition, subject)? else {
             return Err(unexpected());
         };
@@ -122,7 +144,7 @@ impl<'a> Session<'a> {
         &self,
         source: &Source,
         offsets: Range<i64>,
-    ) -> Result<Fingerprints, CommandError> {
+    ) -> Result<Fingerprints, StepError> {
         let next_offset = offsets.end;
         let response = self.step(source, &Request::Fingerprints(self.run, offsets))?;
         if let Response::Fingerprints(fingerprints) = response {
@@ -134,11 +156,7 @@ impl<'a> Session<'a> {
         })
     }
 
-    pub(super) fn step(
-        &self,
-        source: &Source,
-        request: &Request,
-    ) -> Result<Response, CommandError> {
+    pub(super) fn step(&self, source: &Source, request: &Request) -> Result<Response, StepError> {
         let Source {
             topic, partition, ..
         } = source;
@@ -167,7 +185,8 @@ impl<'a> Session<'a> {
                     write_to_terminal(&format!("waiting for {topic}/{partition}: {reason}\n"));
                     Instant::now()
                 });
-                if since.elapsed() > UNAVAILABLE_TIMEOUT {
+                if self.has_timed_out.get() || since.elapsed() > UNAVAILABLE_TIMEOUT {
+                    self.has_timed_out.set(true);
                     break reason;
                 }
                 std::thread::sleep(RETRY_PAUSE);
@@ -180,7 +199,7 @@ impl<'a> Session<'a> {
                 break "timed out".to_owned();
             }
         };
-        Err(failure(format!(
+        Err(StepError::Topic(format!(
             "cannot verify partition {partition} of topic {topic}: {reason}"
         )))
     }
