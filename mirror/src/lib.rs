@@ -52,9 +52,13 @@ pub mod verify;
 
 pub use batching::{Batching, BuildFault, Built, Draft, correction_of};
 pub use link_pool::LinkPool;
-pub use mirror::{CLOCK_HEADER, Expired, Mirror, STATUS_TOPIC, SourceStart, StatusRecord};
+pub use mirror::{
+    CLOCK_HEADER, Expired, Mirror, Resend, STATUS_TOPIC, SourceStart, StatusRecord, TargetProblem,
+};
 pub use mirror_client::creation::{STATUS_CONFIGS, TopicSettings};
-pub use mirror_client::{Address, CloseCause, ConnectionId, LinkOutput, LinkState, Login, fetched};
+pub use mirror_client::{
+    Address, CloseCause, ConnectionId, LinkOutput, LinkState, Login, configs_request, fetched,
+};
 pub use mirror_downlink::{
     self as downlink, Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics,
     schema_aliases, schema_fetches,

@@ -92,7 +92,7 @@ pub struct ReplayStatus {
     pub first_offset: i64,
     /// First offset that the centre has not acknowledged again.
     pub next_offset: i64,
-    /// Exclusive end of the offsets that had been sent before.
+    /// Exclusive end of the offsets that are sent again.
     pub end_offset: i64,
 }
 

@@ -123,7 +123,7 @@ fn summarise(
                 log_start_offset: queued.log_start_offset,
                 first_offset: queued.first_offset,
                 end_offset: queued.end_offset,
-                records: u64::try_from(queued.end_offset - queued.first_offset).unwrap_or(0),
+                records: queued.record_count(),
                 bytes: queued.bytes,
             }),
             Err(reason) => {

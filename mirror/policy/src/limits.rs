@@ -105,6 +105,9 @@ pub const RECEIPTS_WRITE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Ranges of a lane that the centre has lost. At the bound: the closest two are joined.
 pub const CENTRE_LOST_RANGES_MAX: usize = 8;
 
+/// Ranges that the replays of a lane skip. At the bound: the lowest one is sent again.
+pub const SKIPPED_RANGES_MAX: usize = 4 * CENTRE_LOST_RANGES_MAX;
+
 /// Bytes of a target that are scanned for a lane's last remaining record. At the bound: the loss
 /// counts from the last confirmed receipt.
 pub const LOSS_SEARCH_BYTES: usize = 1 << 20;

@@ -130,7 +130,9 @@ impl Lane {
         let end = self.inheritance.producer_end;
         let end =
             end.filter(|_| matches!(self.phase, Phase::Flowing) && !planted!(KeepsProducerId));
-        end.map_or(self.high_watermark, |end| end.min(self.high_watermark))
+        let skipped_start = self.next_skipped().map(|range| range.start);
+        let ends = end.into_iter().chain(skipped_start);
+        ends.fold(self.high_watermark, i64::min)
     }
 
     /// Whether the next record needs another producer id.

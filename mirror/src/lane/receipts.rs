@@ -62,6 +62,7 @@ impl Lane {
         let is_inferred = !is_current || receipts.target != target;
         if is_inferred {
             receipts.list.clear();
+            receipts.skipped.clear();
             (receipts.target, receipts.covered_offset) = (target, -1);
         }
         receipts.rewind(progress.cursor);
@@ -159,6 +160,9 @@ impl Lane {
         self.touch();
         self.receipt_state.revision += 1;
         self.change_centre_lost(|receipts| receipts.add_lost(offsets.clone()));
+        // No receipt speaks for the offsets that a replay in progress has yet to skip.
+        self.receipts
+            .remove_skipped(&(self.progress.cursor..i64::MAX));
         self.receipt_state.must_write = true;
         offsets
     }
@@ -170,13 +174,19 @@ impl Lane {
         self.receipt_state.must_write |= self.receipts.lost != before;
     }
 
-    /// From the first to the last offset that the centre has lost and a new replay would send.
-    pub(crate) fn centre_lost(&self) -> Option<Range<i64>> {
+    /// The offsets that the centre has lost and a new replay would send.
+    pub(crate) fn replayable_lost(&self) -> Vec<Range<i64>> {
         let (first, end) = (self.log_start_offset, self.replayable_end());
         let lost = self.receipts.lost.iter();
-        lost.map(|one| one.start.max(first)..one.end.min(end))
-            .filter(|one| !one.is_empty())
-            .reduce(|first, last| first.start..last.end)
+        lost.map(|range| range.start.max(first)..range.end.min(end))
+            .filter(|range| !range.is_empty())
+            .collect()
+    }
+
+    /// From the first to the last offset of [`Self::replayable_lost`].
+    pub(crate) fn centre_lost(&self) -> Option<Range<i64>> {
+        let lost = self.replayable_lost().into_iter();
+        lost.reduce(|first, last| first.start..last.end)
     }
 
     /// The first offsets that neither the centre nor the source has any more.

@@ -1,15 +1,18 @@
 //! A lane that sends again what the centre has acknowledged, because the operator asks for it.
 //!
 //! The request is stored. The batches in flight are completed, the cursor is set back and stored,
-//! and the request is marked as rewound. Only then are batches built, under a new producer id.
+//! and the request is marked as rewound. Only then are batches built, under a new producer id. The
+//! cursor steps over the offsets that the request did not name, which the receipts list as skipped.
 //!
 //! Invariants        1. nothing is sent between the rewind and its mark, so a leader that finds an
 //!                      unmarked request may rewind again. 2. retention keeps the range from the
-//!                      request on.
+//!                      request on. 3. the skipped offsets are stored before the request.
+
+use std::ops::Range;
 
 use mirror_policy::planted;
 use mirror_policy::time::Now;
-use mirror_state::progress::Replay;
+use mirror_state::progress::{Replay, merge_ranges};
 
 use super::{Lane, Phase};
 
@@ -45,18 +48,36 @@ impl Lane {
         pending.map_or(next_offset, |replay| replay.first_offset.min(next_offset))
     }
 
-    /// Asks for the records from `first_offset` on. Those of a replay in progress stay included.
-    pub(crate) fn request_replay(&mut self, first_offset: i64) {
-        if first_offset >= self.replayable_end() {
-            return;
+    /// The stored offsets from `first_offset` on that the lane would not send again by itself.
+    pub(crate) fn replayable_from(&self, first_offset: i64) -> Vec<Range<i64>> {
+        let first_offset = first_offset.max(self.log_start_offset);
+        let mut ranges = self.receipts.skipped.clone();
+        ranges.push(first_offset..self.replayable_end());
+        for range in &mut ranges {
+            range.start = range.start.max(first_offset);
         }
+        merge_ranges(&mut ranges, usize::MAX);
+        ranges
+    }
+
+    /// Asks for the records in `ranges`, which ascend. Those of a replay in progress stay included.
+    pub(crate) fn request_replay(&mut self, ranges: &[Range<i64>]) {
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
+            return;
+        };
         let earlier_end = self.replay().map_or(0, |replay| replay.end_offset);
         let replay = Replay {
             leader_epoch: self.progress.leader_epoch,
-            first_offset,
-            end_offset: self.progress.next_offset().max(earlier_end),
+            first_offset: first.start.min(self.replayable_end()),
+            end_offset: last.end.max(earlier_end),
             is_rewound: false,
         };
+        let acknowledged_end = self.progress.cursor.min(self.replayable_end());
+        self.receipts.add_skipped(first.start..acknowledged_end);
+        for range in ranges {
+            self.receipts.remove_skipped(range);
+        }
+        self.receipt_state.must_write = true;
         let earlier = self.replaying.take();
         self.replaying = Some(Box::new(Replaying {
             replay,
@@ -67,7 +88,7 @@ impl Lane {
     }
 
     /// Reports offsets as a replay that are sent again because the destination has changed.
-    pub(super) fn show_as_replay(&mut self, offsets: &std::ops::Range<i64>) {
+    pub(super) fn show_as_replay(&mut self, offsets: &Range<i64>) {
         if offsets.is_empty() || self.replay_hold().is_some() {
             return;
         }
@@ -128,7 +149,9 @@ impl Lane {
             _ if replay.is_rewound || replaying.stored.is_none() => {}
             Some(version) => replay.is_rewound = self.durability.is_durable(version),
             None if is_settled => {
-                replay.end_offset = replay.end_offset.max(self.progress.cursor);
+                // The batches that were in flight at the request have been acknowledged since.
+                self.receipts
+                    .add_skipped(replay.end_offset..self.progress.cursor);
                 replaying.rewind_version = Some(self.durability.next_version());
                 let first_offset = replay.first_offset;
                 self.rewind(now, first_offset);
@@ -150,6 +173,31 @@ impl Lane {
         self.adaptations.clear_batch_limit();
         self.recut(now);
         self.enter_placing();
+    }
+
+    /// The first offsets from the read position on that a replay skips.
+    pub(crate) fn next_skipped(&self) -> Option<Range<i64>> {
+        let mut skipped = self.receipts.skipped.iter();
+        skipped.find(|range| range.end > self.read_offset).cloned()
+    }
+
+    /// The skipped offsets at which the next batch would begin.
+    pub(super) fn reached_skipped(&self) -> Option<Range<i64>> {
+        self.next_skipped()
+            .filter(|range| range.start <= self.first_unread())
+    }
+
+    /// Moves the cursor over skipped offsets, once all before them are acknowledged.
+    pub(crate) fn pass_skipped(&mut self, now: &Now) {
+        if !self.batches.is_empty() || self.dead_letter.is_some() || self.awaits_rewind() {
+            return;
+        }
+        while let Some(skipped) = self.reached_skipped() {
+            if self.read_offset < skipped.start {
+                self.count_gap(self.read_offset, skipped.start);
+            }
+            self.advance_cursor(now, skipped.end);
+        }
     }
 
     /// The replay record to store now. It shares the lane's one write with the progress.

@@ -43,6 +43,7 @@ impl Lane {
             && !self.has_passed_over()
             && !self.has_spent_producer()
             && !self.awaits_rewind()
+            && self.reached_skipped().is_none()
     }
 
     pub(crate) fn may_add_intent(&self, now: &Now) -> bool {

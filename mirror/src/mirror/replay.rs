@@ -4,31 +4,51 @@ use std::ops::Range;
 
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
+use mirror_state::progress::merge_ranges;
 
 use super::{Mirror, lanes_of};
+use crate::lane::Lane;
+
+/// Which records a replay sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resend {
+    /// All from this offset on.
+    From(i64),
+    /// Those that the centre has lost. Of a compacted topic also all later ones, because a lost
+    /// record would otherwise replace a newer value of its key.
+    Lost,
+}
 
 impl Mirror {
-    /// The offsets from `first_offset` on that the log has and that only a replay would send
-    /// again; `None` if the partition is not forwarded here.
+    /// The stored offsets that only this replay would send again; `None` if the partition is not
+    /// forwarded here.
     #[must_use]
-    pub fn replay_range(&self, key: SourceKey, first_offset: i64) -> Option<Range<i64>> {
-        if self.unplaced.contains_key(&key) {
-            return Some(first_offset..first_offset);
-        }
-        let lanes = self.lanes.range(lanes_of(key)).map(|(_, lane)| lane);
-        let log_start = lanes.clone().map(|lane| lane.log_start_offset).max()?;
-        let end = lanes.map(|lane| lane.replayable_end()).max()?;
-        let first = first_offset.max(log_start);
-        Some(first..end.max(first))
+    pub fn replay_ranges(&self, key: SourceKey, resend: Resend) -> Option<Vec<Range<i64>>> {
+        self.hold_from(key)?;
+        let lanes = self.lanes.range(lanes_of(key));
+        let mut ranges = Vec::from_iter(lanes.flat_map(|(_, lane)| self.ranges_of(lane, resend)));
+        merge_ranges(&mut ranges, usize::MAX);
+        Some(ranges)
     }
 
-    /// Sends [`Mirror::replay_range`] again, and all that follows it in order.
-    pub fn handle_replay(&mut self, now: &Now, key: SourceKey, first_offset: i64) {
-        for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
-            lane.request_replay(first_offset.max(lane.log_start_offset));
-            self.due.insert(*key);
+    /// Sends [`Mirror::replay_ranges`] again, in order and before any new record.
+    pub fn handle_replay(&mut self, now: &Now, key: SourceKey, resend: Resend) {
+        for key in Vec::from_iter(self.lanes.range(lanes_of(key)).map(|(key, _)| *key)) {
+            self.with_lane(key, |mirror, lane| {
+                lane.request_replay(&mirror.ranges_of(lane, resend));
+            });
         }
         self.drive(now);
+    }
+
+    fn ranges_of(&self, lane: &Lane, resend: Resend) -> Vec<Range<i64>> {
+        match (resend, lane.centre_lost()) {
+            (Resend::From(first_offset), _) => lane.replayable_from(first_offset),
+            (Resend::Lost, Some(lost)) if self.is_compacted(lane) => {
+                lane.replayable_from(lost.start)
+            }
+            (Resend::Lost, _) => lane.replayable_lost(),
+        }
     }
 
     /// The first offset that the centre has lost and that no replay covers yet.
@@ -38,17 +58,6 @@ impl Mirror {
         lanes
             .filter_map(|(_, lane)| Some(lane.centre_lost()?.start))
             .min()
-    }
-
-    /// Replays each lane from the first offset that the centre has lost of it.
-    pub fn handle_replay_of_lost(&mut self, now: &Now, key: SourceKey) {
-        for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
-            if let Some(lost) = lane.centre_lost() {
-                lane.request_replay(lost.start);
-                self.due.insert(*key);
-            }
-        }
-        self.drive(now);
     }
 
     /// Whether the partition is still forwarded here, and its last request is durable.

@@ -57,20 +57,16 @@ impl SourceStart {
     #[must_use]
     pub fn with_epoch_ends(mut self, end_of: impl Fn(u32) -> Option<i64>) -> Self {
         let earlier = self.receipts.values().flat_map(|one| &one.earlier);
-        for progress in self
-            .progress
-            .values()
-            .chain(earlier.map(|one| &one.progress))
-        {
-            for epoch in progress
-                .shared_epoch
-                .into_iter()
-                .chain([progress.leader_epoch])
-            {
-                let end = u32::try_from(epoch).ok().and_then(&end_of);
-                self.epoch_ends
-                    .insert(epoch, end.unwrap_or(self.log_start_offset));
-            }
+        let progresses = self.progress.values();
+        let mut epochs = Vec::from_iter(self.receipts.values().map(|stored| stored.leader_epoch));
+        for progress in progresses.chain(earlier.map(|one| &one.progress)) {
+            epochs.push(progress.leader_epoch);
+            epochs.extend(progress.shared_epoch);
+        }
+        for epoch in epochs {
+            let end = u32::try_from(epoch).ok().and_then(&end_of);
+            self.epoch_ends
+                .insert(epoch, end.unwrap_or(self.log_start_offset));
         }
         self
     }
@@ -110,10 +106,13 @@ impl SourceStart {
         }
         self.progress = all;
         let mut receipts = std::mem::take(&mut self.receipts);
-        for earlier in receipts.values_mut().flat_map(|one| &mut one.earlier) {
-            earlier
-                .progress
-                .truncate(self.end_of(earlier.progress.leader_epoch));
+        for stored in receipts.values_mut() {
+            stored.remove_skipped(&(self.end_of(stored.leader_epoch)..i64::MAX));
+            for earlier in &mut stored.earlier {
+                let end = self.end_of(earlier.progress.leader_epoch);
+                earlier.progress.truncate(end);
+                earlier.receipts.remove_skipped(&(end..i64::MAX));
+            }
         }
         self.receipts = receipts;
         truncated

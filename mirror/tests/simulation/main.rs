@@ -34,11 +34,13 @@ mod random;
 mod receipts;
 mod refusal;
 mod replay;
+mod replay_of_lost;
 mod replication;
 mod retention;
 mod scan;
 mod schemas;
 mod target;
+mod target_settings;
 mod world;
 
 /// The seeds of one test: `fixed`, or five times as many new ones.

@@ -6,7 +6,7 @@ use std::panic::catch_unwind;
 
 use kafka_lite::api::ApiKey;
 use mirror::planted::{Bug, plant};
-use mirror::{PartitionMapping, StateKey};
+use mirror::{PartitionMapping, Resend, StateKey};
 
 use crate::centre::Faults;
 use crate::random::Random;
@@ -39,7 +39,7 @@ fn replay_lost(world: &mut World) {
         let now = world.now();
         world
             .mirror
-            .handle_replay_of_lost(&now, World::key(partition));
+            .handle_replay(&now, World::key(partition), Resend::Lost);
     }
     world.carry_out();
     wait(world, 20_000);

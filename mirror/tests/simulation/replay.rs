@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 
 use mirror::planted::{Bug, plant};
-use mirror::{PartitionMapping, StateKey};
+use mirror::{PartitionMapping, Resend, StateKey};
 
 use crate::centre::Faults;
 use crate::world::{TOPIC, Weather, World};
@@ -17,12 +17,20 @@ fn request(world: &mut World, first_offset: i64) {
     };
     while !is_replaying(world) {
         let now = world.now();
-        world.mirror.handle_replay(&now, key, first_offset);
+        world
+            .mirror
+            .handle_replay(&now, key, Resend::From(first_offset));
         world.carry_out();
         while !world.mirror.is_replay_stored(key) {
             world.run_until(world.now_ms + 1);
         }
     }
+}
+
+fn replayable(world: &World, first_offset: i64) -> Vec<(i64, i64)> {
+    let ranges = (world.mirror).replay_ranges(World::key(0), Resend::From(first_offset));
+    let ranges = ranges.expect("a source").into_iter();
+    ranges.map(|range| (range.start, range.end)).collect()
 }
 
 fn offsets(world: &World) -> Vec<i64> {
@@ -117,13 +125,13 @@ fn batches_in_flight_are_completed_first_and_the_range_is_held_meanwhile() {
     world.append(0, 5);
     world.run_until(11_000);
     let key = World::key(0);
-    assert_eq!(world.mirror.replay_range(key, 3), Some(3..15));
+    assert_eq!(replayable(&world, 3), [(3, 15)]);
     request(&mut world, 3);
     world.append(0, 5);
     world.restart();
     world.run_until(20_000);
     assert_eq!(world.mirror.hold_from(key), Some(3));
-    assert_eq!(world.mirror.replay_range(key, 3), Some(3..3), "queued");
+    assert_eq!(replayable(&world, 3), [], "queued");
     let replay = world.mirror.status().lanes[0].replay.expect("a replay");
     assert_eq!((replay.next_offset, replay.end_offset), (3, 15));
     world.centre.is_alone = false;
@@ -142,7 +150,7 @@ fn a_replay_starts_at_the_log_start_and_reaches_a_new_topic_by_key() {
     world.run_until(10_000);
     world.trim(0, 30);
     world.centre.delete_topic(TOPIC);
-    assert_eq!(world.mirror.replay_range(World::key(0), 0), Some(30..60));
+    assert_eq!(replayable(&world, 0), [(30, 60)]);
     request(&mut world, 0);
     world.run_until(100_000);
     let (mut offsets, gaps) = world.seen_with_gaps();

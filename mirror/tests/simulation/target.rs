@@ -207,7 +207,7 @@ fn a_centre_that_returns_with_fewer_partitions_gets_every_record() {
             let now = world.now();
             world
                 .mirror
-                .handle_replay_of_lost(&now, World::key(partition));
+                .handle_replay(&now, World::key(partition), mirror::Resend::Lost);
         }
         world.carry_out();
         world.run_until(world.now_ms + 60_000);

@@ -81,7 +81,7 @@ def test_a_loss_at_the_centre_is_still_known_after_a_failover(make_cluster):
     wait_until(lambda: all(map(advised_commands, site.live())), "the warning on every node")
     assert verify(site.live()[0]) == {"present": 3, "missing": 30}
     follow_advice(site.live()[1])
-    assert verify(site.live()[0]) == {"present": 33, "duplicated": 3}
+    assert verify(site.live()[0]) == {"present": 33}
 
 
 def test_a_pause_and_unmirrored_records_outlast_their_node(make_cluster):

@@ -8,13 +8,14 @@ import time
 
 import pytest
 
-from support import Broker, wait_until
+from support import Broker, secure, wait_until
 from support.cluster import Cluster
 from support.hosted_centre import HostedCentre
 from support.kafka import Connection, Record, batch
 from support.losses import wait_for_entries
 from support.old_releases import old_binary
 from support.readers import wait_for_readers
+from support.secure import Site
 from support.verification import advised_commands, follow_advice, verify
 
 
@@ -79,7 +80,7 @@ def test_a_restored_and_refilled_centre_gets_exactly_what_it_has_lost(tmp_path):
         gateway.kill()
         gateway.start()
         follow_advice(gateway)
-        assert verify(gateway) == {"present": 31, "duplicated": 1}
+        assert verify(gateway) == {"present": 31}
 
 
 @pytest.mark.default
@@ -343,3 +344,44 @@ def test_each_node_verifies_while_one_runs_the_last_release(tmp_path):
                 produce(cluster.leader("events", partition), 5, partition)
             wait_until(lambda: verify(cluster.nodes[1]) == {"present": 15}, "the mirror")
             assert verify(cluster.nodes[0]) == {"present": 15}
+
+
+@pytest.mark.default
+def test_a_denied_topic_does_not_stop_the_others(tmp_path):
+    with Site(tmp_path / "centre") as centre:
+        centre.add_user("plant")
+        centre.allow("plant", "create,write,read", "--topic", "events")
+        keys = {"name": "hq", "bootstrap": centre.address("scram"), "linger.ms": 0}
+        keys |= {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-256"}
+        keys |= {"sasl.username": "plant", "sasl.password.file": centre.password_file}
+        with Broker(tmp_path / "gateway", tables=secure.table("mirror", keys)) as gateway:
+            gateway.cli("topic", "create", "debug", "events", "trace", "--partitions=1")
+            for topic in ("debug", "trace"):
+                produce(gateway, 1, topic=topic)
+            forward(gateway, 10)
+            done = gateway.cli("mirror", "verify", "hq", "--output=json", check=False)
+            [row] = json.loads(done.stdout)["partitions"]
+            assert (done.returncode, row["topic"], row["present"]) == (1, "events", 10)
+            for topic in ("debug", "trace"):
+                assert f"cannot verify partition 0 of topic {topic}" in done.stderr
+            # Without `describe-configs`, nothing is known of the targets.
+            assert "at the centre is compacted" not in gateway.status_text()
+
+
+@pytest.mark.default
+@pytest.mark.parametrize(("policy", "count"), [("delete", 5), ("compact", 12)])
+def test_a_replay_of_lost_records_counts_and_sends_only_what_it_must(tmp_path, policy, count):
+    with site(tmp_path) as (gateway, centre):
+        gateway.cli("topic", "alter", "events", "--set", f"cleanup.policy={policy}")
+        forward(gateway, 10)
+        for lost_count in (2, 3):
+            copy(centre, centre.data_dir, tmp_path / "backup")
+            forward(gateway, lost_count)
+            copy(centre, tmp_path / "backup", centre.data_dir)
+            forward(gateway, lost_count + 1)
+        options = ["--topic=events", "--from=lost", "--output=json", "--wait"]
+        [queued] = json.loads(gateway.cli("mirror", "replay", "hq", *options).stdout)
+        assert queued["records"] == count
+        forward(gateway, 1)
+        with Connection(centre.bootstrap) as kafka:
+            assert len(kafka.read("events")) == 10 + 7 + count + 1

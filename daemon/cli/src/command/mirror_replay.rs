@@ -48,7 +48,7 @@ pub struct ReplayArguments {
     #[arg(long, value_parser = topic_name)]
     topic: String,
     /// Where to start: an offset, `start`, a time such as -2h or 2026-11-23T10:00:00Z, or `lost`
-    /// for the first record that the remote cluster is known to have lost
+    /// for only the records that the remote cluster is known to have lost
     #[arg(long, value_name = "TIME|OFFSET", allow_hyphen_values = true, value_parser = start)]
     from: String,
     /// Only this partition

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use config::mirror::MirrorConfig;
-use mirror::{DEAD_LETTER_SUFFIX, SourceKey, SourceStart, StateKey};
+use mirror::{DEAD_LETTER_SUFFIX, Resend, SourceKey, SourceStart, StateKey};
 use node::partition::Partition;
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -91,11 +91,15 @@ impl Forwarders {
             let end = partition.high_watermark();
             let before = retries.end.get().unwrap_or(0);
             let retry_key = SourceKey::retry_of(topic_id);
-            let lost = runner.inspect(|mirror, _| mirror.first_lost(retry_key));
-            let first = lost.unwrap_or(before);
-            let count = self.letter_writers.count(&partition, first, |writer| {
-                writer.is_retried_by(&retry.mirror)
-            });
+            let lost = runner.inspect(|mirror, _| mirror.replay_ranges(retry_key, Resend::Lost));
+            let name = stored_name(shard, &retry.mirror);
+            let count_from = |first| {
+                self.letter_writers
+                    .count(&partition, first, |writer| writer.is_retried_by(&name))
+            };
+            let lost = lost.iter().flatten();
+            let lost_counts = lost.map(|range| count_from(range.start) - count_from(range.end));
+            let count = count_from(before) + lost_counts.sum::<i64>();
             if count <= 0 {
                 continue;
             }
@@ -103,7 +107,7 @@ impl Forwarders {
                 retried.refused.push(source.to_owned());
                 continue;
             }
-            runner.input(|mirror, now| mirror.handle_replay_of_lost(now, retry_key));
+            runner.input(|mirror, now| mirror.handle_replay(now, retry_key, Resend::Lost));
             let key = StateKey::Retry(retry.mirror.clone(), topic_id).encode();
             if !write_state(shard, key, end.to_be_bytes().to_vec()).await {
                 return Err("failed to store the request".to_owned());

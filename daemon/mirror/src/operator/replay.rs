@@ -2,11 +2,13 @@
 //!
 //! Invariants        1. a partition is reported as queued only when its request is durable.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
+use mirror::Resend;
 use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
 use node::limits::PARTITIONS_PER_STEP;
 use node::partition::Partition;
@@ -63,6 +65,10 @@ pub struct Queued {
     pub end_offset: i64,
     /// Their stored size, estimated.
     pub bytes: u64,
+    /// The offsets between the first and the end that are not sent. Between nodes this is the
+    /// payload of the response, which release 0.7.0 does not have.
+    #[serde(skip)]
+    pub skipped_count: i64,
 }
 
 impl Call for Replay {
@@ -83,42 +89,36 @@ impl LeaderCall for Replay {
     }
 
     async fn handle(self, shard: &Rc<Shard>, led: &Rc<Partition>, _: Bytes) -> Answered<Self> {
-        (self.queue(shard, led).await, Vec::new())
+        let queued = self.queue(shard, led).await;
+        let skipped_count = queued.as_ref().map_or(0, |queued| queued.skipped_count);
+        (
+            queued,
+            vec![Bytes::copy_from_slice(&skipped_count.to_be_bytes())],
+        )
     }
 }
 
 impl Replay {
     async fn queue(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Result<Queued, String> {
-        let first_offset = self.from.find(partition).await?;
+        let resend = match self.from == ReplayStart::LOST {
+            true => Resend::Lost,
+            false => Resend::From(self.from.find(partition).await?),
+        };
         let (forwarders, key) = (Forwarders::of(shard), source_key(partition));
         let forwarding = wait_for_loading(|| {
             let runner = forwarders.runner(&self.mirror)?;
             let source = runner.sources.active(key)?;
-            let range = runner.inspect(|mirror, _| {
-                let lost = mirror
-                    .first_lost(key)
-                    .filter(|_| self.from == ReplayStart::LOST);
-                mirror.replay_range(key, lost.unwrap_or(first_offset))
-            })?;
-            Some((runner, source.leadership, range))
+            let ranges = runner.inspect(|mirror, _| mirror.replay_ranges(key, resend))?;
+            Some((runner, source.leadership, ranges))
         });
         let forwarding = forwarding.await;
-        let (runner, leadership, range) = forwarding.ok_or("its leader does not forward it")?;
-        let queued = Queued {
-            log_start_offset: partition.first_offset(),
-            first_offset: range.start,
-            end_offset: range.end,
-            bytes: (partition.bytes_from(range.start))
-                .saturating_sub(partition.bytes_from(range.end)),
-        };
-        if self.is_dry_run || range.is_empty() {
+        let (runner, leadership, ranges) = forwarding.ok_or("its leader does not forward it")?;
+        let queued = Queued::of(partition, resend, &ranges);
+        if self.is_dry_run || ranges.is_empty() {
             return Ok(queued);
         }
-        info!(mirror = %self.mirror, ?partition, offsets = ?range, "replaying");
-        runner.input(|mirror, now| match self.from == ReplayStart::LOST {
-            true => mirror.handle_replay_of_lost(now, key),
-            false => mirror.handle_replay(now, key, range.start),
-        });
+        info!(mirror = %self.mirror, ?partition, offsets = ?ranges, "replaying");
+        runner.input(|mirror, now| mirror.handle_replay(now, key, resend));
         let stored = wait_for_loading(|| {
             let is_stored = runner.inspect(|mirror, _| mirror.is_replay_stored(key));
             (is_stored && partition.leadership() == Some(leadership)).then_some(queued)
@@ -128,7 +128,7 @@ impl Replay {
 }
 
 impl ReplayStart {
-    /// Each lane starts at the first record that the centre has lost. Older nodes replay nothing.
+    /// Stands for the records that the centre has lost.
     pub const LOST: Self = Self::Offset(i64::MAX);
 
     pub(crate) async fn find(self, partition: &Rc<Partition>) -> Result<i64, String> {
@@ -140,6 +140,37 @@ impl ReplayStart {
                 found.map_err(|error| format!("failed to search the log: {error}"))
             }
         }
+    }
+}
+
+impl Queued {
+    fn of(partition: &Partition, resend: Resend, ranges: &[Range<i64>]) -> Self {
+        let start = match resend {
+            Resend::From(offset) => offset.max(partition.first_offset()),
+            Resend::Lost => partition.high_watermark(),
+        };
+        let first_offset = ranges.first().map_or(start, |range| range.start);
+        let end_offset = ranges.last().map_or(start, |range| range.end);
+        let count: i64 = ranges.iter().map(|range| range.end - range.start).sum();
+        let bytes = |range: &Range<i64>| {
+            let later_bytes = partition.bytes_from(range.end);
+            partition
+                .bytes_from(range.start)
+                .saturating_sub(later_bytes)
+        };
+        Self {
+            log_start_offset: partition.first_offset(),
+            first_offset,
+            end_offset,
+            bytes: ranges.iter().map(bytes).sum(),
+            skipped_count: end_offset - first_offset - count,
+        }
+    }
+
+    /// The number of offsets that are sent again.
+    #[must_use]
+    pub fn record_count(&self) -> u64 {
+        u64::try_from(self.end_offset - self.first_offset - self.skipped_count).unwrap_or(0)
     }
 }
 
@@ -155,7 +186,10 @@ pub async fn queue(shard: &Rc<Shard>, requests: Vec<Replay>) -> Vec<(i32, Result
         task::spawn_joinable(async move {
             let called = node::call_leader(&shard, request, Bytes::new());
             let outcome = match task::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
-                Ok(Ok((queued, _))) => queued,
+                Ok(Ok((queued, payload))) => queued.map(|queued| Queued {
+                    skipped_count: payload.concat().try_into().map_or(0, i64::from_be_bytes),
+                    ..queued
+                }),
                 Ok(Err(LeaderError::Unknown(_))) | Err(_) => Err(UNKNOWN_OUTCOME.to_owned()),
                 Ok(Err(error)) => Err(error.to_string()),
             };

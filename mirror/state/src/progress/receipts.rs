@@ -2,12 +2,14 @@
 //!
 //! Layout            kind 13 of `docs/formats/mirror-state.md`.
 //! Invariants        1. target offsets rise from receipt to receipt, and source offsets never fall.
-//!                   2. the lost ranges are sorted, apart and not empty.
+//!                   2. the lost ranges are sorted, apart and not empty, as are the skipped ones.
+//!                   3. a skipped offset was acknowledged. If the centre loses it, it stays lost
+//!                      until a replay includes it.
 
 use std::ops::Range;
 
 use kafka_lite::order::StableSort;
-use mirror_policy::limits::{CENTRE_LOST_RANGES_MAX, RECEIPTS_MAX};
+use mirror_policy::limits::{CENTRE_LOST_RANGES_MAX, RECEIPTS_MAX, SKIPPED_RANGES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::{Destination, ProgressError, Reader, Target, VERSION, Writer};
@@ -52,6 +54,8 @@ pub struct Receipts {
     pub list: Vec<Receipt>,
     /// Source offsets that the centre has lost, and that are neither replayed nor in the loss list.
     pub lost: Vec<Range<i64>>,
+    /// Source offsets that the latest replay does not send again.
+    pub skipped: Vec<Range<i64>>,
     /// The destinations that the lane has left, oldest first.
     pub earlier: Vec<Destination>,
 }
@@ -106,7 +110,7 @@ impl Receipts {
         }
     }
 
-    /// The offsets from `cursor` on are waiting to be sent, whatever became of earlier copies.
+    /// The offsets from `cursor` on are waiting to be sent, except for the skipped ones.
     pub fn rewind(&mut self, cursor: i64) {
         if let Some(newest) = self.newest().filter(|one| one.end_offset > cursor) {
             self.list.retain(|one| one.end_offset <= cursor);
@@ -117,7 +121,30 @@ impl Receipts {
             });
         }
         self.first_offset = self.first_offset.min(cursor);
-        self.remove_lost(&(cursor..i64::MAX));
+        let waiting = Vec::from_iter(std::iter::once(cursor..i64::MAX));
+        let waiting = (self.skipped.iter()).fold(waiting, |rest, skipped| subtract(&rest, skipped));
+        for offsets in waiting {
+            self.remove_lost(&offsets);
+        }
+    }
+
+    /// A replay is not to send these offsets.
+    pub fn add_skipped(&mut self, offsets: Range<i64>) {
+        self.skipped.push(offsets);
+        self.tidy_skipped();
+    }
+
+    /// A replay that reaches these offsets is to send them.
+    pub fn remove_skipped(&mut self, offsets: &Range<i64>) {
+        self.skipped = subtract(&self.skipped, offsets);
+        self.tidy_skipped();
+    }
+
+    /// Ranges that are apart are never joined, because that would skip the records between them.
+    fn tidy_skipped(&mut self) {
+        merge_ranges(&mut self.skipped, usize::MAX);
+        let excess = self.skipped.len().saturating_sub(SKIPPED_RANGES_MAX);
+        self.skipped.drain(..excess);
     }
 
     /// Notes source offsets that the centre has lost.
@@ -128,11 +155,7 @@ impl Receipts {
 
     /// These offsets no longer count as lost.
     pub fn remove_lost(&mut self, offsets: &Range<i64>) {
-        let outside = |one: &Range<i64>| {
-            let before = one.start..one.end.min(offsets.start);
-            [before, one.start.max(offsets.end)..one.end]
-        };
-        self.lost = self.lost.iter().flat_map(outside).collect();
+        self.lost = subtract(&self.lost, offsets);
         merge_ranges(&mut self.lost, CENTRE_LOST_RANGES_MAX);
     }
 
@@ -150,10 +173,16 @@ impl Receipts {
             out.number(&receipt.target_offset.to_be_bytes());
             out.number(&[u8::from(receipt.is_rewound) | (u8::from(receipt.is_inferred) << 1)]);
         }
-        out.number(&[u8::try_from(self.lost.len()).unwrap_or(u8::MAX)]);
+        let range_count = self.lost.len() + self.skipped.len();
+        out.number(&[u8::try_from(range_count).unwrap_or(u8::MAX)]);
         for offsets in &self.lost {
             out.number(&offsets.start.to_be_bytes());
             out.number(&offsets.end.to_be_bytes());
+        }
+        // Release 0.7.0 reads a reversed range as an empty one, and so skips nothing.
+        for offsets in &self.skipped {
+            out.number(&offsets.end.to_be_bytes());
+            out.number(&offsets.start.to_be_bytes());
         }
         for destination in &self.earlier {
             destination.encode(&mut out);
@@ -197,10 +226,24 @@ impl Receipts {
         }
         for _ in 0..reader.byte("lost ranges")? {
             let first = i64::from_be_bytes(reader.take("first lost offset")?);
-            receipts.add_lost(first..i64::from_be_bytes(reader.take("end of lost offsets")?));
+            let second = i64::from_be_bytes(reader.take("end of lost offsets")?);
+            match first <= second {
+                true => receipts.add_lost(first..second),
+                false => receipts.add_skipped(second..first),
+            }
         }
         Ok(receipts)
     }
+}
+
+/// The parts of `ranges` outside of `removed`.
+fn subtract(ranges: &[Range<i64>], removed: &Range<i64>) -> Vec<Range<i64>> {
+    let outside = |range: &Range<i64>| {
+        let before = range.start..range.end.min(removed.start);
+        [before, range.start.max(removed.end)..range.end]
+    };
+    let parts = ranges.iter().flat_map(outside);
+    parts.filter(|part| !part.is_empty()).collect()
 }
 
 /// Sorts ranges and joins those that touch. Above `count_max`, the closest ones are joined too.
@@ -245,9 +288,10 @@ mod tests {
         for offsets in [30..45, 0..10, 5..12] {
             receipts.add_lost(offsets);
         }
+        receipts.add_skipped(43..50);
         receipts.rewind(40);
         receipts.remove_lost(&(2..4));
-        assert_eq!(receipts.lost, [0..2, 4..12, 30..40]);
+        assert_eq!(receipts.lost, [0..2, 4..12, 30..40, 43..45]);
         let value = receipts.encode();
         assert_eq!(Receipts::decode(&value), Ok(receipts));
         for end in 0..value.len() {

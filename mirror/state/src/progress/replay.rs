@@ -11,7 +11,7 @@ pub struct Replay {
     pub leader_epoch: i32,
     /// First source offset that is sent again.
     pub first_offset: i64,
-    /// Exclusive end of the offsets that had been sent before.
+    /// Exclusive end of those offsets. The receipts name the ones in between that are skipped.
     pub end_offset: i64,
     /// The stored cursor was set back. Until this is durable, the lane builds no batch.
     pub is_rewound: bool,
