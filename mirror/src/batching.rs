@@ -36,7 +36,7 @@ pub struct Batching {
     pub source: SourceKey,
     /// Who writes it.
     pub kind: SourceKind,
-    /// Name of the mirror.
+    /// The mirror's name in its dead letters.
     pub mirror: String,
     /// Whether the mirror is configured to partition by key.
     pub is_by_key: bool,

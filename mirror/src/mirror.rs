@@ -689,6 +689,12 @@ impl Mirror {
         self.options.target.of(&label, topic)
     }
 
+    /// The centre's cluster id; empty until it has responded, or if it has none.
+    #[must_use]
+    pub fn centre_id(&self) -> &str {
+        self.link.metadata.cluster_id()
+    }
+
     /// The local topic that would have this name at the centre, if the name determines it.
     #[must_use]
     pub fn source_of<'a>(&self, target: &'a str) -> Option<&'a str> {

@@ -65,6 +65,10 @@ pub struct Options {
     pub lanes_max: usize,
     /// Replaces [`limits::CURSOR_DELAY`] for a cursor that has moved by only a few records.
     pub cursor_delay: Duration,
+    /// This shard's part of [`limits::TARGET_CHECK_MONTH_BYTES`].
+    pub target_check_bytes: u64,
+    /// The name in its dead letters, which stays when the mirror is renamed.
+    pub stored_name: String,
 }
 
 impl Options {
@@ -99,6 +103,8 @@ impl Options {
             kept_bytes_max: limits::KEPT_BYTES_DEFAULT,
             lanes_max: limits::LANES_DEFAULT,
             cursor_delay: limits::CURSOR_DELAY,
+            target_check_bytes: limits::TARGET_CHECK_MONTH_BYTES,
+            stored_name: name.to_owned(),
         }
     }
 

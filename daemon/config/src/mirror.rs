@@ -33,8 +33,7 @@ pub(super) type Key = KeyOf<MirrorConfig>;
 #[rustfmt::skip]
 const KEYS: &[Key] = &[
     Key::new("name", REQUIRED, "NAME",
-        "Up to 100 letters, digits, `.`, `_` and `-`; progress is stored under it, so do not \
-         rename",
+        "Up to 100 letters, digits, `.`, `_` and `-`",
         |mirror, text| set(&mut mirror.name, name(text))),
     Key::array("bootstrap", REQUIRED, "ADDRESSES",
         "The centre's brokers, as HOST:PORT",

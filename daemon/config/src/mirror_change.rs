@@ -5,21 +5,29 @@
 use mirror::downlink::Start;
 use mirror::{SiteSpelling, TargetName};
 
+use crate::Config;
 use crate::mirror::MirrorConfig;
+use crate::transform::TransformConfig;
 use crate::value::LogEnd;
 
 /// One sentence or two for each effect. Mirrors are paired by name.
 /// Each sentence comes with the name of its mirror.
 pub fn effects<'a>(old: &'a [MirrorConfig], new: &'a [MirrorConfig]) -> Vec<(&'a str, String)> {
-    let removed = old
-        .iter()
-        .filter(|one| new.iter().all(|other| other.name != one.name));
+    let is_in = |config: &MirrorConfig, others: &[MirrorConfig]| {
+        others.iter().any(|other| other.name == config.name)
+    };
+    let removed = old.iter().filter(|config| !is_in(config, new));
     let mut all = Vec::new();
-    for MirrorConfig { name, .. } in removed.clone() {
-        let sentence = format!(
-            "Mirror {name} stops. Its waiting records are kept until it returns, or until `sluice \
-             mirror forget {name}`."
-        );
+    for previous in removed.clone() {
+        let name = &previous.name;
+        let mut added = new.iter().filter(|config| !is_in(config, old));
+        let sentence = match added.find(|next| is_renamed(previous, next)) {
+            Some(next) => format!("Mirror {name} is renamed to {}.", next.name),
+            None => format!(
+                "Mirror {name} stops. Its waiting records are kept until it returns, or until \
+                 `sluice mirror forget {name}`."
+            ),
+        };
         all.push((name.as_str(), sentence));
     }
     for next in new {
@@ -38,25 +46,85 @@ pub fn effects<'a>(old: &'a [MirrorConfig], new: &'a [MirrorConfig]) -> Vec<(&'a
     all
 }
 
+/// What a mirror with `start = "latest"` sends after all, because of a new transform.
+pub(crate) fn transformed_history(name: &str, [old, new]: [&Config; 2]) -> Vec<String> {
+    let mirror = new.mirrors.iter().find(|mirror| mirror.name == name);
+    let Some(mirror) = mirror.filter(|mirror| mirror.start == LogEnd::Latest) else {
+        return Vec::new();
+    };
+    let mut sentences = Vec::new();
+    for TransformConfig { definition, .. } in &new.transforms {
+        let has_run = old.transforms.iter().any(|before| {
+            before.definition.input_topic == definition.input_topic
+                && before.definition.output_topics == definition.output_topics
+        });
+        let mut outputs = derived_topics(new, &definition.output_topics);
+        outputs.retain(|topic| mirror.priority_of(topic).is_some());
+        if !has_run && !outputs.is_empty() {
+            sentences.push(format!(
+                "Mirror {name} also sends what transform {} makes of the stored records of {}, \
+                 because those are new records of {}. `start` leaves them out only if the \
+                 transform has caught up before the mirror is added.",
+                definition.name,
+                definition.input_topic,
+                outputs.join(", ")
+            ));
+        }
+    }
+    sentences
+}
+
+/// These topics, and all that transforms fill from them.
+fn derived_topics(config: &Config, topics: &[String]) -> Vec<String> {
+    let mut derived = topics.to_vec();
+    // No chain is longer than the number of transforms.
+    for _ in &config.transforms {
+        for TransformConfig { definition, .. } in &config.transforms {
+            for output in &definition.output_topics {
+                if derived.contains(&definition.input_topic) && !derived.contains(output) {
+                    derived.push(output.clone());
+                }
+            }
+        }
+    }
+    derived
+}
+
+fn has_same_target(old: &MirrorConfig, new: &MirrorConfig) -> bool {
+    target(old, &old.target) == target(new, &new.target)
+}
+
+fn is_renamed(old: &MirrorConfig, new: &MirrorConfig) -> bool {
+    old.bootstrap == new.bootstrap && has_same_target(old, new)
+}
+
 fn of_added<'a>(
     new: &MirrorConfig,
-    removed: impl Iterator<Item = &'a MirrorConfig>,
+    removed: impl Iterator<Item = &'a MirrorConfig> + Clone,
 ) -> Vec<String> {
-    let (start, risk) = match new.start {
-        LogEnd::Latest => (
+    if let Some(old) = removed.clone().find(|old| is_renamed(old, new)) {
+        let mut all = vec![format!(
+            "continues where mirror {} stopped, once it has reached the centre. Transforms must \
+             name it by its new name",
+            old.name
+        )];
+        all.extend(of_changed(old, new));
+        return all;
+    }
+    let start = match new.start {
+        LogEnd::Latest => {
             "starts, and sends the records that are stored from now on. If this name was used \
-             before, it continues where it stopped",
-            "The records that wait for that mirror are not sent",
-        ),
-        LogEnd::Earliest => (
-            "starts, and sends all stored records of its topics that were not sent under this name",
-            "If the centre is the same, it gets the stored records again, as duplicates",
-        ),
+             before, it continues where it stopped"
+        }
+        LogEnd::Earliest => {
+            "starts, and sends all stored records of its topics that were not sent under this name"
+        }
     };
     let mut all = vec![start.to_owned()];
-    for old in removed.filter(|old| target(old, &old.target) == target(new, &new.target)) {
+    for old in removed.filter(|old| has_same_target(old, new)) {
         all.push(format!(
-            "takes neither the progress nor the deployed transforms of mirror {}. {risk}",
+            "continues where mirror {} stopped instead, if the new addresses lead to the same \
+             centre",
             old.name
         ));
     }

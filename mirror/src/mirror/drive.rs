@@ -322,7 +322,7 @@ impl Mirror {
         let poison = lane.narrow_first();
         if let (Some(offset), Some(bytes)) = (poison, bytes) {
             let partition = lane.progress.target.as_ref().map(|target| target.partition);
-            let target = partition.map(|partition| (self.options.name.as_str(), partition));
+            let target = partition.map(|partition| (self.options.stored_name.as_str(), partition));
             lane.begin_dead_letter(offset, dead_letter(&bytes, reason, target));
         }
     }

@@ -129,7 +129,10 @@ impl Mirror {
     ) -> Result<Response, BatchReadError> {
         let is_own = |record: &&Record<'_>| {
             let letter = Letter::of(record.headers);
-            letter.is_some_and(|one| one.target.is_none_or(|(name, _)| name == self.options.name))
+            letter.is_some_and(|one| {
+                one.target
+                    .is_none_or(|(name, _)| name == self.options.stored_name)
+            })
         };
         let mut found = Origins::default();
         found.next_offset = visit_stored(pieces, offsets, |_, _, record| {

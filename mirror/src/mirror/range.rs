@@ -82,7 +82,7 @@ impl Mirror {
             topic: lane.topic.clone(),
             source: lane.key.source,
             kind: lane.kind,
-            mirror: self.options.name.clone(),
+            mirror: self.options.stored_name.clone(),
             is_by_key: self.options.mapping == PartitionMapping::Key,
             first_offset,
             end_offset: match is_own {

@@ -72,7 +72,8 @@ impl Mirror {
 
     /// False on a node that has handed all its partitions over: its missing uplink is no fault.
     fn needs_link(&self) -> bool {
-        !self.lanes.is_empty() || !self.unplaced.is_empty() || self.heartbeat.is_pending()
+        let has_sources = !self.lanes.is_empty() || !self.unplaced.is_empty();
+        has_sources || self.heartbeat.is_pending() || self.queries.wants_link()
     }
 
     /// Why some partition does not advance although the link works.

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod dead_letter;
+mod names;
 mod naming;
 pub mod origin;
 pub mod progress;
@@ -17,6 +18,7 @@ pub mod schemas;
 mod source;
 mod timestamps;
 
+pub use names::MirrorNames;
 pub use naming::SiteSpelling;
 pub use source::SourceKey;
 pub use timestamps::{SlowPeriod, Timestamps};

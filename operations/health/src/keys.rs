@@ -58,9 +58,9 @@ fn finding(keys: &MisplacedKeys) -> Finding {
         1 if keys.is_rekey_off => REKEY_ADVICE.to_owned(),
         1 => "raise `memory`, so that rekey can take effect".to_owned(),
         _ => format!(
-            "a source keeps the number with which it began; if the centre joins by key, {}give the \
-             mirror a new name and run `sluice mirror forget {mirror}`, which sends all stored \
-             records again; otherwise remove the key `partitions`",
+            "a source keeps the number with which it began; if the centre joins by key, {}remove \
+             the mirror, run `sluice mirror forget {mirror}`, and add it under a new name, which \
+             sends all stored records again; otherwise remove the key `partitions`",
             if keys.is_limited {
                 "raise `memory`, "
             } else {

@@ -91,8 +91,9 @@ def test_a_target_with_another_number_of_partitions_is_a_finding(
         assert (placed(centre, 2) != as_by_java(partition_count)) == is_misplaced
         assert bool(findings(gateway, CHECK)) == is_misplaced
 
+        restart(gateway, "")
+        wait_until(lambda: not gateway.cli("mirror", "forget", "hq", check=False).returncode, "it")
         restart(gateway, mirror_to(centre, partitions="key", name="hq2"))
-        gateway.cli("mirror", "forget", "hq")
         publish_round(gateway, 3)
         assert placed(centre, 3) == as_by_java(partition_count)
         assert not findings(gateway, "key placement hq2")

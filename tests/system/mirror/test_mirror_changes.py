@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from support import Broker, site_settings, wait_until
+from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 
 
@@ -83,13 +84,86 @@ def test_a_centre_that_returns_continues_in_both_directions(pair, tmp_path):
             assert ("mirror replay hq" in gateway.status_text()) == (one is other)
 
 
-def test_a_renamed_mirror_says_that_it_sends_the_history_again(pair):
+def orphans(broker):
+    readers = broker.admin_json("/readers")["readers"]
+    return [reader["name"] for reader in readers if reader["orphaned_topics"]]
+
+
+@pytest.mark.default
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_renamed_mirror_continues_where_it_was(tmp_path, shards):
+    gateway = site_settings.reloadable(Broker(tmp_path / "gateway", {"shards": shards}))
+    with Broker(tmp_path / "centre") as centre, gateway:
+        gateway.cli("topic", "create", "up", "idle", "--partitions=1")
+        for number, name in enumerate(["hq", "second", "third", "hq"]):
+            if number == 2:
+                # By a restart, during an outage, and with another spelling of the address.
+                centre.stop()
+                gateway.kill()
+                gateway.tables = mirror(centre, name=name).replace("127.0.0.1", "localhost")
+                gateway.start()
+                centre.start()
+            else:
+                reload(gateway, mirror(centre, name=name))
+            write(gateway, "up", number)
+            expect(centre, "up", range(number + 1))
+            wait_until(lambda: not orphans(gateway), "the end of the orphan")
+        # Beside its later name, an earlier one is another mirror.
+        reload(gateway, mirror(centre) + mirror(centre, name="second", target="copy.{topic}"))
+        write(gateway, "up", 4)
+        for topic in ("up", "copy.up"):
+            expect(centre, topic, range(5))
+
+
+@pytest.mark.default
+def test_a_new_name_for_another_centre_or_after_forget_gets_the_history(pair, tmp_path):
     gateway, centre = pair
     write(gateway, "up", 0)
     reload(gateway, mirror(centre))
     expect(centre, "up", [0])
+    with Broker(tmp_path / "other") as other:
+        reload(gateway, mirror(other, name="elsewhere"))
+        expect(other, "up", [0])
+        assert orphans(gateway) == ["hq"]
+    gateway.cli("mirror", "forget", "hq")
+    reload(gateway, mirror(centre, name="again"))
+    write(gateway, "up", 1)
+    expect(centre, "up", [0, 0, 1])
+
+
+@pytest.mark.default
+def test_a_renamed_mirror_retries_the_dead_letters_of_its_old_name(pair):
+    gateway, centre = pair
+    centre.cli("topic", "create", "up", "-c", "max.message.bytes=500")
+    reload(gateway, mirror(centre, compression="none"))
+    large = 10**999
+    write(gateway, "up", large, 1)
+    expect(centre, "up", [1])
+    centre.cli("topic", "alter", "up", "--set", "max.message.bytes=9000")
     reload(gateway, mirror(centre, name="renamed"))
-    wait_until(lambda: "that mirror hq has forwarded are sent again" in gateway.log(), "the notice")
+    write(gateway, "up", 2)
+    expect(centre, "up", [1, 2])
+    gateway.cli("mirror", "retry", "renamed")
+    expect(centre, "up", [1, 2, large])
+
+
+def test_a_cluster_whose_nodes_are_renamed_in_turn_repeats_nothing(tmp_path):
+    cluster = Cluster(tmp_path / "site")
+    with Broker(tmp_path / "centre") as centre:
+        for node in cluster.nodes:
+            node.tables = mirror(centre)
+        with cluster:
+            nodes = cluster.live()
+            nodes[0].cli("topic", "create", "up", "--partitions=1")
+            nodes[0].cli("produce", "up", stdin="0\n")
+            expect(centre, "up", [0])
+            for number, node in enumerate(nodes, 1):
+                node.stop()
+                node.tables = mirror(centre, name="renamed")
+                node.start()
+                node.cli("produce", "up", stdin=f"{number}\n")
+                expect(centre, "up", range(number + 1))
+            wait_until(lambda: not orphans(nodes[0]), "the end of the orphan")
 
 
 def kilobytes(broker, field):

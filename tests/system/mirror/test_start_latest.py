@@ -199,3 +199,20 @@ def test_the_last_release_refuses_the_keys_and_runs_without_them(gateway, centre
     gateway.start()
     send(gateway, "second")
     assert values_until(centre, "mqtt", "second") == ["first", "second"]
+
+
+@pytest.mark.default
+def test_the_plan_says_that_a_new_transform_brings_the_history_along(gateway, tmp_path):
+    def plan(text):
+        (tmp_path / "site.toml").write_text(text)
+        done = gateway.cli("site", "apply", "--dry-run", tmp_path / "site.toml")
+        return " ".join((done.stdout + done.stderr).split())
+
+    keys = {"name": "thin", "builtin": "deadband", "input.topic": "mqtt", "var.DEADBAND": "2"}
+    transform = table("transform", keys | {"output.topics": ["changes"]})
+    notice = "Mirror hq also sends what transform thin makes of the stored records of mqtt"
+    assert notice in plan(transform + mirror(topics=["changes"]))
+    assert notice not in plan(transform + mirror(topics=["other"]))
+    assert notice not in plan(transform + mirror(topics=["changes"], start="earliest"))
+    site_settings.apply(gateway, transform)
+    assert notice not in plan(transform + mirror(topics=["changes"]))

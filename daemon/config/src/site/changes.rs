@@ -151,7 +151,8 @@ fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
         MIRROR => {
             let [old, new] = both.map(|config| &config.mirrors);
             let all = crate::mirror_change::effects(old, new).into_iter();
-            all.filter_map(|(mirror, sentence)| (mirror == name).then_some(sentence))
+            let own = all.filter_map(|(mirror, sentence)| (mirror == name).then_some(sentence));
+            own.chain(crate::mirror_change::transformed_history(name, both))
                 .collect()
         }
         BRIDGE => {

@@ -1,6 +1,7 @@
 //! What forwarding and the downlink have in common: limits, stored state and claimed partitions.
 
 pub(crate) mod limits;
+pub(crate) mod names;
 pub(crate) mod sources;
 pub(crate) mod state;
 

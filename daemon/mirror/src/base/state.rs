@@ -21,8 +21,10 @@ use storage::disk::Clock;
 use storage::{LogKey, Urgency};
 use tracing::warn;
 
-use crate::base::BaseState;
-use crate::base::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_STATE_REQUESTS_MAX};
+use crate::base::limits::{
+    MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_STATE_REQUESTS_MAX, MIRROR_STATE_RETRY,
+};
+use crate::base::{BaseState, names};
 
 /// The state partition, as one shard sees it.
 #[derive(Default)]
@@ -164,7 +166,7 @@ pub(crate) fn serve(shard: &Shard) {
     serve_leader::<StateCall>(shard);
 }
 
-/// Reads the state on the shard that leads it.
+/// Reads the state on the shard that leads it. Mirrors have their [stored names](names) there.
 pub(crate) async fn with_keeper<T>(
     shard: Rc<Shard>,
     read: impl FnOnce(&StateKeeper) -> T,
@@ -205,7 +207,12 @@ async fn request_with(
     Box::pin(send(shard, request, urgency)).await
 }
 
-async fn send(shard: &Rc<Shard>, request: StateRequest, urgency: Urgency) -> Option<StateResponse> {
+async fn send(
+    shard: &Rc<Shard>,
+    mut request: StateRequest,
+    urgency: Urgency,
+) -> Option<StateResponse> {
+    request.translate(&names::load(shard));
     // Now, so that the numbers follow the order of the calls also for requests that have to wait.
     let sequence = &BaseState::of(shard).state.next_sequence;
     let endpoint = shard.process().endpoint.as_ref();
@@ -252,5 +259,15 @@ pub(crate) async fn stored(shard: &Rc<Shard>, request: StateRequest) -> Option<V
     match self::request(shard, request).await {
         Some(StateResponse::Found(value)) => Some(value),
         Some(_) | None => None,
+    }
+}
+
+/// The value of a state record, or an empty one. It waits while the state is not available.
+pub(crate) async fn read(shard: &Rc<Shard>, key: Vec<u8>) -> Vec<u8> {
+    loop {
+        match stored(shard, StateRequest::Get(key.clone())).await {
+            Some(value) => return value,
+            None => task::sleep(MIRROR_STATE_RETRY).await,
+        }
     }
 }

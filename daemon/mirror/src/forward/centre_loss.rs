@@ -9,6 +9,7 @@ use node::shard::Shard;
 use runtime::task;
 use storage::LogKey;
 
+use crate::base::names::stored_name;
 use crate::base::sources::Source;
 use crate::base::state::with_keeper;
 use crate::forward::runner::Runner;
@@ -67,7 +68,7 @@ pub(crate) async fn list_forgotten(
             partition,
         };
         let lost = with_keeper(Rc::clone(shard), |keeper| {
-            keeper.lost_at_centre(name, source)
+            keeper.lost_at_centre(&stored_name(shard, name), source)
         });
         for offsets in lost.await? {
             let (key, topic) = (

@@ -60,9 +60,10 @@ impl Forwarders {
         shard.service_state()
     }
 
+    /// The mirrors that take sources.
     pub(crate) fn running(&self) -> Vec<Rc<Runner>> {
         let mut runners = self.runners.borrow().clone();
-        runners.retain(|one| !one.is_stopped());
+        runners.retain(|runner| !runner.is_stopped() && runner.takes_sources.get());
         runners
     }
 

@@ -7,14 +7,10 @@ use config::mirror::MirrorConfig;
 use config::new_mirror;
 use kafka_lite::catalog::is_internal;
 use mirror::{SiteSpelling, TargetName, near_miss};
-use node::readers::ReaderKind;
 use node::shard::Shard;
-use runtime::task;
 use tracing::{info, warn};
 
-use crate::base::limits::{MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT};
 use crate::forward::runner::Runner;
-use crate::link::connection::Host;
 
 /// Says how topic names spell the site, where that is not its name, and if the name can change.
 pub(crate) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: SiteSpelling) {
@@ -58,33 +54,6 @@ pub(crate) fn check_patterns(shard: &Shard, runner: &Rc<Runner>) {
         let names = catalog.topics().map(|topic| &*topic.name);
         if let Some(warning) = near_miss(pattern, names.filter(|name| !is_internal(name))) {
             runner.input(|mirror, now| mirror.warn(now, &format!("mirror.topics: {warning}")));
-        }
-    }
-}
-
-/// Warns if a mirror that is no longer configured has sent the same records, as after a rename.
-pub(crate) async fn report_predecessors(runner: Rc<Runner>) {
-    // The stored positions load in the background.
-    for pause in [MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT] {
-        task::sleep(pause).await;
-        for partition in runner.shard().state().partitions().all() {
-            if runner.select(partition.topic()).priority().is_none() {
-                continue;
-            }
-            let mut readers = partition.readers();
-            readers.retain(|one| {
-                one.reader.kind == ReaderKind::Mirror
-                    && one.is_orphaned
-                    && one.position > partition.first_offset()
-            });
-            for orphan in readers {
-                let text = format!(
-                    "progress is stored under a mirror's name, so the stored records that {} has \
-                     forwarded are sent again; with the same target, the centre has them twice",
-                    orphan.reader
-                );
-                runner.input(|mirror, now| mirror.warn(now, &text));
-            }
         }
     }
 }

@@ -11,8 +11,8 @@ use storage::notify::unless;
 use tracing::info;
 
 use crate::base::limits::MIRROR_WATCH_PAUSE;
-use crate::base::source_key;
 use crate::base::sources::Source;
+use crate::base::{names, source_key};
 use crate::forward::runner::Runner;
 use crate::link::connection::Host;
 
@@ -90,7 +90,8 @@ impl Runner {
 
     /// The end of the history that `start = "latest"` has left out, as far as the log still has it.
     fn omitted_end(&self, source: &Source) -> Option<i64> {
-        let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
+        let names = names::load(self.shard());
+        let reader = Reader::new(ReaderKind::Mirror, names.first(&self.config().name));
         let key = LogKey {
             topic_id: source.key.topic_id.0,
             partition: source.key.partition,

@@ -19,6 +19,7 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::{MIRROR_LOADING_TIMEOUT, MIRROR_STATE_RETRY, MIRROR_WATCH_PAUSE};
+use crate::base::names::stored_name;
 use crate::base::sources::Source;
 use crate::base::state::write_state;
 use crate::forward::Forwarders;

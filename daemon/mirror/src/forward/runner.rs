@@ -63,6 +63,8 @@ pub(crate) struct Runner {
     pub(crate) stop: Rc<Step>,
     /// A change of the settings has started it.
     pub(crate) is_reloaded: Cell<bool>,
+    /// False if it only identifies the centre, for a mirror that may have been renamed.
+    pub(crate) takes_sources: Cell<bool>,
     pub(crate) memory: Cell<Memory>,
     /// Its part of the shard's count of lanes.
     counted_lanes: Cell<usize>,
@@ -109,6 +111,7 @@ impl Runner {
             sources: Rc::default(),
             stop: Rc::default(),
             is_reloaded: Cell::new(false),
+            takes_sources: Cell::new(true),
             memory: Cell::default(),
             counted_lanes: Cell::new(0),
             writes: Cell::new(0),

@@ -12,14 +12,11 @@ use admin_api::mirror_status::LeftOut;
 use config::mirror::MirrorConfig;
 use kafka_lite::primitive::Uuid;
 use mirror::private_topics::{PrivateTopic, TopicFacts};
-use mirror::{LaneKey, Registration, SourceKey, StateKeeper, StateKey, StateRequest};
+use mirror::{LaneKey, Registration, SourceKey, StateKeeper, StateKey};
 use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
-use runtime::task;
 
-use crate::base::BaseState;
-use crate::base::limits::MIRROR_STATE_RETRY;
-use crate::base::state::stored;
+use crate::base::{BaseState, state};
 use crate::forward::Forwarders;
 use crate::forward::runner::Runner;
 use crate::link::connection::Host;
@@ -153,7 +150,7 @@ impl Runner {
     async fn is_stored_as_matched(&self, topic_id: Uuid) -> bool {
         let name = &self.config().name;
         let (key, matched) = StateKeeper::registration(name, topic_id, Registration::Matched);
-        let registration = self.read_state(key).await;
+        let registration = state::read(self.shard(), key).await;
         if !registration.is_empty() {
             return registration == matched;
         }
@@ -163,16 +160,8 @@ impl Runner {
             partition: 0,
         };
         let progress = StateKey::Lane(name.clone(), LaneKey { source, lane: 0 });
-        !self.read_state(progress.encode()).await.is_empty()
-    }
-
-    /// The value of a state record, or an empty one. It waits while the state is not available.
-    async fn read_state(&self, key: Vec<u8>) -> Vec<u8> {
-        loop {
-            match stored(self.shard(), StateRequest::Get(key.clone())).await {
-                Some(value) => return value,
-                None => task::sleep(MIRROR_STATE_RETRY).await,
-            }
-        }
+        !state::read(self.shard(), progress.encode())
+            .await
+            .is_empty()
     }
 }

@@ -9,10 +9,13 @@ use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
 use node::partition::Partition;
 use node::shard::Shard;
 
+use crate::base::names::stored_name;
 use crate::forward::Forwarders;
 use crate::forward::retry::source_of;
 use crate::forward::selection::{TopicSelection, select};
+use crate::link::connection::Host;
 use crate::operator::fleet::closed_seconds;
+use crate::operator::targets::harmful_targets;
 
 pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
     let forwarders = Forwarders::of(shard);
@@ -110,9 +113,10 @@ fn add_dead_letters(forwarders: &Forwarders, partition: &Partition, facts: &mut 
             return facts.not_started.push(name);
         };
         let first = retries.end.get().unwrap_or(0);
+        let stored = stored_name(runner.shard(), &name);
         let count = forwarders
             .letter_writers
-            .count(partition, first, |writer| writer.is_retried_by(&name));
+            .count(partition, first, |writer| writer.is_retried_by(&stored));
         mirrors.extend((count > 0).then_some(name));
         records += count.unsigned_abs();
     }

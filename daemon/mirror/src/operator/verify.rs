@@ -160,7 +160,7 @@ impl Runner {
         }
     }
 
-    async fn query(self: &Rc<Self>, topic: &str, query: &Query) -> Response {
+    pub(crate) async fn query(self: &Rc<Self>, topic: &str, query: &Query) -> Response {
         loop {
             let mut polled = Polled::Response(Response::Pending);
             self.input(|mirror, now| polled = mirror.poll_query(now, topic, query));

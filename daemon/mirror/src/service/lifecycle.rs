@@ -40,7 +40,7 @@ use crate::base::limits::{
 };
 use crate::base::now;
 use crate::base::sources::Sources;
-use crate::base::{source_key, state};
+use crate::base::{names, source_key, state};
 use crate::downlink::runner::DownlinkRunner;
 use crate::forward::naming;
 use crate::forward::runner::{self, Runner};
@@ -224,7 +224,7 @@ impl MirrorService {
             .map_or_else(|| Lookups::new(shard), Ok);
         let lookups = lookups.map_err(|error| error.to_string())?;
         self.lifecycle.lookups.replace(Some(Rc::clone(&lookups)));
-        let (spelling, _, usage) = open(shard, config).await;
+        open(shard, config).await;
         // Settings that were applied while this node was away may replace this mirror.
         let current = |zero: Rc<Shard>| async move { node::site::wait_until_current(&zero).await };
         shard.call_async(0, current).await;
@@ -234,6 +234,10 @@ impl MirrorService {
         {
             task::sleep(MIRROR_CLAIM_RETRY).await;
         }
+        let unused = (SiteSpelling::default(), Usage::default(), None);
+        let new_runner = || Self::build(shard, config, unused, &lookups);
+        self.settle_name(shard, config, new_runner).await?;
+        let (spelling, _, usage) = open(shard, config).await;
         naming::report_spelling(shard, config, spelling);
         let pool = pool::open(shard, config, usage).await;
         let runner = Self::build(shard, config, (spelling, usage, pool), &lookups)?;
@@ -245,7 +249,6 @@ impl MirrorService {
         runner.input(|mirror, now| mirror.handle_paused(now, is_paused));
         runner.spawn(Rc::clone(&runner).run_timers());
         runner.spawn(Rc::clone(&runner).follow_continued_topics());
-        runner.spawn(naming::report_predecessors(Rc::clone(&runner)));
         if let Some(interval) = config.status_interval.filter(|_| shard.id() == 0) {
             runner.spawn(fleet::run(Rc::clone(shard), Rc::clone(&runner), interval));
         }
@@ -254,14 +257,19 @@ impl MirrorService {
             runner.spawn(poll(Rc::clone(shard), Rc::clone(&runner)));
             runner.spawn(handover::run(Rc::clone(&runner)));
         }
+        self.add_runner(shard, runner);
+        Ok(())
+    }
+
+    pub(super) fn add_runner(&self, shard: &Shard, runner: Rc<Runner>) {
+        let config = runner.config().clone();
         self.forwarders.runners.borrow_mut().push(runner);
         self.share_memory(shard);
         // After an error, each attempt to connect reads the files and reports it.
-        if let Ok(security) = Security::load(config) {
+        if let Ok(security) = Security::load(&config) {
             self.replace_security(&config.name, &security);
         }
         self.base.changed.notify();
-        Ok(())
     }
 
     /// Puts the mirrors in the order of the settings, and divides the memory among them.
@@ -323,6 +331,8 @@ impl MirrorService {
             keep: config.keep_after_mirrored,
             writer: state::writer(shard),
             windows: config.windows.clone(),
+            target_check_bytes: part(mirror::limits::TARGET_CHECK_MONTH_BYTES),
+            stored_name: names::stored_name(shard, &config.name),
             cursor_delay: node::cadence::position_delay(shard, mirror::limits::CURSOR_DELAY),
             ..Options::new(
                 &config.name,

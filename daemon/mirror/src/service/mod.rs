@@ -3,6 +3,7 @@
 mod handover;
 mod lifecycle;
 mod positions;
+mod rename;
 
 use std::rc::Rc;
 use std::sync::Arc;

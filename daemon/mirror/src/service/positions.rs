@@ -15,7 +15,7 @@ use storage::LogKey;
 use storage::room::Unmirrored;
 
 use super::MirrorService;
-use crate::base::{source_key, state};
+use crate::base::{names, source_key, state};
 use crate::forward::selection;
 
 fn when_full(config: &MirrorConfig, priority: u8) -> Unmirrored {
@@ -45,7 +45,9 @@ impl PositionStore for MirrorService {
     }
 
     fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>> {
+        let names = names::load(&shard);
         Box::pin(state::with_keeper(shard, move |keeper| {
+            let names = &names;
             let of_key = |key: LogKey| {
                 let (topic_id, partition) = (Uuid(key.topic_id), key.partition);
                 let cursors = keeper
@@ -54,7 +56,13 @@ impl PositionStore for MirrorService {
                         partition,
                     })
                     .into_iter();
-                cursors.map(move |(name, cursor)| (key, name, Position::keeping_all(cursor)))
+                cursors.map(move |(stored, cursor)| {
+                    (
+                        key,
+                        names.current(&stored).to_owned(),
+                        Position::keeping_all(cursor),
+                    )
+                })
             };
             keys.into_iter().flat_map(of_key).collect()
         }))

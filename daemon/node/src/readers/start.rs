@@ -13,7 +13,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use config::Config;
 use config::value::LogEnd;
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{CatalogSnapshot, TopicId};
 use kafka_lite::serialize::to_postcard;
 use runtime::notify::Step;
 use runtime::task;
@@ -131,7 +131,8 @@ async fn try_store(shard: &Rc<Shard>, reader: &Reader) -> Result<(), String> {
             ends.extend(postcard::from_bytes::<Ends>(&payload).unwrap_or_default());
         }
     }
-    let is_new = !has_positions(shard, reader).await?;
+    let readers = load_readers(shard, reader.kind).await?;
+    let is_new = !readers.contains_key(&reader.name);
     let values = omitted::encode(if is_new { &ends } else { &[] });
     commit(shard, reader.clone(), values).await?;
     match is_new {
@@ -141,12 +142,27 @@ async fn try_store(shard: &Rc<Shard>, reader: &Reader) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a reader has run before, and so may have a backlog.
-async fn has_positions(shard: &Rc<Shard>, reader: &Reader) -> Result<bool, String> {
+/// The name of each reader of a kind that has run and is not forgotten, with the ids of its topics.
+///
+/// # Errors
+/// Why the positions cannot be loaded now.
+#[inline(never)]
+pub fn stored_readers(
+    shard: &Rc<Shard>,
+    kind: ReaderKind,
+) -> impl Future<Output = Result<BTreeMap<String, Vec<TopicId>>, String>> {
+    task::boxed(load_readers(shard, kind))
+}
+
+async fn load_readers(
+    shard: &Rc<Shard>,
+    kind: ReaderKind,
+) -> Result<BTreeMap<String, Vec<TopicId>>, String> {
     let catalog = shard.catalog();
-    let store = store_of(shard, reader.kind);
+    let store = store_of(shard, kind);
+    let mut readers: BTreeMap<String, Vec<TopicId>> = BTreeMap::new();
     let Some(store) = store.filter(|store| catalog.topic(store.state_topic()).is_some()) else {
-        return Ok(false);
+        return Ok(readers);
     };
     // A reader of a topic has a position in each of its partitions.
     let keys = Vec::from_iter(catalog.topics().map(|topic| LogKey {
@@ -157,11 +173,11 @@ async fn has_positions(shard: &Rc<Shard>, reader: &Reader) -> Result<bool, Strin
         let mut chunk = chunk.to_vec();
         chunk.sort_unstable();
         let positions = call_store(shard, store, StoreRequest::Load(chunk)).await?;
-        if positions.iter().any(|(_, name, _)| *name == reader.name) {
-            return Ok(true);
+        for (key, name, _) in positions {
+            readers.entry(name).or_default().push(key.topic_id);
         }
     }
-    Ok(false)
+    Ok(readers)
 }
 
 /// Stores the entries, unless another node was faster.

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::progress::{Share, Usage};
 use crate::schemas::Mapping;
-use crate::{SiteSpelling, SourceKey};
+use crate::{MirrorNames, SiteSpelling, SourceKey};
 
 /// Key and value of a state record.
 pub type StateRecord = (Vec<u8>, Vec<u8>);
@@ -89,6 +89,22 @@ pub enum StateRequest {
     Get(Vec<u8>),
     /// Stores a [`Mapping`], unless its key has one for the same centre.
     KeepMapping(StateRecord),
+}
+
+impl StateRequest {
+    /// Replaces the mirror's name by the one under which its state is stored.
+    pub fn translate(&mut self, names: &MirrorNames) {
+        match self {
+            Self::Open { mirror, .. }
+            | Self::Claim { mirror, .. }
+            | Self::SetPaused(mirror, _)
+            | Self::Poll { mirror, .. } => *mirror = names.stored(mirror).to_owned(),
+            Self::Write((key, _))
+            | Self::KeepFound((key, _))
+            | Self::KeepMapping((key, _))
+            | Self::Get(key) => StateKey::translate(key, names),
+        }
+    }
 }
 
 /// The response to the [`StateRequest`] of the same name.

@@ -5,7 +5,7 @@
 use kafka_lite::primitive::Uuid;
 
 use super::{ProgressError, Reader, VERSION, Writer, WriterId};
-use crate::SourceKey;
+use crate::{MirrorNames, SourceKey};
 
 /// Kinds of keys.
 pub(super) const KIND_LANE: u8 = 0;
@@ -115,6 +115,17 @@ impl StateKey {
             out.text(mirror);
             out.0
         })
+    }
+
+    /// Replaces the mirror's name in an encoded key by the one under which its state is stored.
+    pub(super) fn translate(key: &mut Vec<u8>, names: &MirrorNames) {
+        let mut reader = Reader(key.as_slice());
+        if let (Ok(head), Ok(mirror)) = (reader.take::<2>("kind"), reader.text("mirror")) {
+            let mut out = Writer(head.to_vec());
+            out.text(names.stored(&mirror));
+            out.number(reader.0);
+            *key = out.0;
+        }
     }
 
     /// The bytes of the key.
