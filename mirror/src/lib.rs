@@ -72,7 +72,7 @@ pub use mirror_policy::time::Now;
 pub use mirror_policy::topic_names::{DEAD_LETTER_SUFFIX, TargetName, near_miss};
 pub use mirror_policy::warnings::Limit;
 pub use mirror_policy::{
-    handover, limits, nat, pace, private_topics, rate, refusal, time, topic_names,
+    cleanup, handover, limits, nat, pace, private_topics, rate, refusal, time, topic_names,
 };
 pub use mirror_state::dead_letter::{BRIDGE_HEADER, ERROR_HEADER, LetterWriter};
 pub use mirror_state::origin::{HeaderFormat, Origin, Site, incarnation_of};
@@ -82,7 +82,7 @@ pub use mirror_state::progress::{
     StateKeeper, StateKey, StateRecord, StateRequest, StateResponse, Target, Usage, WriterId,
 };
 pub use mirror_state::{
-    SiteSpelling, SlowPeriod, SourceKey, Timestamps, origin, progress, schemas,
+    MirrorNames, SiteSpelling, SlowPeriod, SourceKey, Timestamps, origin, progress, schemas,
 };
 pub use options::{Options, PartitionMapping};
 pub use outcomes::{Outcome, Outcomes};

@@ -30,7 +30,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kafka_lite::random::Random;
-use mirror_client::creation::TopicSettings;
 use mirror_client::indexed::{ByLeader, Indexed, Queues};
 use mirror_client::{CloseCause, ConnectionId, Link};
 use mirror_policy::limits::{
@@ -77,6 +76,7 @@ mod start;
 mod stop;
 mod survey;
 mod target_codec;
+mod targets;
 mod timing;
 mod translate;
 mod unplaced;
@@ -168,6 +168,7 @@ pub struct Mirror {
     clocks: centre_clock::Clocks,
     timing: timing::Timing,
     expiry: expiry_checks::ExpiryChecks,
+    targets: targets::Targets,
     /// Something was to be sent or found out at the last input.
     was_wanted: bool,
     /// When the link moved last, or began to be wanted.
@@ -202,6 +203,7 @@ impl Mirror {
             queries: verification::Queries::default(),
             group: group::Group::default(),
             copy_search: copy_search::CopySearch::default(),
+            targets: targets::Targets::new(now, &options),
             options,
             lanes: Indexed::default(),
             unplaced: BTreeMap::new(),
@@ -259,17 +261,6 @@ impl Mirror {
     /// The next warning for the log; ask until there is none. They are rate-limited already.
     pub fn poll_warning(&mut self) -> Option<String> {
         self.link.warnings.poll()
-    }
-
-    /// The settings of a source topic, before its first partition and whenever they may have
-    /// changed. They count when its target is created.
-    pub fn set_topic_settings(&mut self, topic: &str, settings: TopicSettings) {
-        let target = self.options.target_of(topic);
-        let is_shared = !self.options.target.is_reversible();
-        self.link
-            .metadata
-            .creation
-            .set(&target, settings, is_shared);
     }
 
     /// A source partition is led by this node and belongs to this mirror. To be given only while
@@ -425,6 +416,7 @@ impl Mirror {
         for lane in gone {
             if let Some(removed) = self.lanes.remove(&lane) {
                 self.ready.set((removed.priority, lane), None);
+                self.targets.remove(&removed.target_topic);
             }
             self.due.remove(&lane);
             self.unrecoverable.remove(&lane);
@@ -495,7 +487,10 @@ impl Mirror {
             .link
             .handle_frame(now, &mut self.random, connection, frame);
         let handled = match answer {
-            Ok(Some(answer)) => self.handle_answer(now, &answer),
+            Ok(Some(answer)) => {
+                self.targets.connection = Some(connection);
+                self.handle_answer(now, &answer)
+            }
             Ok(None) => {
                 // A login or metadata, whose request is about as large.
                 self.idle_checks.charge(now, 2 * bytes);
@@ -812,7 +807,8 @@ impl Mirror {
                 }
                 Purpose::Status => self.heartbeat.handle_lost(),
                 Purpose::Clock => self.clocks.handle_lost(&self.last_now),
-                Purpose::Retention(_) | Purpose::LogStart(_) => self.expiry.is_sent = false,
+                Purpose::TargetSettings => self.targets.handle_lost(&self.last_now),
+                Purpose::LogStart(_) => self.expiry.is_sent = false,
                 Purpose::Probe(key) => {
                     if let Some(lane) = self.lanes.get_mut(&key) {
                         lane.handle_probe_lost();

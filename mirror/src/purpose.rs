@@ -19,8 +19,9 @@ pub(crate) enum Purpose {
     Status,
     /// DescribeQuorum, for the centre's clock.
     Clock,
-    /// The retention and the log start of a lane's target, for an expiry on arrival.
-    Retention(LaneKey),
+    /// The configs of some targets.
+    TargetSettings,
+    /// The log start of a lane's target, for an expiry on arrival.
     LogStart(LaneKey),
     /// A stored batch of a lane, for its codec.
     Codec(LaneKey),
@@ -50,7 +51,7 @@ impl Purpose {
             Self::Produce(batches, _) => batches.iter().any(|(lane, _)| lane.source == source),
             Self::Status
             | Self::Clock
-            | Self::Retention(_)
+            | Self::TargetSettings
             | Self::LogStart(_)
             | Self::Codec(_)
             | Self::Verify(_)

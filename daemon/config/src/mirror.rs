@@ -70,6 +70,9 @@ const KEYS: &[Key] = &[
     Key::array("unredacted", UNSET, "PATTERNS",
         "Topics that it may forward with fields that a transform redacts, or has redacted",
         |mirror, values| set(&mut mirror.unredacted, each(values, pattern))),
+    Key::array("unchecked.topics", UNSET, "PATTERNS",
+        "Topics whose targets may have another cleanup.policy, or one replica, without a warning",
+        |mirror, values| set(&mut mirror.unchecked_topics, each(values, pattern))),
     Key::new("create.topics", "true", "true|false",
         "Create a missing target topic for its first record",
         |mirror, text| set(&mut mirror.create_topics, boolean(text))),
@@ -232,6 +235,8 @@ pub struct MirrorConfig {
     pub mapping: PartitionMapping,
     /// `unredacted`
     pub unredacted: Vec<String>,
+    /// `unchecked.topics`
+    pub unchecked_topics: Vec<String>,
     /// `create.topics`
     pub create_topics: bool,
     /// `start`
@@ -336,6 +341,7 @@ impl Default for MirrorConfig {
             target: TargetName::default(),
             mapping: PartitionMapping::Sticky,
             unredacted: Vec::new(),
+            unchecked_topics: Vec::new(),
             create_topics: true,
             start: LogEnd::Earliest,
             rekeys: false,

@@ -5,14 +5,18 @@ use kafka_lite::error_code::ErrorCode;
 
 const TOPIC_RESOURCE: i8 = 2;
 
-/// A request for some configs of a topic.
-pub fn configs_request<'a>(topic: &'a str, keys: &[&'a str]) -> DescribeConfigsRequest<'a> {
+/// A request for some configs of each topic.
+pub fn configs_request(
+    topics: &[String],
+    keys: &[&'static str],
+) -> DescribeConfigsRequest<'static> {
+    let resource = |topic: &String| DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: topic.clone().into(),
+        configuration_keys: Some(keys.iter().map(|key| (*key).into()).collect()),
+    };
     DescribeConfigsRequest {
-        resources: vec![DescribeConfigsResource {
-            resource_type: TOPIC_RESOURCE,
-            resource_name: topic.into(),
-            configuration_keys: Some(keys.iter().map(|key| (*key).into()).collect()),
-        }],
+        resources: topics.iter().map(resource).collect(),
         ..DescribeConfigsRequest::default()
     }
 }

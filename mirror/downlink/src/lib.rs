@@ -52,8 +52,8 @@ mod status;
 mod waking;
 
 use inlet::Inlet;
+pub use mirror_policy::cleanup::{CleanupPolicy, Compaction};
 pub use options::{DownlinkOptions, DownlinkTopics, Start};
-pub use policies::{CleanupPolicy, Compaction};
 pub use records::{Conversion, Converted};
 pub use returned::{Returned, fingerprints};
 pub use status::{DownlinkCounters, DownlinkStatus, InletStatus};

@@ -3,88 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kafka_lite::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResponse, DescribeConfigsResult,
-};
+use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 use mirror_client::{ConnectionId, SendFault, configs_request, is_elsewhere};
+use mirror_policy::cleanup::{COMPACTION_CONFIGS, CleanupPolicy};
 use mirror_policy::time::Now;
 
 use super::Downlink;
 use crate::question::Question;
 
-const CLEANUP_POLICY: &str = "cleanup.policy";
-const RETENTION_MS: &str = "retention.ms";
-const TOMBSTONE_MS: &str = "delete.retention.ms";
-const LAG_MS: &str = "min.compaction.lag.ms";
-
 /// After so many requests without a result, a topic is copied without its policy.
 const ATTEMPTS_MAX: u8 = 5;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-
-/// How the centre removes the records of a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CleanupPolicy {
-    /// The centre does not disclose it.
-    Unknown,
-    /// By age or size.
-    Delete,
-    /// The last record of each key stays.
-    Compact(Compaction),
-}
-
-/// The times of a compacted topic. The default has those of the local broker.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Compaction {
-    /// With `compact,delete`, the age at which the last record of a key is deleted too.
-    pub retention_ms: Option<i64>,
-    tombstone_ms: Option<i64>,
-    lag_ms: Option<i64>,
-}
-
-impl CleanupPolicy {
-    /// The configs with which a local topic keeps what the centre's compacted topic keeps.
-    #[must_use]
-    pub fn local_configs(self) -> Vec<(&'static str, String)> {
-        let Self::Compact(times) = self else {
-            return Vec::new();
-        };
-        let policy = times.retention_ms.map_or("compact", |_| "compact,delete");
-        let mut configs = vec![(CLEANUP_POLICY, policy.to_owned())];
-        for (name, time_ms) in [
-            (RETENTION_MS, times.retention_ms),
-            (TOMBSTONE_MS, times.tombstone_ms),
-            (LAG_MS, times.lag_ms),
-        ] {
-            configs.extend(time_ms.map(|time_ms| (name, time_ms.to_string())));
-        }
-        configs
-    }
-
-    fn of(result: &DescribeConfigsResult<'_>) -> Self {
-        let value = |name: &str| {
-            let config = result.configs.iter().find(|config| config.name == name)?;
-            config.value.as_deref()
-        };
-        let time_ms = |name: &str| {
-            value(name)?
-                .parse()
-                .ok()
-                .filter(|time_ms: &i64| *time_ms >= 0)
-        };
-        match value(CLEANUP_POLICY) {
-            None => Self::Unknown,
-            Some(policy) if !policy.contains("compact") => Self::Delete,
-            Some(policy) => Self::Compact(Compaction {
-                retention_ms: policy
-                    .contains("delete")
-                    .then(|| time_ms(RETENTION_MS).unwrap_or(-1)),
-                tombstone_ms: time_ms(TOMBSTONE_MS),
-                lag_ms: time_ms(LAG_MS),
-            }),
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 struct Entry {
@@ -183,13 +113,7 @@ impl Downlink {
             policies.blocked_by = has_new_topic.then_some(id);
             return;
         }
-        let mut request = DescribeConfigsRequest::default();
-        for topic in &topics {
-            let resources =
-                configs_request(topic, &[CLEANUP_POLICY, RETENTION_MS, TOMBSTONE_MS, LAG_MS])
-                    .resources;
-            request.resources.extend(resources);
-        }
+        let request = configs_request(&topics, &COMPACTION_CONFIGS);
         match self.link.send(now, id, &request, Question::Policies) {
             Ok(()) => policies.requested = topics,
             Err(SendFault::Busy) => {}

@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kafka_lite::api::describe_configs::DescribeConfigsResponse;
+use kafka_lite::api::describe_configs::DescribeConfigsResult;
 
 /// The configs that [`Retention::of`] reads.
 pub const RETENTION_CONFIGS: [&str; 2] = ["retention.ms", "retention.bytes"];
@@ -28,9 +28,10 @@ const ARRIVAL_LIFETIME: Duration = Duration::from_secs(86_400);
 const ARRIVALS_MAX: usize = 8;
 
 /// The retention of a topic at the centre.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Retention {
     /// The centre does not describe the topic.
+    #[default]
     Unknown,
     /// Records do not expire by time.
     Unlimited,
@@ -44,11 +45,10 @@ pub enum Retention {
 }
 
 impl Retention {
-    /// Reads the response for one topic.
-    pub fn of(response: &DescribeConfigsResponse<'_>) -> Self {
+    /// Reads what the centre has described of a topic.
+    pub fn of(result: &DescribeConfigsResult<'_>) -> Self {
         let [time_ms, bytes] = RETENTION_CONFIGS.map(|name| {
-            let mut configs = response.results.iter().flat_map(|result| &result.configs);
-            let config = configs.find(|config| config.name == name)?;
+            let config = result.configs.iter().find(|config| config.name == name)?;
             config.value.as_deref()?.parse::<i64>().ok()
         });
         match time_ms {

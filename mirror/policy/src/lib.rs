@@ -22,6 +22,7 @@ macro_rules! planted {
     };
 }
 
+pub mod cleanup;
 pub mod expiry;
 pub mod fault;
 pub mod handover;

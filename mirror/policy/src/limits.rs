@@ -428,3 +428,11 @@ pub const MISSING_SCHEMAS_MAX: usize = 64;
 /// costs a metered link several kilobytes, and a refusal lasts until an operator acts.
 pub const SCHEMA_RETRY_PAUSE: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(300));
+
+/// Bytes in a month for reading the settings of targets again, for all shards of a site together.
+/// At the bound: the reads become rarer.
+pub const TARGET_CHECK_MONTH_BYTES: u64 = 400_000;
+
+/// One in so many of the forwarded bytes is added to that budget. With a monthly cap, the budget is
+/// at most this share of the cap.
+pub const TARGET_CHECK_SHARE: u32 = 256;

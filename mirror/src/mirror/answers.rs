@@ -34,7 +34,7 @@ impl Mirror {
             }
             Purpose::Status => self.handle_status_response(now, &answer.read()?),
             Purpose::Clock => self.handle_quorum(now, answer.read().ok()),
-            Purpose::Retention(key) => self.handle_retention_response(now, *key, answer),
+            Purpose::TargetSettings => self.handle_target_settings(now, answer),
             Purpose::Codec(key) => self.handle_codec(now, *key, &answer.read()?),
             Purpose::LogStart(key) => self.handle_log_start(now, *key, answer),
             Purpose::Probe(key) => {
@@ -172,7 +172,8 @@ impl Mirror {
             let records = lane.handle_answer(now, *first_offset, result);
             self.due.insert(*key);
             if records > 0 {
-                let priority = lane.priority;
+                let (priority, target) = (lane.priority, lane.target_topic.clone());
+                self.handle_target_used(target, bytes as u64);
                 self.count_forwarded(priority, records);
                 self.review_partition_counts(now);
                 self.counters.batches += 1;

@@ -66,6 +66,7 @@ impl Mirror {
         self.pump_status(now);
         self.pump_clock_request(now);
         self.pump_expiry_checks(now);
+        self.pump_target_settings(now);
         self.pump(now);
         self.settle_usage(now);
         self.refresh();

@@ -11,10 +11,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kafka_lite::wall_clock::ClockTag;
-use mirror_client::SendFault;
-use mirror_client::configs_request;
 use mirror_client::fetched::listed_offset;
-use mirror_policy::expiry::{Arrival, Arrivals, CentreTime, OLD_MS, RETENTION_CONFIGS, Retention};
+use mirror_policy::expiry::{Arrival, Arrivals, CentreTime, OLD_MS, Retention};
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 use mirror_state::progress::{LaneKey, Target};
@@ -56,8 +54,8 @@ struct Watch {
 pub(super) struct ExpiryChecks {
     watches: BTreeMap<LaneKey, Watch>,
     due: BTreeSet<(Duration, LaneKey)>,
-    /// By target topic, with the time until which it counts.
-    retentions: BTreeMap<String, (Retention, Duration)>,
+    /// By target topic: when a check needed its retention. An earlier value may be outdated.
+    needed_at: BTreeMap<String, Duration>,
     /// Target topics that were checked for the unconfirmed time since the last loss.
     sampled: BTreeSet<String>,
     expired: Vec<Expired>,
@@ -80,11 +78,6 @@ impl ExpiryChecks {
             self.due.remove(&(at, key));
         }
         self.due.extend(check.map(|(at, _)| (at, key)));
-    }
-
-    fn retention(&self, now: &Now, topic: &str) -> Option<Retention> {
-        let (retention, until) = self.retentions.get(topic)?;
-        (now.monotonic < *until).then_some(*retention)
     }
 }
 
@@ -142,6 +135,12 @@ impl Mirror {
         self.judge_deletions(now, key)
     }
 
+    fn retention(&self, now: &Now, topic: &str) -> Option<Retention> {
+        let needed_at = *self.expiry.needed_at.get(topic)?;
+        let settings = self.targets.settings(topic, needed_at)?;
+        (now.monotonic < needed_at + RETENTION_LIFETIME).then_some(settings.retention)
+    }
+
     /// The target of a lane, while it is the one that its watch is about.
     fn watched_target(&self, key: LaneKey) -> Option<&Target> {
         let target = self.lanes.get(&key)?.progress.target.as_ref()?;
@@ -150,7 +149,7 @@ impl Mirror {
 
     /// Decides about the arrivals below the centre's log start, once its retention is known.
     fn judge_deletions(&mut self, now: &Now, key: LaneKey) -> Option<()> {
-        let retention = self.expiry.retention(now, &self.watched_target(key)?.topic);
+        let retention = self.retention(now, &self.watched_target(key)?.topic);
         let (time, lanes) = (self.centre_time(now), self.lanes.get(&key)?.progress.lanes);
         let watch = self.expiry.watches.get_mut(&key)?;
         let (start, expired) = (watch.log_start_offset, &mut self.expiry.expired);
@@ -201,7 +200,7 @@ impl Mirror {
     /// `None` if the lane needs no further check.
     fn send_expiry_check(&mut self, now: &Now, key: LaneKey) -> Option<()> {
         let (target, time) = (self.watched_target(key)?.clone(), self.centre_time(now));
-        let retention = self.expiry.retention(now, &target.topic);
+        let retention = self.retention(now, &target.topic);
         let mut arrivals = self.expiry.watches.get(&key)?.arrivals.0.iter();
         arrivals.find(|arrival| retention.is_none_or(|known| arrival.is_expired(time, known)))?;
         let leader = self.link.metadata.leader(&target.topic, target.partition);
@@ -209,37 +208,18 @@ impl Mirror {
         let Some(id) = connection.filter(|_| self.gate(now) == Gate::Open) else {
             return Some(());
         };
-        let sent = match retention {
-            Some(_) => self.ask_offset(now, (id, &target), EARLIEST, Purpose::LogStart(key)),
-            None => {
-                let request = configs_request(&target.topic, &RETENTION_CONFIGS);
-                self.link.send(now, id, &request, Purpose::Retention(key))
-            }
-        };
+        if retention.is_none() {
+            let needed_at = &mut self.expiry.needed_at;
+            needed_at.retain(|_, at| now.monotonic < *at + RETENTION_LIFETIME);
+            let since = *needed_at
+                .entry(target.topic.clone())
+                .or_insert(now.monotonic);
+            self.current_settings(now, (id, &target.topic), since);
+        }
+        // A broker responds in order, so the retention is known when the log start arrives.
+        let sent = self.ask_offset(now, (id, &target), EARLIEST, Purpose::LogStart(key));
         self.expiry.is_sent = sent.is_ok();
-        if retention.is_none() && sent == Err(SendFault::Unsupported) {
-            self.handle_retention(now, key, Retention::Unknown);
-        }
         Some(())
-    }
-
-    pub(super) fn handle_retention_response(&mut self, now: &Now, key: LaneKey, answer: &Answer) {
-        let retention = answer.read().map(|response| Retention::of(&response));
-        self.handle_retention(now, key, retention.unwrap_or(Retention::Unknown));
-    }
-
-    fn handle_retention(&mut self, now: &Now, key: LaneKey, retention: Retention) {
-        self.expiry.is_sent = false;
-        if let Some(topic) = self.watched_target(key).map(|target| target.topic.clone()) {
-            let until = now.monotonic + RETENTION_LIFETIME;
-            self.expiry
-                .retentions
-                .retain(|_, (_, end)| *end > now.monotonic);
-            self.expiry.retentions.insert(topic, (retention, until));
-            self.judge_deletions(now, key);
-            // The log start is asked for at once, because this request has used a check.
-            self.send_expiry_check(now, key);
-        }
     }
 
     pub(super) fn handle_log_start(&mut self, now: &Now, key: LaneKey, answer: &Answer) {
@@ -247,7 +227,7 @@ impl Mirror {
         let start = (answer.read().ok()).and_then(|response| listed_offset(&response).ok());
         if let Some((watch, start)) = self.expiry.watches.get_mut(&key).zip(start) {
             watch.log_start_offset = start;
-            self.judge_deletions(now, key);
         }
+        self.judge_deletions(now, key);
     }
 }

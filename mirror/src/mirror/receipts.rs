@@ -320,6 +320,7 @@ impl Mirror {
             return;
         };
         lane.receipt_state.confirmed_on = Some(check.connection);
+        self.targets.add(&lane.target_topic);
         if !lane.is_lagging() {
             lane.last_fault = None;
         }

@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
-use mirror_client::configs_request;
 use mirror_client::fetched::{WITHHELD, first_offset, listed_offset, visit_records};
 use mirror_client::{SendFault, is_elsewhere};
+use mirror_policy::cleanup::CleanupPolicy;
 use mirror_policy::limits::{
     FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT,
 };
@@ -25,12 +24,11 @@ use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
 use crate::verify::{Origins, Query, Response, Subject};
 
-const POLICY: &str = "cleanup.policy";
-
 #[derive(Debug)]
 struct Entry {
     topic: String,
     query: Query,
+    created_at: Duration,
     expires_at: Duration,
     is_sent: bool,
     response: Option<Response>,
@@ -187,6 +185,7 @@ impl Mirror {
         self.queries.rest = Some(Entry {
             topic: self.target_of(topic),
             query: query.clone(),
+            created_at: now.monotonic,
             expires_at: now.monotonic + VERIFY_QUERY_TIMEOUT,
             is_sent: true,
             response: None,
@@ -225,6 +224,7 @@ impl Mirror {
             let entry = Entry {
                 topic,
                 query: query.clone(),
+                created_at: now.monotonic,
                 expires_at,
                 is_sent: false,
                 response: None,
@@ -293,17 +293,15 @@ impl Mirror {
                 purpose,
             ),
             Subject::Policy | Subject::Topic => {
-                self.link
-                    .send(now, connection, &configs_request(topic, &[POLICY]), purpose)
+                let settings = self.current_settings(now, (connection, topic), entry.created_at)?;
+                return Some(Response::MayCompact(
+                    settings.cleanup != CleanupPolicy::Delete,
+                ));
             }
         };
         entry.is_sent = sent.is_ok();
-        (sent == Err(SendFault::Unsupported)).then(|| {
-            match entry.query.subject == Subject::Policy {
-                true => Response::MayCompact(true),
-                false => Response::Refused("the centre does not support reading".to_owned()),
-            }
-        })
+        (sent == Err(SendFault::Unsupported))
+            .then(|| Response::Refused("the centre does not support reading".to_owned()))
     }
 
     /// Errors: the response is not Kafka's.
@@ -323,9 +321,8 @@ impl Mirror {
         let topic = entry.topic.clone();
         let result = match entry.query.subject {
             Subject::Start | Subject::End => listed_offset(&answer.read()?).map(Response::Offset),
-            Subject::Policy | Subject::Topic => {
-                Ok(Response::MayCompact(may_compact(&answer.read()?)))
-            }
+            // These send no request of their own.
+            Subject::Policy | Subject::Topic => return Ok(()),
             Subject::Records(offset, _) => {
                 let download = Download {
                     site: self.options.site.clone(),
@@ -380,12 +377,4 @@ impl Mirror {
             }
         }
     }
-}
-
-fn may_compact(response: &DescribeConfigsResponse<'_>) -> bool {
-    let mut configs = response.results.iter().flat_map(|one| &one.configs);
-    let policy = configs
-        .find(|one| one.name == POLICY)
-        .and_then(|one| one.value.as_deref());
-    policy.is_none_or(|policy| policy.contains("compact"))
 }

@@ -33,6 +33,7 @@ use mirror::Origin;
 use super::random::Random;
 
 mod clock;
+mod configs;
 mod fetching;
 mod loss;
 mod refusal;
@@ -117,6 +118,7 @@ pub(crate) struct Centre {
     pub(crate) fetching: fetching::Fetching,
     /// A config with which no topic is created.
     pub(crate) refused_config: Option<&'static str>,
+    pub(crate) configs: configs::Configs,
     /// Of the topic that was created last.
     pub(crate) created_configs: Vec<String>,
     /// Partitions without a leader.
@@ -160,6 +162,7 @@ impl Centre {
             throttle_ms: 0,
             fetching: fetching::Fetching::default(),
             refused_config: None,
+            configs: configs::Configs::default(),
             created_configs: Vec::new(),
             leaderless: BTreeSet::new(),
             listed_partitions_max: usize::MAX,
@@ -269,6 +272,9 @@ impl Centre {
                 encode_response(id, version, &response)
             }
             Request::DescribeQuorum(_) => encode_response(id, version, &self.describe_quorum()),
+            Request::DescribeConfigs(request) => {
+                encode_response(id, version, &self.configs.describe(&request))
+            }
             other => panic!("the mirror sent {:?}", other.key()),
         };
         Some(frame.expect("an answer").to_vec().split_off(4))

@@ -16,6 +16,8 @@ pub struct Forwarding {
     pub commands: crate::commands::Commands,
     /// See [`crate::keys`].
     pub misplaced_keys: Vec<crate::keys::MisplacedKeys>,
+    /// See [`crate::targets`].
+    pub harmful_targets: Vec<crate::targets::HarmfulTarget>,
     /// One for each mirror with `status.interval`.
     pub status_topics: Vec<StatusTopic>,
     /// Mirrors that are configured and have not loaded their state.
@@ -147,6 +149,7 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
     findings.extend(crate::commands::examine(facts));
     findings.extend(crate::tables::examine(facts));
     findings.extend(crate::keys::examine(facts));
+    findings.extend(crate::targets::examine(facts));
     findings.extend(dead_letters(facts));
     findings.extend(
         shards(facts)

@@ -35,6 +35,7 @@ mod outlook;
 mod readers;
 pub mod tables;
 pub mod takeovers;
+pub mod targets;
 pub mod text;
 pub mod watch;
 pub mod wear;

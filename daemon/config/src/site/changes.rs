@@ -12,7 +12,7 @@ use crate::transform::TransformConfig;
 use crate::uplink::Uplink;
 
 /// Beginnings of the keys of a mirror or bridge that have no part in connecting and logging in.
-const OFFLINE_KEYS: [&str; 23] = [
+const OFFLINE_KEYS: [&str; 24] = [
     "batch.",
     "compression",
     "create.",
@@ -32,6 +32,7 @@ const OFFLINE_KEYS: [&str; 23] = [
     "status.",
     "target",
     "topic",
+    "unchecked.",
     "unredacted",
     "when.",
     "will.",

@@ -1,6 +1,8 @@
 //! Compares the downlink's local topics with the `cleanup.policy` of the centre's.
 
 use health::tables::{Problem, Tables};
+use mirror::TopicSettings;
+use mirror::cleanup::{Difference, compare};
 use mirror::downlink::{CleanupPolicy, Start};
 use node::partition::Partition;
 use node::shard::Shard;
@@ -40,14 +42,12 @@ pub(crate) fn report(shard: &Shard, facts: &mut Tables) {
 }
 
 fn difference(centre: CleanupPolicy, copy: &Partition) -> Option<Problem> {
-    let config = copy.config();
-    let local = &config.cleanup_policy;
-    match centre {
-        CleanupPolicy::Compact(times) => {
-            let expires = !local.is_compact || (local.is_delete && times.retention_ms.is_none());
-            expires.then_some(Problem::CopyExpires)
-        }
-        CleanupPolicy::Delete => local.is_compact.then_some(Problem::CentreExpires),
-        CleanupPolicy::Unknown => (!local.is_compact).then_some(Problem::UnknownPolicy),
+    let local = TopicSettings::from(&*copy.config()).cleanup_policy();
+    if centre == CleanupPolicy::Unknown && !local.is_compact() {
+        return Some(Problem::UnknownPolicy);
     }
+    Some(match compare(centre, local)? {
+        Difference::CopyExpires => Problem::CopyExpires,
+        Difference::CopyCompacts => Problem::CentreExpires,
+    })
 }

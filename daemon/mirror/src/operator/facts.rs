@@ -25,6 +25,8 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
             facts.not_started.push(config.name.clone());
         }
         let runner = forwarders.runner(&config.name);
+        let harmful = runner.iter().flat_map(|runner| harmful_targets(runner));
+        facts.harmful_targets.extend(harmful);
         let misplaced = runner
             .as_ref()
             .map(|runner| runner.inspect(|mirror, _| mirror.misplaced_keys()));

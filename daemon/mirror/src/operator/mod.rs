@@ -7,6 +7,7 @@ pub(crate) mod flows;
 pub(crate) mod metrics;
 pub mod replay;
 pub mod report;
+mod targets;
 pub mod verify;
 
 use std::cell::Cell;

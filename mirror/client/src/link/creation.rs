@@ -2,13 +2,15 @@
 //!
 //! Invariants        1. a limited retention is never carried over: a gateway's is short because its
 //!                      disk is small.
-//!                   2. a setting that the centre refuses is left out, with a warning.
+//!                   2. `cleanup.policy` is always set, because the centre's default may compact.
+//!                   3. a setting that the centre refuses is left out, with a warning.
 
 use std::collections::BTreeMap;
 
 use kafka_lite::api::create_topics::{CreatableTopicConfig, CreatableTopicResult};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::TopicConfig;
+use mirror_policy::cleanup::{CLEANUP_POLICY, CleanupPolicy};
 
 /// Kafka's default `max.message.bytes`.
 const MESSAGE_BYTES_DEFAULT: u32 = 1_048_588;
@@ -59,6 +61,18 @@ impl From<&TopicConfig> for TopicSettings {
     }
 }
 
+impl TopicSettings {
+    /// How the topic removes records.
+    #[must_use]
+    pub fn cleanup_policy(&self) -> CleanupPolicy {
+        CleanupPolicy::named(self.policy_name())
+    }
+
+    fn policy_name(&self) -> &'static str {
+        self.compaction.unwrap_or("delete")
+    }
+}
+
 /// The settings of the targets that differ from the centre's defaults.
 #[derive(Debug, Default)]
 pub struct Creation {
@@ -95,12 +109,9 @@ impl Creation {
         if is_status_topic {
             all.extend(STATUS_CONFIGS.map(|(name, value)| (name, value.to_owned())));
             settings = TopicSettings::default();
+        } else {
+            all.push((CLEANUP_POLICY, settings.policy_name().to_owned()));
         }
-        all.extend(
-            settings
-                .compaction
-                .map(|policy| ("cleanup.policy", policy.to_owned())),
-        );
         if settings.is_kept_forever {
             all.extend(["retention.ms", "retention.bytes"].map(|name| (name, "-1".to_owned())));
         }

@@ -39,6 +39,8 @@ pub struct TopicInfo {
     pub topic_id: Uuid,
     /// Leader of each partition, in their order.
     pub leaders: Vec<Option<i32>>,
+    /// The fewest replicas that a partition has.
+    pub replica_count: usize,
 }
 
 /// Topics that are looked for, whether they exist or not.
@@ -439,9 +441,12 @@ impl Metadata {
             }
         }
         let is_complete = !leaders.is_empty() && leaders.iter().all(Option::is_some);
+        let partitions = topic.partitions.iter();
+        let replica_counts = partitions.map(|partition| partition.replica_nodes.len());
         let info = TopicInfo {
             topic_id: topic.topic_id,
             leaders,
+            replica_count: replica_counts.min().unwrap_or(0),
         };
         let count = info.leaders.len();
         let before = self.topics.insert(name.to_owned(), info);
@@ -588,6 +593,11 @@ impl Metadata {
     /// What is wrong with a topic, if something is.
     pub fn fault(&self, topic: &str) -> Option<&Fault> {
         self.faults.get(topic)
+    }
+
+    /// The number of the centre's brokers.
+    pub fn broker_count(&self) -> usize {
+        self.brokers.len()
     }
 
     /// The id of the centre's cluster.

@@ -163,10 +163,10 @@ impl Account {
         if !self.of_previous_user(granted, plan).is_empty() {
             return Ok(None);
         }
-        let mut on_prefix = self
-            .rules()
-            .into_iter()
-            .filter(|rule| *rule.name == *self.prefix);
+        // The accounts of release 0.7.0 lack the right to describe configs.
+        let mut on_prefix = self.rules().into_iter().filter(|rule| {
+            *rule.name == *self.prefix && rule.operation != Operation::DescribeConfigs
+        });
         if on_prefix.all(|rule| granted.contains(&rule)) {
             return Ok(None);
         }
@@ -203,8 +203,9 @@ impl Account {
         Cluster::connect_as(&self.mirror.bootstrap_addresses(), Arc::new(login))
     }
 
-    /// After a broken connection, the mirror reads its topic to learn what has arrived.
-    fn rules(&self) -> [Acl; 4] {
+    /// After a broken connection, the mirror reads its topic to learn what has arrived. It reads
+    /// the configs to compare them with those of the source.
+    fn rules(&self) -> [Acl; 5] {
         let allow = |operation, pattern_type, name: &str| Acl {
             user: self.username.as_str().into(),
             resource_type: ResourceType::Topic,
@@ -218,6 +219,11 @@ impl Account {
             allow(Operation::Create, PatternType::Prefixed, &self.prefix),
             allow(Operation::Write, PatternType::Prefixed, &self.prefix),
             allow(Operation::Read, PatternType::Prefixed, &self.prefix),
+            allow(
+                Operation::DescribeConfigs,
+                PatternType::Prefixed,
+                &self.prefix,
+            ),
             allow(
                 Operation::Write,
                 PatternType::Literal,
@@ -308,7 +314,7 @@ impl Creation {
         let account = &self.account;
         match acl::create(&mut self.cluster, &account.rules()) {
             Ok(()) => show(format_args!(
-                "allowed  create, write and read on {}*, and write on {}\n",
+                "allowed  create, write, read and describe-configs on {}*, and write on {}\n",
                 account.prefix, account.mirror.status_topic
             )),
             Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {

@@ -9,20 +9,15 @@ use std::hash::{DefaultHasher, Hasher};
 use config::HostPort;
 use health::Finding;
 use health::text::count;
-use kafka_lite::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
-};
+use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 use kafka_lite::record_batch::Record;
+use mirror::cleanup::{CLEANUP_POLICY, CleanupPolicy as Policy};
+use mirror::configs_request;
 use mirror::origin::origins;
 use outbound::kafka::{Connection, Problem};
 use outbound::sample::Sampler;
 
 use super::rights::Subject;
-
-/// Kafka's resource type of a topic.
-const TOPIC_RESOURCE: i8 = 2;
-
-const CLEANUP_POLICY: &str = "cleanup.policy";
 
 /// Keys and sites that one sample remembers. At either bound, it ends.
 const KEYS_MAX: usize = 100_000;
@@ -30,14 +25,6 @@ const SITES_MAX: usize = 1_000;
 
 /// The address of the leader of each partition, by target topic.
 pub(super) type Leaders = BTreeMap<String, BTreeMap<i32, HostPort>>;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Policy {
-    Compact,
-    Delete,
-    /// The centre does not say.
-    Unknown,
-}
 
 /// Who has written the sampled records of one topic.
 #[derive(Default)]
@@ -143,7 +130,7 @@ fn judge(subject: &Subject<'_>, topic: &str, policy: Policy, writers: &Writers) 
         let detail = format!("{evidence}, which is compacted: they overwrite each other's values");
         return Some(Finding::warning(&name, detail).advise(remedy));
     }
-    if policy != Policy::Compact {
+    if !policy.is_compact() {
         return None;
     }
     if !writers.is_complete {
@@ -181,26 +168,12 @@ fn policies(
     connection: &mut Connection,
     leaders: &Leaders,
 ) -> Result<BTreeMap<String, Policy>, Problem> {
-    let resources = leaders.keys().map(|topic| DescribeConfigsResource {
-        resource_type: TOPIC_RESOURCE,
-        resource_name: topic.as_str().into(),
-        configuration_keys: Some(vec![CLEANUP_POLICY.into()]),
-    });
-    let frame = connection.call(&DescribeConfigsRequest {
-        resources: resources.collect(),
-        ..DescribeConfigsRequest::default()
-    })?;
+    let topics = Vec::from_iter(leaders.keys().cloned());
+    let frame = connection.call(&configs_request(&topics, &[CLEANUP_POLICY]))?;
     let response: DescribeConfigsResponse<'_> = frame.decode()?;
     let mut policies = BTreeMap::new();
     for result in &response.results {
-        let mut configs = result.configs.iter();
-        let config = configs.find(|config| config.name == CLEANUP_POLICY);
-        let policy = match config.and_then(|config| config.value.as_deref()) {
-            Some(value) if value.contains("compact") => Policy::Compact,
-            Some(_) => Policy::Delete,
-            None => Policy::Unknown,
-        };
-        policies.insert(result.resource_name.to_string(), policy);
+        policies.insert(result.resource_name.to_string(), Policy::of(result));
     }
     Ok(policies)
 }
