@@ -8,7 +8,7 @@ use std::time::Duration;
 use mirror::downlink::{DownlinkTopics, Start};
 use mirror::{TargetName, limits};
 
-use super::keys::{UNSET, set};
+use super::key_types::{UNSET, set};
 use super::mirror::{Key, MirrorConfig, each};
 use super::value::{self, LogEnd, clean, expected, log_end};
 

@@ -20,6 +20,7 @@ pub mod hint;
 pub mod host_name;
 mod in_force;
 pub mod ineffective;
+mod key_types;
 pub mod keys;
 pub mod last_run;
 pub mod limits;
@@ -55,6 +56,7 @@ pub mod tls_files;
 mod toml_text;
 pub mod transform;
 pub mod uplink;
+mod uplink_keys;
 pub mod value;
 pub mod warnings;
 

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::keys::{Change, KeyOf, REQUIRED, UNSET, reachable, set, set_some};
+use super::key_types::{Change, KeyOf, REQUIRED, UNSET, reachable, set, set_some};
 use super::limits::LISTENERS_MAX;
 use super::mirror::name;
 use super::tables::Table;

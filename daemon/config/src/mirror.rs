@@ -15,12 +15,12 @@ use mirror::topic_names::{ORDER_TOPIC, matches};
 use mirror::{Address, HeaderFormat, PartitionMapping, TargetName};
 
 use super::downlink::{self, DownlinkConfig};
-use super::keys::uplink::{proxy_keys, tls_keys};
-use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
+use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::oauth::{self, OAuthConfig};
 use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
+use super::uplink_keys::{proxy_keys, tls_keys};
 use super::value::{
     self, LogEnd, boolean, broker_addresses, clean, expected, list, one_of, path, size, start,
     unless,

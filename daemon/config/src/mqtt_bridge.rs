@@ -14,13 +14,13 @@ use mqtt::limits::CLIENT_ID_BYTES_MAX;
 use mqtt::message::Qos;
 use mqtt::renaming::{BridgeFilter, Renaming};
 
-use super::keys::uplink::{proxy_keys, tls_keys};
-use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
+use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::mirror::{each, filled_in, name, pattern};
 use super::mqtt_forward::{self, ForwardConfig};
 use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
+use super::uplink_keys::{proxy_keys, tls_keys};
 use super::value::{self, LogEnd, TimeUnit, duration, expected, list, path};
 use super::{Config, HostPort, machine_name};
 

@@ -8,7 +8,7 @@ use bridge::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX};
 use mqtt::filter::{is_clean, is_topic_filter, is_topic_name};
 use mqtt::forward::Selection;
 
-use super::keys::{UNSET, set, set_some};
+use super::key_types::{UNSET, set, set_some};
 use super::mirror::{byte_rate, drops_oldest, filled_in, keep_time};
 use super::mqtt_bridge::Key;
 use super::value::{boolean, clean, expected, list, number, size, start, unless};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kafka_lite::sasl::Credentials;
 
 use crate::HostPort;
-use crate::keys::{UNSET, set, set_some};
+use crate::key_types::{UNSET, set, set_some};
 use crate::limits::{TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
 use crate::mirror::{Key, MirrorConfig};
 use crate::proxy::ProxyConfig;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use mirror::schemas::SchemaOptions;
 
 use crate::HostPort;
-use crate::keys::{UNSET, set_some};
+use crate::key_types::{UNSET, set_some};
 use crate::mirror::{Key, MirrorConfig, each, pattern};
 use crate::route::{Route, SSL_KEYS, TlsKeys};
 use crate::security::required_password;

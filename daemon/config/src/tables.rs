@@ -13,7 +13,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::ConfigError;
 use super::hint::{self, Hint};
-use super::keys::{Change, KeyOf};
+use super::key_types::{Change, KeyOf};
 use super::load::{Setting, flatten, line_of};
 
 /// A kind of table.

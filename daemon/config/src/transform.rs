@@ -9,7 +9,7 @@ use transform::limits::{
 };
 use transform::{Builtin, Definition, MemoryPool, Module, Place, Processor, Progress, Turn};
 
-use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
+use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::tables::Table;
 use super::value::{clean, list, milliseconds, path, size};
 use super::{Config, text_file};

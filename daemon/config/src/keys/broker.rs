@@ -3,8 +3,8 @@
 use kafka_lite::topic_config::broker_config;
 
 use super::Key;
-use super::values::{boolean, set};
 use crate::Config;
+use crate::key_types::values::{boolean, set};
 use crate::value::{is_word, kafka_value};
 
 /// A broker config of Kafka: its name is the key, its check is Kafka's.

@@ -1,8 +1,8 @@
 //! Keys of a cluster. `cluster.seeds` comes first: the others complete what it creates.
 
 use super::Key;
-use super::values::{boolean, number, set, unless};
 use crate::cluster::{ClusterConfig, is_unspecified};
+use crate::key_types::values::{boolean, number, set, unless};
 use crate::value::{RPC, clean, expected, listen_address, path, url};
 use crate::{Config, HostPort};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Key;
-use super::values::{set, unless};
 use crate::fleet::{public_keys, site_name};
+use crate::key_types::values::{set, unless};
 use crate::value::{TimeUnit, duration};
 
 /// In the order of the help.

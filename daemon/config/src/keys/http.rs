@@ -1,7 +1,7 @@
 //! Keys of HTTP ingest and the schema registry.
 
 use super::Key;
-use super::values::{number, set, unless};
+use crate::key_types::values::{number, set, unless};
 use crate::value::{Protocol, listen_address};
 
 /// The ports are those of Confluent's and Redpanda's services.

@@ -10,22 +10,21 @@ mod broker;
 mod cluster;
 mod fleet;
 mod http;
-mod key;
 mod mqtt;
 mod network;
 mod process;
 mod storage;
 mod tier;
-pub(crate) mod uplink;
-mod values;
 
-pub use self::key::{Change, Key, KeyOf, REQUIRED, UNSET};
-pub(crate) use self::values::{reachable, set, set_some};
+pub use crate::key_types::{Change, KeyOf, REQUIRED, UNSET};
 use crate::listener::ListenerConfig;
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
 use crate::tables::Table;
 use crate::transform::TransformConfig;
+
+/// A key of the broker. It is also a flag and an environment variable.
+pub type Key = KeyOf<crate::Config>;
 
 /// The keys that most installations set, in the order in which the help shows them first.
 pub const COMMON: [&str; 10] = [
@@ -125,10 +124,10 @@ pub fn find(name: &str) -> Option<&'static Key> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::values::reachable;
     use super::{ALIASES, COMMON, all, find};
     use crate::Config;
     use crate::hint::for_key;
+    use crate::key_types::reachable;
     use crate::value::{KAFKA, listen_address, size};
 
     #[test]

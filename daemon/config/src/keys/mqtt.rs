@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use mqtt::mapping::{Mapping, Outgoing};
 
-use super::values::{boolean, number, set, size, unless};
 use super::{Change, Key};
+use crate::key_types::values::{boolean, number, set, size, unless};
 use crate::mqtt_events::parse_topic;
 use crate::value::{
     MQTT, WEBSOCKET, clean, expected, list, listen_address, milliseconds, one_of, path,

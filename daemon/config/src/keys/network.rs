@@ -2,8 +2,8 @@
 
 use kafka_lite::limits::{FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST, FRAME_BYTES_MAX_DEFAULT};
 
-use super::values::{boolean, milliseconds, number, reachable, set, size, unless};
 use super::{Change, Key};
+use crate::key_types::values::{boolean, milliseconds, number, reachable, set, size, unless};
 use crate::new_mirror::{self, Centre};
 use crate::value::{ADMIN, KAFKA, listen_address, users};
 

@@ -2,9 +2,9 @@
 
 use tracing_subscriber::EnvFilter;
 
-use super::values::{boolean, number, set, size, unless};
 use super::{Change, Key};
 use crate::LogFormat;
+use crate::key_types::values::{boolean, number, set, size, unless};
 use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, SHARDS_MAX};
 use crate::value::{expected, list, one_of};
 

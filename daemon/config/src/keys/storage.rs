@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Key;
-use super::values::{boolean, milliseconds, set, size, unless};
 use crate::PackMode;
+use crate::key_types::values::{boolean, milliseconds, set, size, unless};
 use crate::value::{expected, one_of, path};
 
 /// More than any disk has, and little enough to be added to.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tier::key::check_path;
 
 use super::Key;
-use super::values::{set, size, unless};
 use crate::HostPort;
+use crate::key_types::values::{set, size, unless};
 use crate::mirror::{each, pattern};
 use crate::value::{self, TimeUnit, clean, expected, one_of, path};
 

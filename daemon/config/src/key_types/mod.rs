@@ -1,6 +1,12 @@
 //! One key: how it is parsed, what the help and the reference say of it, and when it changes.
+//!
+//! The `[[table]]`s and [`crate::keys`], which lists them, are built from these types.
+
+pub(crate) mod values;
 
 use kafka_lite::topic_config::broker_config;
+
+pub(crate) use self::values::{reachable, set, set_some};
 
 /// In place of a default: the key must be set.
 pub const REQUIRED: &str = "(required)";
@@ -133,16 +139,14 @@ impl<T> KeyOf<T> {
     }
 }
 
-/// A key of the broker. It is also a flag and an environment variable.
-pub type Key = KeyOf<crate::Config>;
-
-impl Key {
-    pub(super) const fn with_flag(mut self, flag: Text) -> Self {
+/// What only a key of the broker has, and no key of a `[[table]]`.
+impl<T> KeyOf<T> {
+    pub(crate) const fn with_flag(mut self, flag: Text) -> Self {
         self.flag = Some(flag);
         self
     }
 
-    pub(super) const fn with_change(mut self, change: Change) -> Self {
+    pub(crate) const fn with_change(mut self, change: Change) -> Self {
         self.change = change;
         self
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::HostPort;
 use crate::value::{KAFKA, url};
-pub(super) use crate::value::{boolean, milliseconds, number, size, unless};
+pub(crate) use crate::value::{boolean, milliseconds, number, size, unless};
 
 /// An address that a client can connect to; without a port it has that of the listener.
 pub(crate) fn reachable(text: &str, listen_port: u16) -> Result<HostPort, String> {
