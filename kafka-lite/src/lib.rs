@@ -11,6 +11,8 @@
 pub mod api;
 pub mod backoff;
 pub mod catalog;
+pub mod decimal;
+pub mod duration;
 pub mod error;
 pub mod error_code;
 pub mod fetch_outcome;

@@ -18,8 +18,9 @@ pub use address::{
 };
 pub use health::text::{is_blank, is_terminal_control, printable};
 pub use kafka::kafka_value;
+pub use kafka_lite::duration::TimeUnit;
 pub use path::path;
-pub use quantity::{TimeUnit, duration, format_size, milliseconds, number, size};
+pub use quantity::{duration, format_size, milliseconds, number, size};
 pub use word::{LogEnd, boolean, is_word, log_end, one_of, start, unless};
 
 /// Opening and closing quotes that a value may still carry: `docker --env-file` keeps them, and

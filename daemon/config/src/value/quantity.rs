@@ -1,6 +1,9 @@
-//! Numbers, sizes and durations. All arithmetic is on integers, so `1.1G` is exact.
+//! Numbers, sizes and durations, each within the bounds of its key or flag.
 
 use std::fmt::Display;
+
+use kafka_lite::decimal::{Decimal, NumberError};
+use kafka_lite::duration::{self, TimeUnit};
 
 use super::{clean, expected, is_blank, printable};
 
@@ -18,149 +21,16 @@ const SIZE_UNITS: [(&str, u64); 10] = [
     ("kB", 1_000),
 ];
 
-/// A unit of time. A key's name says which one a bare number has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeUnit {
-    /// `ms`
-    Milliseconds,
-    /// `s`
-    Seconds,
-    /// `m`
-    Minutes,
-    /// `h`
-    Hours,
-    /// `d`
-    Days,
-    /// `w`
-    Weeks,
-}
-
-impl TimeUnit {
-    /// The unit that a word stands for, in any letter case.
-    pub fn of(word: &str) -> Option<Self> {
-        Some(match word.to_ascii_lowercase().as_str() {
-            "ms" | "msec" | "millis" | "millisecond" | "milliseconds" => Self::Milliseconds,
-            "s" | "sec" | "secs" | "second" | "seconds" => Self::Seconds,
-            "m" | "min" | "mins" | "minute" | "minutes" => Self::Minutes,
-            "h" | "hr" | "hrs" | "hour" | "hours" => Self::Hours,
-            "d" | "day" | "days" => Self::Days,
-            "w" | "week" | "weeks" => Self::Weeks,
-            _ => return None,
-        })
-    }
-
-    /// Milliseconds, symbol and name.
-    const fn row(self) -> (u64, &'static str, &'static str) {
-        match self {
-            Self::Milliseconds => (1, "ms", "milliseconds"),
-            Self::Seconds => (1_000, "s", "seconds"),
-            Self::Minutes => (60_000, "m", "minutes"),
-            Self::Hours => (3_600_000, "h", "hours"),
-            Self::Days => (86_400_000, "d", "days"),
-            Self::Weeks => (604_800_000, "w", "weeks"),
-        }
-    }
-
-    /// What follows a number of this unit, as in `7d`.
-    pub const fn symbol(self) -> &'static str {
-        self.row().1
-    }
-
-    /// The name in the plural.
-    pub const fn name(self) -> &'static str {
-        self.row().2
+fn explain(fault: NumberError, what: &str, text: &str) -> String {
+    match fault {
+        NumberError::Malformed => expected(what, text),
+        NumberError::Cause(cause) => format!("`{}` {cause}", printable(text)),
     }
 }
 
-/// A number that is not negative: `digits / divisor`.
-#[derive(Clone, Copy, Debug)]
-struct Decimal {
-    digits: u128,
-    divisor: u128,
-}
-
-/// Why a text is not a quantity.
-enum Fault {
-    /// It has another form.
-    Malformed,
-    /// It has the form, and this is wrong with it.
-    Cause(&'static str),
-}
-
-impl Fault {
-    fn explain(self, what: &str, text: &str) -> String {
-        match self {
-            Self::Malformed => expected(what, text),
-            Self::Cause(cause) => format!("`{}` {cause}", printable(text)),
-        }
-    }
-}
-
-impl Decimal {
-    /// Splits a leading number from the rest: `1.5`, `1,5`, `1_000`, `1,000,000`, `1e6`.
-    fn split(text: &str) -> Result<(Self, &str), Fault> {
-        let text = text.strip_prefix('+').unwrap_or(text);
-        let rest =
-            text.trim_start_matches(|sign: char| sign.is_ascii_digit() || "._,".contains(sign));
-        let written = text.strip_suffix(rest).unwrap_or_default().replace('_', "");
-        let (exponent, rest) = split_exponent(rest);
-        let has_unit = !rest.is_empty() || exponent > 0;
-        let plain = without_grouping(&written, has_unit)?;
-        let (whole, fraction) = plain.split_once('.').unwrap_or((&plain, ""));
-        let digits = format!("{whole}{fraction}").parse::<u128>().ok();
-        let digits = digits.and_then(|digits| digits.checked_mul(10_u128.checked_pow(exponent)?));
-        let places = u32::try_from(fraction.len()).ok();
-        let divisor = places.and_then(|places| 10_u128.checked_pow(places));
-        let (digits, divisor) = digits.zip(divisor).ok_or(Fault::Malformed)?;
-        Ok((Self { digits, divisor }, rest.trim_start_matches(is_blank)))
-    }
-
-    /// The product, rounded down, and whether it is exact.
-    fn times(self, factor: u64) -> Result<(u128, bool), Fault> {
-        let product = self.digits.checked_mul(u128::from(factor));
-        let product = product.ok_or(Fault::Cause("is too large"))?;
-        Ok((
-            product.div_euclid(self.divisor),
-            product.rem_euclid(self.divisor) == 0,
-        ))
-    }
-
-    fn whole(self) -> Result<u128, Fault> {
-        match self.times(1)? {
-            (value, true) => Ok(value),
-            (_, false) => Err(Fault::Cause("is not a whole number")),
-        }
-    }
-}
-
-/// Splits `e6` or `e+06` from the rest; Helm and JSON tools write large numbers this way.
-fn split_exponent(text: &str) -> (u32, &str) {
-    let split = text.strip_prefix(['e', 'E']).and_then(|after| {
-        let after = after.strip_prefix('+').unwrap_or(after);
-        let rest = after.trim_start_matches(|sign: char| sign.is_ascii_digit());
-        Some((after.strip_suffix(rest)?.parse().ok()?, rest))
-    });
-    split.unwrap_or((0, text))
-}
-
-/// The number without thousands separators, and with a point before its fraction.
-fn without_grouping(written: &str, has_unit: bool) -> Result<String, Fault> {
-    let ambiguous = Fault::Cause(
-        "is ambiguous: write it without thousands separators, and a fraction with a point",
-    );
-    let groups: Vec<&str> = written.split([',', '.']).collect();
-    let (has_comma, has_point) = (written.contains(','), written.contains('.'));
-    let are_thousands = groups.iter().skip(1).all(|group| group.len() == 3);
-    match groups.len() {
-        1 => Ok(written.to_owned()),
-        _ if has_comma && has_point => Err(ambiguous),
-        // `1,500G` may be 1.5G, and `1.000` without a unit may be a thousand.
-        2 if are_thousands && has_comma == has_unit => Err(ambiguous),
-        2 if are_thousands && has_comma => Ok(groups.concat()),
-        2 => Ok(groups.join(".")),
-        _ if are_thousands => Ok(groups.concat()),
-        _ => Err(Fault::Malformed),
-    }
+/// The clean value, with a plain space for each invisible character in it.
+fn spaced(text: &str) -> String {
+    clean(text).replace(is_blank, " ")
 }
 
 /// Reads a whole number from `least` to `most`, both inclusive.
@@ -172,20 +42,20 @@ where
     T: TryFrom<i128> + PartialOrd + Display,
 {
     let what = format!("a number from {least} to {most}");
-    let value = signed(clean(text)).map_err(|fault| fault.explain(&what, text))?;
+    let value = signed(&spaced(text)).map_err(|fault| explain(fault, &what, text))?;
     let value = T::try_from(value).ok();
     let value = value.filter(|value| *value >= least && *value <= most);
     value.ok_or_else(|| expected(&what, text))
 }
 
-fn signed(text: &str) -> Result<i128, Fault> {
+fn signed(text: &str) -> Result<i128, NumberError> {
     let (sign, digits) = text
         .strip_prefix('-')
         .map_or((1, text), |digits| (-1, digits));
     let (decimal, "") = Decimal::split(digits)? else {
-        return Err(Fault::Malformed);
+        return Err(NumberError::Malformed);
     };
-    let value = i128::try_from(decimal.whole()?).map_err(|_| Fault::Malformed)?;
+    let value = i128::try_from(decimal.whole()?).map_err(|_| NumberError::Malformed)?;
     Ok(sign * value)
 }
 
@@ -194,8 +64,8 @@ fn signed(text: &str) -> Result<i128, Fault> {
 /// # Errors
 /// What is expected.
 pub fn size(text: &str, least: u64, most: u64) -> Result<u64, String> {
-    let explain = |fault: Fault| fault.explain("a size such as 130M, 512Mi or 1.5G", text);
-    let (bytes, has_unit) = bytes_of(clean(text)).map_err(explain)?;
+    let what = "a size such as 130M, 512Mi or 1.5G";
+    let (bytes, has_unit) = bytes_of(&spaced(text)).map_err(|fault| explain(fault, what, text))?;
     let shown = printable(clean(text));
     match u64::try_from(bytes) {
         Ok(bytes) if bytes < least => {
@@ -217,11 +87,11 @@ pub fn size(text: &str, least: u64, most: u64) -> Result<u64, String> {
     }
 }
 
-fn bytes_of(text: &str) -> Result<(u128, bool), Fault> {
+fn bytes_of(text: &str) -> Result<(u128, bool), NumberError> {
     let (decimal, unit) = Decimal::split(text)?;
     let unit = unit.to_ascii_lowercase();
     if unit.contains("bit") || unit.ends_with("bps") {
-        return Err(Fault::Cause(
+        return Err(NumberError::Cause(
             "is in bits: divide by 8 and write bytes, as in 125kB",
         ));
     }
@@ -237,7 +107,7 @@ fn bytes_of(text: &str) -> Result<(u128, bool), Fault> {
     };
     let mut units = SIZE_UNITS.iter();
     let found = units.find(|(name, _)| name.trim_end_matches('B').eq_ignore_ascii_case(prefix));
-    let (_, factor) = found.ok_or(Fault::Malformed)?;
+    let (_, factor) = found.ok_or(NumberError::Malformed)?;
     Ok((decimal.times(*factor)?.0, true))
 }
 
@@ -263,7 +133,7 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-/// Reads a duration as a number of milliseconds; see [`duration`].
+/// Reads a duration as a number of milliseconds; see [`duration()`].
 ///
 /// # Errors
 /// What is expected.
@@ -277,9 +147,10 @@ pub fn milliseconds(text: &str, least: u64, most: u64) -> Result<u64, String> {
 /// # Errors
 /// What is expected.
 pub fn duration(text: &str, unit: TimeUnit, least: u64, most: u64) -> Result<u64, String> {
-    let (unit_ms, _, name) = unit.row();
+    let (unit_ms, name) = (unit.ms(), unit.name());
     let what = format!("a duration such as 30s, 1h30m or 7d, or a number of {name}");
-    let ms = milliseconds_of(clean(text), unit_ms).map_err(|fault| fault.explain(&what, text))?;
+    let ms =
+        duration::parse_ms(&spaced(text), unit).map_err(|fault| explain(fault, &what, text))?;
     let shown = printable(clean(text));
     if ms.rem_euclid(u128::from(unit_ms)) != 0 {
         return Err(format!("`{shown}` is not a whole number of {name}"));
@@ -302,44 +173,6 @@ pub fn duration(text: &str, unit: TimeUnit, least: u64, most: u64) -> Result<u64
     }
 }
 
-fn milliseconds_of(text: &str, bare_unit_ms: u64) -> Result<u128, Fault> {
-    let calendar = "has no fixed length: write months and years as days, as in 30d or 365d";
-    // ISO 8601: `M` is months before the `T` and minutes after it.
-    let iso = text.strip_prefix(['P', 'p']).map(str::to_ascii_lowercase);
-    let iso = iso.map(|iso| {
-        let (date, time) = iso.split_once('t').unwrap_or((&iso, ""));
-        format!("{}{time}", date.replace('m', "mo"))
-    });
-    let mut rest = iso.as_deref().unwrap_or(text);
-    let mut total = 0_u128;
-    let mut is_first = true;
-    while is_first || !rest.is_empty() {
-        let (decimal, after) = Decimal::split(rest)?;
-        rest = after.trim_start_matches(char::is_alphabetic);
-        let word = after.strip_suffix(rest).unwrap_or_default();
-        rest = rest.trim_start_matches(is_blank);
-        let is_alone = is_first && rest.is_empty();
-        if word == "M" && is_alone {
-            return Err(Fault::Cause(
-                "is ambiguous: write m for minutes, or days for months",
-            ));
-        }
-        let factor = match word.to_ascii_lowercase().as_str() {
-            "" if is_alone => return Ok(decimal.whole()?.saturating_mul(u128::from(bare_unit_ms))),
-            "mo" | "month" | "months" | "y" | "yr" | "year" | "years" => {
-                return Err(Fault::Cause(calendar));
-            }
-            word => TimeUnit::of(word).ok_or(Fault::Malformed)?.row().0,
-        };
-        let (ms, true) = decimal.times(factor)? else {
-            return Err(Fault::Cause("is not a whole number of milliseconds"));
-        };
-        total = total.saturating_add(ms);
-        is_first = false;
-    }
-    Ok(total)
-}
-
 /// A duration in the largest unit that divides it.
 fn format_duration(ms: u64) -> String {
     let units = [
@@ -348,9 +181,9 @@ fn format_duration(ms: u64) -> String {
         TimeUnit::Minutes,
         TimeUnit::Seconds,
     ];
-    let mut rows = units.into_iter().map(TimeUnit::row);
+    let mut rows = units.into_iter().map(|unit| (unit.ms(), unit.symbol()));
     let fitting = rows.find(|(factor, ..)| ms > 0 && ms.rem_euclid(*factor) == 0);
-    let (factor, symbol, _) = fitting.unwrap_or((1, "ms", ""));
+    let (factor, symbol) = fitting.unwrap_or((1, "ms"));
     format!("{}{symbol}", ms.div_euclid(factor))
 }
 
