@@ -1,5 +1,7 @@
 //! Durations as people write and read them.
 
+use std::time::Duration;
+
 use crate::decimal::{Decimal, NumberError};
 
 /// A unit of time. A key's name says which one a bare number has.
@@ -103,4 +105,67 @@ pub fn parse_ms(text: &str, bare_unit: TimeUnit) -> Result<u128, NumberError> {
         is_first = false;
     }
     Ok(total)
+}
+
+/// As [`parse_ms`], but only for a whole number above 0 and one of `symbols`, as in `30s`.
+///
+/// This is for MQTT rules and the variables of transforms. Their text is stored and sent to other
+/// nodes, so its spelling is part of a format.
+pub fn parse_plain_ms(text: &str, symbols: &[&str]) -> Option<u128> {
+    let symbol = text.trim_start_matches(|character: char| character.is_ascii_digit());
+    if !symbols.contains(&symbol.trim_start()) {
+        return None;
+    }
+    parse_ms(text, TimeUnit::Milliseconds)
+        .ok()
+        .filter(|ms| *ms > 0)
+}
+
+/// Such as `14 min`: rounded down, in the largest unit of which there are two.
+pub fn format(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    match seconds {
+        0..2 if duration.subsec_millis() > 0 => format!("{} ms", duration.as_millis()),
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds.div_euclid(60)),
+        7200..172_800 => format!("{} h", seconds.div_euclid(3600)),
+        _ => format!("{} days", seconds.div_euclid(86_400)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{TimeUnit, format, parse_ms, parse_plain_ms};
+
+    #[test]
+    fn what_is_formatted_is_read_back() {
+        for (ms, text) in [
+            (0, "0 s"),
+            (100, "100 ms"),
+            (1000, "1 s"),
+            (1500, "1500 ms"),
+            (119_000, "119 s"),
+            (120_000, "2 min"),
+            (3_600_000, "60 min"),
+            (86_400_000, "24 h"),
+            (172_800_000, "2 days"),
+        ] {
+            assert_eq!(format(Duration::from_millis(ms)), text);
+            assert_eq!(parse_ms(text, TimeUnit::Days), Ok(ms.into()));
+        }
+        assert_eq!(format(Duration::from_secs(179)), "2 min");
+    }
+
+    #[test]
+    fn a_plain_duration_is_one_whole_number_and_a_listed_unit() {
+        let parse = |text| parse_plain_ms(text, &["s", "min"]);
+        for text in ["120s", "0120s", "2min", "2\u{a0}min"] {
+            assert_eq!(parse(text), Some(120_000), "{text}");
+        }
+        for text in ["", "s", "30", "0s", "-1s", "1.5min", "1min30s", "2h", "30S"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
 }

@@ -278,9 +278,13 @@ mod tests {
             (
                 "fetch.max.wait.ms",
                 "9",
-                "expected at least 100ms, got `9` (a number without a unit is milliseconds)",
+                "expected at least 100 ms, got `9` (a number without a unit is milliseconds)",
             ),
-            ("metadata.max.age.ms", "2d", "expected at most 1d, got `2d`"),
+            (
+                "metadata.max.age.ms",
+                "2d",
+                "expected at most 24 h, got `2d`",
+            ),
         ] {
             let mut config = MirrorConfig::default();
             let refused = config.apply(&format!("downlink.{key}"), &[value.to_owned()]);

@@ -22,12 +22,7 @@ pub fn count(number: u64, noun: &str) -> String {
 
 /// Such as `14 min`.
 pub fn duration(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds.div_euclid(60)),
-        7200..172_800 => format!("{} h", seconds.div_euclid(3600)),
-        _ => format!("{} days", seconds.div_euclid(86_400)),
-    }
+    kafka_lite::duration::format(std::time::Duration::from_secs(seconds))
 }
 
 /// Whether a character is white space or has no width, like a byte order mark.

@@ -1,6 +1,9 @@
 //! Numbers, sizes and times as people read them.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
+use kafka_lite::duration::{self, TimeUnit};
 
 /// A whole number in groups of three digits.
 pub(crate) fn count(number: impl Into<i128>) -> String {
@@ -62,12 +65,9 @@ pub(crate) fn bytes(number: f64) -> String {
 /// Such as `14 min`.
 pub(crate) fn duration(seconds: f64) -> String {
     match seconds {
-        ..120.0 => format!("{seconds:.0} s"),
-        // Rounded down, as in the findings on the same page.
-        ..7200.0 => format!("{:.0} min", seconds.div_euclid(60.0)),
-        ..172_800.0 => format!("{:.0} h", seconds.div_euclid(3600.0)),
-        ..63_072_000.0 => format!("{:.0} days", seconds.div_euclid(86_400.0)),
-        ..315_360_000.0 => format!("{:.0} years", seconds / 31_536_000.0),
+        ..315_360_000.0 => {
+            duration::format(Duration::try_from_secs_f64(seconds.round()).unwrap_or_default())
+        }
         _ => "over 10 years".to_owned(),
     }
 }
@@ -96,20 +96,9 @@ pub(crate) const SECONDS_TIME: &str = "%Y-%m-%d %H:%M:%S";
 
 /// The value of a topic's setting with its unit; `None` unless it is a duration or a size.
 pub(crate) fn setting(name: &str, value: &str) -> Option<String> {
-    let units: &[(i64, &str)] = match name.rsplit('.').next()? {
-        "ms" => &[
-            (86_400_000, "day"),
-            (3_600_000, "h"),
-            (60_000, "min"),
-            (1000, "s"),
-            (1, "ms"),
-        ],
-        "bytes" => &[
-            (1 << 30, "GiB"),
-            (1 << 20, "MiB"),
-            (1 << 10, "KiB"),
-            (1, "B"),
-        ],
+    let with_unit = match name.rsplit('.').next()? {
+        "ms" => configured_duration,
+        "bytes" => configured_size,
         _ => return None,
     };
     let number: i64 = value.parse().ok()?;
@@ -120,17 +109,25 @@ pub(crate) fn setting(name: &str, value: &str) -> Option<String> {
         }
         _ => {}
     }
-    let (size, unit) = units
-        .iter()
-        .find(|(size, _)| number >= *size || *size == 1)?;
-    let about = if number % size == 0 { "" } else { "about " };
-    let ending = if *unit == "day" && number != *size {
-        "s"
-    } else {
-        ""
-    };
-    let amount = rounded(number as f64 / *size as f64);
-    Some(format!("{about}{amount} {unit}{ending}"))
+    let (text, is_exact) = with_unit(u64::try_from(number).ok()?);
+    let about = if is_exact { "" } else { "about " };
+    Some(format!("{about}{text}"))
+}
+
+/// The text, and whether it is exact.
+fn configured_duration(ms: u64) -> (String, bool) {
+    let text = duration::format(Duration::from_millis(ms));
+    let is_exact = duration::parse_ms(&text, TimeUnit::Milliseconds) == Ok(ms.into());
+    (text, is_exact)
+}
+
+/// The text, and whether it is exact.
+fn configured_size(bytes: u64) -> (String, bool) {
+    let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    let fitting = units.into_iter().find(|(size, _)| bytes >= *size);
+    let (size, unit): (u64, _) = fitting.unwrap_or((1, "B"));
+    let amount = rounded(bytes as f64 / size as f64);
+    (format!("{amount} {unit}"), bytes.is_multiple_of(size))
 }
 
 #[cfg(test)]
@@ -142,9 +139,10 @@ mod tests {
         for (name, value, expected) in [
             ("retention.ms", "2592000000", Some("30 days")),
             ("retention.ms", "-1", Some("unlimited")),
-            ("segment.ms", "5400000", Some("about 1.5 h")),
+            ("segment.ms", "5400000", Some("90 min")),
+            ("segment.ms", "9000000", Some("about 2 h")),
             ("local.retention.ms", "-2", Some("as retention.ms")),
-            ("flush.ms", "0", Some("0 ms")),
+            ("flush.ms", "0", Some("0 s")),
             ("segment.bytes", "16777216", Some("16 MiB")),
             ("flush.messages", "1000", None),
         ] {

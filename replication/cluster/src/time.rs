@@ -234,13 +234,8 @@ fn milliseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// A span of more than two minutes, rounded to one unit.
+/// A span of more than two minutes. It is rounded to minutes first, so that a clock which is three
+/// days off does not show as two because the measurement is a little short.
 pub fn in_words(span_ms: u64) -> String {
-    let (unit_ms, unit) = match span_ms {
-        172_800_000.. => (86_400_000, "days"),
-        7_200_000.. => (3_600_000, "hours"),
-        _ => (60_000, "minutes"),
-    };
-    let rounded = span_ms.saturating_add(unit_ms >> 1).div_euclid(unit_ms);
-    format!("{rounded} {unit}")
+    kafka_lite::duration::format(Duration::from_millis(span_ms.saturating_add(30_000)))
 }

@@ -1,6 +1,7 @@
 //! Numbers, sizes and durations, each within the bounds of its key or flag.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use kafka_lite::decimal::{Decimal, NumberError};
 use kafka_lite::duration::{self, TimeUnit};
@@ -155,7 +156,7 @@ pub fn duration(text: &str, unit: TimeUnit, least: u64, most: u64) -> Result<u64
     if ms.rem_euclid(u128::from(unit_ms)) != 0 {
         return Err(format!("`{shown}` is not a whole number of {name}"));
     }
-    let bound = |count: u64| format_duration(count.saturating_mul(unit_ms));
+    let bound = |count: u64| duration::format(Duration::from_millis(count.saturating_mul(unit_ms)));
     let note = match clean(text).ends_with(|sign: char| sign.is_ascii_digit()) {
         true => format!(" (a number without a unit is {name})"),
         false => String::new(),
@@ -171,20 +172,6 @@ pub fn duration(text: &str, unit: TimeUnit, least: u64, most: u64) -> Result<u64
             bound(most)
         )),
     }
-}
-
-/// A duration in the largest unit that divides it.
-fn format_duration(ms: u64) -> String {
-    let units = [
-        TimeUnit::Days,
-        TimeUnit::Hours,
-        TimeUnit::Minutes,
-        TimeUnit::Seconds,
-    ];
-    let mut rows = units.into_iter().map(|unit| (unit.ms(), unit.symbol()));
-    let fitting = rows.find(|(factor, ..)| ms > 0 && ms.rem_euclid(*factor) == 0);
-    let (factor, symbol) = fitting.unwrap_or((1, "ms"));
-    format!("{}{symbol}", ms.div_euclid(factor))
 }
 
 #[cfg(test)]
@@ -257,6 +244,7 @@ mod tests {
             ("1H30M", 5_400_000),
             ("1h 30min", 5_400_000),
             ("1.5h", 5_400_000),
+            ("1,5\u{200b}h", 5_400_000),
             ("PT90M", 5_400_000),
             ("500MS", 500),
         ] {
@@ -274,7 +262,7 @@ mod tests {
             ("1G", "a duration such as"),
             ("P", "a duration such as"),
             ("0.5ms", "whole"),
-            ("2h", "at most 1h"),
+            ("2h", "at most 60 min"),
         ] {
             let error = milliseconds(text, 0, 3_600_000).unwrap_err();
             assert!(error.contains(cause), "{text}: {error}");

@@ -2,16 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::duration::parse_plain_ms;
+
 use super::{Decision, Refusal};
 
-const DURATION_UNITS: [(&str, i64); 6] = [
-    ("ms", 1),
-    ("s", 1000),
-    ("m", 60_000),
-    ("min", 60_000),
-    ("h", 3_600_000),
-    ("d", 86_400_000),
-];
+const DURATION_UNITS: [&str; 6] = ["ms", "s", "m", "min", "h", "d"];
 
 /// Variables whose names are all known.
 #[derive(Clone, Copy)]
@@ -82,11 +77,8 @@ impl Policy {
 
 /// Reads a duration above zero. The unit is required, because `60` is not obviously seconds.
 pub(super) fn duration_ms(text: &str) -> Result<i64, String> {
-    let in_unit = |(unit, unit_ms): (&str, i64)| {
-        let count: i64 = text.strip_suffix(unit)?.trim_end().parse().ok()?;
-        count.checked_mul(unit_ms).filter(|ms| *ms > 0)
-    };
-    let found = DURATION_UNITS.into_iter().find_map(in_unit);
+    let unsigned = text.strip_prefix('+').unwrap_or(text);
+    let found = parse_plain_ms(unsigned, &DURATION_UNITS).and_then(|ms| i64::try_from(ms).ok());
     found.ok_or_else(|| {
         format!("expected a whole number above 0 with ms, s, m, h or d, such as 30s, got `{text}`")
     })

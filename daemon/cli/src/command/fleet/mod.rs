@@ -21,6 +21,7 @@ use config::value::{Protocol, listen_address};
 use fleet_status::findings::shorten;
 use fleet_status::limits::PROBLEM_BYTES_MAX;
 use fleet_status::{Gateway, State};
+use health::text::duration;
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
@@ -252,10 +253,10 @@ fn text_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
         json!(gateway.node),
         json!(gateway.host),
         json!(gateway.state(now_ms).name()),
-        json!(format!("{} ago", short(gateway.age_seconds(now_ms)))),
+        json!(format!("{} ago", duration(gateway.age_seconds(now_ms)))),
         json!(gateway.version),
         json!(gateway.lag_records),
-        json!(gateway.lag_seconds.map(short)),
+        json!(gateway.lag_seconds.map(duration)),
         json!(gateway.disk_percent().map(|used| format!("{used}%"))),
         json!(gateway.written_bytes_per_day().map(rounded)),
         json!(gateway.flash_life_seconds().map(health::wear::life_text)),
@@ -313,13 +314,4 @@ fn json_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
 
 fn expiry(gateway: &Gateway) -> Option<String> {
     gateway.expiry_ms().map(rfc3339)
-}
-
-/// A time in the largest unit of which it has two.
-fn short(seconds: u64) -> String {
-    let mut units = [(86_400_u64, 'd'), (3600, 'h'), (60, 'm')].into_iter();
-    let (size, unit) = units
-        .find(|(size, _)| seconds >= 2 * *size)
-        .unwrap_or((1, 's'));
-    format!("{}{unit}", seconds.div_euclid(size))
 }

@@ -6,7 +6,6 @@ use fleet::Order;
 use fleet::rollout::{Options, Rollout, Site, Step, Stop};
 
 use super::centre::{Centre, POLL_INTERVAL};
-use super::short;
 use crate::command::client::CommandError;
 use crate::command::progress::write_to_terminal;
 
@@ -87,7 +86,7 @@ pub(super) fn roll_out(
                     _ if left.is_zero() => "waiting for their next status records".to_owned(),
                     rounded => format!(
                         "watching the first sites, up to {} more",
-                        short(rounded.max(60))
+                        health::text::duration(rounded.max(60))
                     ),
                 });
                 Vec::new()

@@ -1,5 +1,6 @@
 //! The option `expiry=` of a publish rule, and the age of a message.
 
+use kafka_lite::duration::parse_plain_ms;
 use kafka_lite::wall_clock::ExpiryClock;
 
 use crate::record::{Provenance, StoredMessage};
@@ -7,16 +8,12 @@ use crate::record::{Provenance, StoredMessage};
 /// How far a producer's timestamp may be ahead of the clock that it follows.
 const AHEAD_MS_MAX: i64 = 2000;
 
-/// The units of an expiry, in seconds.
-const UNITS: [(&str, u32); 5] = [("s", 1), ("m", 60), ("min", 60), ("h", 3600), ("d", 86_400)];
+/// The units of an expiry.
+const UNITS: [&str; 5] = ["s", "m", "min", "h", "d"];
 
 /// Reads a time such as `30s`. MQTT counts an expiry in whole seconds, with 32 bits.
 pub(crate) fn parse_seconds(text: &str) -> Option<u32> {
-    let unit_start = text.find(|character: char| !character.is_ascii_digit())?;
-    let (digits, unit) = text.split_at(unit_start);
-    let (_, unit_seconds) = UNITS.iter().find(|(name, _)| *name == unit)?;
-    let seconds = digits.parse::<u32>().ok()?.checked_mul(*unit_seconds)?;
-    (seconds > 0).then_some(seconds)
+    u32::try_from(parse_plain_ms(text, &UNITS)?.div_euclid(1000)).ok()
 }
 
 /// The shorter of two expiries, where `None` is unlimited.

@@ -67,7 +67,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
     ("security", &["kafka-lite", "mqtt-mapping", "mqtt-wire"]),
     ("sparkplug", &["kafka-lite"]),
     ("http-api", &["kafka-lite"]),
-    ("health", &["storage"]),
+    ("health", &["kafka-lite", "storage"]),
     (
         "web",
         &[
