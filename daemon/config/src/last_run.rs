@@ -221,7 +221,9 @@ fn is_torn(stored: &[u8], found: &[u8]) -> bool {
         return differences.any(|(old, new)| b"\n#".contains(old) || b"\n#".contains(new));
     }
     let [stored, found] = [stored, found].map(text_file::decode_lossy);
-    let rest = stored.strip_prefix(found.as_str()).unwrap_or_default();
+    // It may end within a character.
+    let found = found.trim_end_matches(text_file::INVALID);
+    let rest = stored.strip_prefix(found).unwrap_or_default();
     let is_within_line = !found.is_empty() && !found.ends_with('\n');
     is_within_line && !rest.starts_with(['\r', '\n']) && rest.trim_end().contains('\n')
 }

@@ -1,4 +1,4 @@
-//! Text files as editors save them: with a byte order mark, in UTF-16, with CRLF or CR line ends.
+//! Text files as editors save them: in UTF-8 or marked UTF-16, with any line ends.
 //!
 //! Every text file that a user writes is read through this module. Errors follow the file's name
 //! and never quote its content, which may be a secret.
@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+use encoding_rs::UTF_8;
 
 use super::bundle::overlay;
 use super::secret_mount;
@@ -18,43 +20,8 @@ pub const INVALID: char = char::REPLACEMENT_CHARACTER;
 /// The end of a message about such bytes.
 pub const NOT_UTF8: &str = "is not valid UTF-8; save the file as UTF-8";
 
-/// Byte order of UTF-16.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Utf16 {
-    /// As Windows writes it.
-    LittleEndian,
-    /// The other order.
-    BigEndian,
-}
-
-impl Utf16 {
-    /// The byte order if the bytes begin with a UTF-16 byte order mark.
-    pub fn of_mark(bytes: &[u8]) -> Option<Self> {
-        match bytes {
-            [0xff, 0xfe, ..] => Some(Self::LittleEndian),
-            [0xfe, 0xff, ..] => Some(Self::BigEndian),
-            _ => None,
-        }
-    }
-
-    /// The byte order if most of the bytes are ASCII text in UTF-16 without a mark.
-    pub fn guess(bytes: &[u8]) -> Option<Self> {
-        [Self::LittleEndian, Self::BigEndian]
-            .into_iter()
-            .find(|order| {
-                let ascii = order.units(bytes).filter(|unit| (9..0x7f).contains(unit));
-                ascii.count().saturating_mul(4) > bytes.len()
-            })
-    }
-
-    /// The code units; an odd byte at the end is left out.
-    pub fn units(self, bytes: &[u8]) -> impl Iterator<Item = u16> {
-        bytes.as_chunks().0.iter().map(move |pair| match self {
-            Self::LittleEndian => u16::from_le_bytes(*pair),
-            Self::BigEndian => u16::from_be_bytes(*pair),
-        })
-    }
-}
+/// Ends a file that DOS tools have written.
+const CTRL_Z: char = '\u{1a}';
 
 /// Opens a file.
 ///
@@ -141,51 +108,47 @@ pub fn read(source: impl Read, bytes_max: u64) -> Result<String, String> {
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = decode_lossy(bytes);
     let is_utf8 = std::str::from_utf8(bytes).is_ok();
-    let is_invalid = |line: &str| line.contains(INVALID) && !line.trim_start().starts_with('#');
-    match text.lines().position(is_invalid).filter(|_| !is_utf8) {
-        Some(index) => Err(format!("line {} {NOT_UTF8}", index + 1)),
-        None => Ok(text),
+    for (index, line) in text.lines().enumerate() {
+        if line.trim_start().starts_with('#') {
+            continue;
+        }
+        let invalid = (!is_utf8 && line.contains(INVALID)).then_some(NOT_UTF8);
+        if let Some(reason) = control_character_error(line).or(invalid) {
+            return Err(format!("line {} {reason}", index + 1));
+        }
     }
+    Ok(text)
 }
 
 /// The text with `\n` line ends, and with [`INVALID`] for bytes that are not valid.
 pub fn decode_lossy(bytes: &[u8]) -> String {
-    let utf32 = |read: fn([u8; 4]) -> u32| {
-        let characters = bytes
-            .as_chunks()
-            .0
-            .iter()
-            .map(|four| char::from_u32(read(*four)));
-        characters
-            .map(|character| character.unwrap_or(INVALID))
-            .collect()
-    };
-    let text: String = match (bytes, Utf16::of_mark(bytes).or_else(|| Utf16::guess(bytes))) {
-        ([0xff, 0xfe, 0, 0, ..], _) => utf32(u32::from_le_bytes),
-        ([0, 0, 0xfe, 0xff, ..], _) => utf32(u32::from_be_bytes),
-        (_, Some(order)) => {
-            let characters = char::decode_utf16(order.units(bytes));
-            characters
-                .map(|character| character.unwrap_or(INVALID))
-                .collect()
-        }
-        (_, None) => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    // DOS tools end a file with Ctrl-Z. Concatenated files have a mark at the start of a line.
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches('\u{1a}');
+    // A byte order mark overrides the encoding.
+    let (text, _, _) = UTF_8.decode(bytes);
     let text = text
         .replace("\r\r\n", "\n")
         .replace("\r\n", "\n")
         .replace('\r', "\n");
-    text.replace("\n\u{feff}", "\n")
+    // Concatenated files have a mark at the start of a line.
+    text.trim_start_matches('\u{feff}')
+        .replace("\n\u{feff}", "\n")
+}
+
+/// The end of a message about characters that are valid UTF-8, but not text. They would otherwise
+/// become part of a password.
+pub fn control_character_error(text: &str) -> Option<&'static str> {
+    if text.contains('\0') {
+        Some("has NUL bytes; save the file as UTF-8")
+    } else if text.ends_with(CTRL_Z) {
+        Some("ends with Ctrl-Z; remove it, and save the file as UTF-8")
+    } else {
+        None
+    }
 }
 
 /// PEM as its parser wants it, from PEM that is indented, on one line, or has `\n` escapes.
 ///
 /// # Errors
-/// The file is binary DER or PKCS #12.
+/// The file is binary DER or PKCS #12, or is not text.
 pub fn pem(bytes: &[u8]) -> Result<String, String> {
     if matches!(bytes, [0x30, 0x80..=0x84, ..]) {
         return Err(
@@ -216,7 +179,10 @@ pub fn pem(bytes: &[u8]) -> Result<String, String> {
         ));
         rest = after;
     }
-    Ok(clean)
+    match control_character_error(&text) {
+        Some(reason) if clean.is_empty() => Err(format!("the PEM data {reason}")),
+        Some(_) | None => Ok(clean),
+    }
 }
 
 /// The password in a file of its own: without the line end, and without blank lines around it.
@@ -237,17 +203,13 @@ mod tests {
     fn every_encoding_and_line_end_gives_the_same_text() {
         let text = "site = Köln\nb\n";
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-        let files: [Vec<u8>; 7] = [
+        let files: [Vec<u8>; 6] = [
             text.into(),
             windows.clone().into(),
             text.replace('\n', "\r").into(),
             windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            windows
-                .chars()
-                .flat_map(|sign| u32::from(sign).to_le_bytes())
-                .collect(),
+            "\u{feff}site = Köln\n\u{feff}b\n".into(),
         ];
         for file in files {
             assert_eq!(decode(&file).as_deref(), Ok(text), "{file:?}");
@@ -261,6 +223,27 @@ mod tests {
         assert!(error.starts_with("line 2 is not valid UTF-8"), "{error}");
         let endless = read(std::io::repeat(b'a'), 1 << 10);
         assert_eq!(endless.unwrap_err(), "the file is larger than 1 KiB");
+    }
+
+    #[test]
+    fn utf32_unmarked_utf16_and_ctrl_z_never_become_part_of_a_value() {
+        let text = "-----BEGIN CERTIFICATE-----\nQUJD\n-----END CERTIFICATE-----\n";
+        let utf32 = || "\u{feff}".chars().chain(text.chars()).map(u32::from);
+        let files: [Vec<u8>; 4] = [
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            utf32().flat_map(u32::to_le_bytes).collect(),
+            utf32().flat_map(u32::to_be_bytes).collect(),
+        ];
+        for file in files {
+            let reason = "has NUL bytes; save the file as UTF-8";
+            assert_eq!(decode(&file), Err(format!("line 1 {reason}")));
+            assert_eq!(pem(&file), Err(format!("the PEM data {reason}")));
+        }
+        let error = decode(b"secret\r\n\x1a").unwrap_err();
+        assert!(error.starts_with("line 2 ends with Ctrl-Z"), "{error}");
+        // mbed TLS ends PEM with a NUL.
+        assert_eq!(pem(format!("{text}\0").as_bytes()).as_deref(), Ok(text));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 use super::hint;
 use super::keys;
 use super::load::line_of;
-use super::text_file::{INVALID, NOT_UTF8, decode_lossy};
+use super::text_file::{INVALID, NOT_UTF8, control_character_error, decode_lossy};
 use super::value::is_blank;
 
 /// The text as valid TOML, with its lines where they were.
@@ -109,7 +109,9 @@ fn explain(line: &str) -> Option<String> {
     let pointer =
         hint::for_foreign_key(key, None).map_or_else(String::new, |hint| format!("; {hint}"));
     let code = line.split(" #").next().unwrap_or(line);
-    Some(if code.contains(INVALID) {
+    Some(if let Some(reason) = control_character_error(line) {
+        format!("the line {reason}")
+    } else if code.contains(INVALID) {
         format!("the line {NOT_UTF8}")
     } else if code.contains(['“', '”', '„', '‘', '’', '«', '»']) {
         "typographic (curly) quotes are not TOML; use straight quotes: \"".to_owned()

@@ -64,15 +64,18 @@ fn read_line() -> io::Result<String> {
     if input.limit() == 0 {
         return Err(io::Error::other("the password is too long"));
     }
-    // Half of a UTF-16 line end may be left over; decoding drops it. `#` begins no comment here.
-    let text = text_file::decode_lossy(&line);
-    if text.contains(text_file::INVALID) && std::str::from_utf8(&line).is_err() {
-        return Err(io::Error::other(format!(
-            "the password {}",
-            text_file::NOT_UTF8
-        )));
+    // In little-endian UTF-16 the line end has a second byte, which has not been read.
+    if line.starts_with(b"\xff\xfe") && line.ends_with(b"\n") {
+        line.push(0);
     }
+    // `#` begins no comment here.
+    let text = text_file::decode_lossy(&line);
     let password = text.trim_end_matches('\n');
+    let is_invalid = text.contains(text_file::INVALID) && std::str::from_utf8(&line).is_err();
+    let invalid = is_invalid.then_some(text_file::NOT_UTF8);
+    if let Some(reason) = text_file::control_character_error(password).or(invalid) {
+        return Err(io::Error::other(format!("the password {reason}")));
+    }
     if password.trim() != password {
         complain("the password begins or ends with a space, which counts as part of it");
     }

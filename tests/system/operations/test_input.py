@@ -111,6 +111,24 @@ def test_a_windows_configuration_with_units_is_in_force_and_in_the_banner(start_
     assert broker.metrics().total("sluice_storage_discard") == 1
 
 
+@pytest.mark.parametrize(
+    ("encoding", "end"), [("utf-16-le", ""), ("utf-16-be", ""), ("utf-32", ""), ("utf-8", "\x1a")]
+)
+def test_unmarked_utf16_utf32_and_ctrl_z_are_refused_with_the_remedy(tmp_path, encoding, end):
+    file = tmp_path / "sluice.toml"
+    file.write_bytes(f'# Plant 7\r\nmemory = "130M"\r\n{end}'.encode(encoding))
+    assert b"save the file as UTF-8" in sluice("config", "check", file, code=2).stderr
+    password = f"secret{end}".encode(encoding)
+    refused = sluice("mqtt", "password", tmp_path / "passwords", "a", stdin=password, code=1)
+    assert b"save the file as UTF-8" in refused.stderr
+
+
+def test_latin1_in_a_comment_and_cr_line_ends_are_accepted(tmp_path):
+    file = tmp_path / "sluice.toml"
+    file.write_bytes('# Köln\rmemory = "130M" # größer\rshards = 1\r'.encode("latin-1"))
+    sluice("config", "check", file)
+
+
 def test_a_password_file_saved_on_windows_is_found_at_home_and_edited(tmp_path):
     file, home = tmp_path / "passwords", {"HOME": str(tmp_path)}
     sluice("mqtt", "password", "~/passwords", "a", stdin="secret\r\n".encode("utf-16"), **home)

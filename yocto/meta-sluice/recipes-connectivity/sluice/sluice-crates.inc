@@ -45,6 +45,7 @@ SRC_URI += "\
     crate://crates.io/const-oid/0.10.3 \
     crate://crates.io/core-foundation/0.10.1 \
     crate://crates.io/core-foundation-sys/0.8.7 \
+    crate://crates.io/core_detect/1.0.0 \
     crate://crates.io/cpufeatures/0.3.2 \
     crate://crates.io/crc-fast/1.10.0 \
     crate://crates.io/crc32c/0.6.9 \
@@ -64,6 +65,7 @@ SRC_URI += "\
     crate://crates.io/embedded-io/0.6.1 \
     crate://crates.io/embedded-io/0.7.1 \
     crate://crates.io/embedded-io-async/0.7.0 \
+    crate://crates.io/encoding_rs/0.8.44 \
     crate://crates.io/equivalent/1.0.3 \
     crate://crates.io/errno/0.3.15 \
     crate://crates.io/filetime/0.2.30 \
@@ -146,6 +148,7 @@ SRC_URI += "\
     crate://crates.io/monoio/0.2.4 \
     crate://crates.io/monoio-macros/0.1.0 \
     crate://crates.io/mqtt-proto/0.4.0 \
+    crate://crates.io/multiversion_no_op/1.0.0 \
     crate://crates.io/nix/0.26.4 \
     crate://crates.io/nix/0.29.0 \
     crate://crates.io/nom/7.1.3 \
@@ -387,6 +390,7 @@ SRC_URI[cobs-0.3.0.sha256sum] = "0fa961b519f0b462e3a3b4a34b64d119eeaca1d59af726f
 SRC_URI[const-oid-0.10.3.sha256sum] = "be95d4a884358a21a199689323c29e9256b4a1b315e22f183d155422041d3a9a"
 SRC_URI[core-foundation-0.10.1.sha256sum] = "b2a6cd9ae233e7f62ba4e9353e81a88df7fc8a5987b8d445b4d90c879bd156f6"
 SRC_URI[core-foundation-sys-0.8.7.sha256sum] = "773648b94d0e5d620f64f280777445740e61fe701025087ec8b57f45c791888b"
+SRC_URI[core_detect-1.0.0.sha256sum] = "7f8f80099a98041a3d1622845c271458a2d73e688351bf3cb999266764b81d48"
 SRC_URI[cpufeatures-0.3.2.sha256sum] = "792875f53bfca91efff5671af88fdc4e2522c9f2252002f23045316c3aaaba4f"
 SRC_URI[crc-fast-1.10.0.sha256sum] = "e75b2483e97a5a7da73ac68a05b629f9c53cff58d8ed1c77866079e18b00dba5"
 SRC_URI[crc32c-0.6.9.sha256sum] = "7f132a176423ee852e8f0a35d43088d1850966b50745be818a88b76f64b1c6cb"
@@ -406,6 +410,7 @@ SRC_URI[embedded-io-0.4.0.sha256sum] = "ef1a6892d9eef45c8fa6b9e0086428a2cca8491a
 SRC_URI[embedded-io-0.6.1.sha256sum] = "edd0f118536f44f5ccd48bcb8b111bdc3de888b58c74639dfb034a357d0f206d"
 SRC_URI[embedded-io-0.7.1.sha256sum] = "9eb1aa714776b75c7e67e1da744b81a129b3ff919c8712b5e1b32252c1f07cc7"
 SRC_URI[embedded-io-async-0.7.0.sha256sum] = "2564b9f813c544241430e147d8bc454815ef9ac998878d30cc3055449f7fd4c0"
+SRC_URI[encoding_rs-0.8.44.sha256sum] = "89253175e704ab869b04f9db224d38630e0211a53841a79181deae0889e169f5"
 SRC_URI[equivalent-1.0.3.sha256sum] = "00d174d5400e5e8fd687ad1049e2f578285fa914201b1af7e8b112a4546bd826"
 SRC_URI[errno-0.3.15.sha256sum] = "e35d6e78f4cebb90e51d543db8fe41528851d6deeef6ef21ebd4bfdc1e784776"
 SRC_URI[filetime-0.2.30.sha256sum] = "e1255e7a9f1902190d4c10a75f2f7f495d3d3ce13e9ba26e6c48683a0f4dbed7"
@@ -488,6 +493,7 @@ SRC_URI[mio-1.2.6.sha256sum] = "2cdc282e00476816b4c0672d24e3cbf09caf9fef4916d891
 SRC_URI[monoio-0.2.4.sha256sum] = "3bd0f8bcde87b1949f95338b547543fcab187bc7e7a5024247e359a5e828ba6a"
 SRC_URI[monoio-macros-0.1.0.sha256sum] = "176a5f5e69613d9e88337cf2a65e11135332b4efbcc628404a7c555e4452084c"
 SRC_URI[mqtt-proto-0.4.0.sha256sum] = "6dbb3a8c2336da4aa6c6215adf46de3b1dd561a53de713bb3456f7349a1ebd20"
+SRC_URI[multiversion_no_op-1.0.0.sha256sum] = "743fb55ba31b18fb1ecef6bdc9aa2743314978ac084044301a7eee33fb99a20d"
 SRC_URI[nix-0.26.4.sha256sum] = "598beaf3cc6fdd9a5dfb1630c2800c7acd31df7aaf0f565796fba2b53ca1af1b"
 SRC_URI[nix-0.29.0.sha256sum] = "71e2746dc3a24dd78b3cfcb7be93368c6de9963d30f43a6a73998a9cf4b17b46"
 SRC_URI[nom-7.1.3.sha256sum] = "d273983c5a657a70a3e8f2a01329822f3b8c8172b73826411a55751e404a0a4a"

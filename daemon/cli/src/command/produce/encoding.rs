@@ -4,70 +4,65 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use config::text_file::Utf16;
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The most that is converted at a time.
+const DECODED_BYTES_MAX: usize = 8 << 10;
 
 /// The input without a mark and in UTF-8, and a notice if there is something to say about it.
 pub(in crate::command) fn as_utf8<'a>(
     mut source: impl BufRead + 'a,
 ) -> io::Result<(Box<dyn BufRead + 'a>, Option<&'static str>)> {
     let start = source.fill_buf()?;
-    if start.starts_with(UTF8_MARK) {
-        source.consume(UTF8_MARK.len());
-        return Ok((Box::new(source), None));
+    match Encoding::for_bom(start) {
+        Some((encoding, mark_bytes)) if encoding == UTF_8 => source.consume(mark_bytes),
+        Some((encoding, _)) if is_text(&encoding.decode(start).0) => {
+            let reader = Utf16Reader {
+                source,
+                decoder: Some(encoding.new_decoder()),
+                decoded: io::Cursor::default(),
+            };
+            let notice =
+                "the input is UTF-16 and is sent as UTF-8; --raw sends its bytes unchanged";
+            return Ok((Box::new(BufReader::new(reader)), Some(notice)));
+        }
+        Some(_) | None => {}
     }
-    let is_text = |order: &Utf16| {
-        let is_control = |unit: u16| unit < 0x20 && ![0x09, 0x0a, 0x0d].contains(&unit);
-        order.units(start).any(|unit| unit < 0x80) && !order.units(start).any(is_control)
-    };
-    if let Some(order) = Utf16::of_mark(start).filter(is_text) {
-        source.consume(2);
-        let reader = Utf16Reader {
-            source,
-            order,
-            undecoded: Vec::new(),
-            decoded: io::Cursor::default(),
-        };
-        let notice = "the input is UTF-16 and is sent as UTF-8; --raw sends its bytes unchanged";
-        return Ok((Box::new(BufReader::new(reader)), Some(notice)));
-    }
-    let is_unmarked = start.len() >= 4 && Utf16::guess(start).filter(is_text).is_some();
-    let notice = (is_unmarked || start.starts_with(b"\xff\xfe\0\0")).then_some(
-        "the input looks like UTF-16 or UTF-32 and is sent unchanged; convert it with iconv -t UTF-8",
-    );
-    Ok((Box::new(source), notice))
+    Ok((Box::new(source), None))
 }
 
-/// Converts UTF-16 to UTF-8 piece by piece.
+fn is_text(start: &str) -> bool {
+    let is_control = |byte: u8| byte < b' ' && !b"\t\n\r".contains(&byte);
+    start.bytes().any(|byte| byte.is_ascii()) && !start.bytes().any(is_control)
+}
+
+/// Converts UTF-16 to UTF-8 piece by piece. Invalid input is an error, and is never replaced.
 struct Utf16Reader<R> {
     source: R,
-    order: Utf16,
-    /// The start of a character whose rest has not been read yet.
-    undecoded: Vec<u8>,
+    /// `None` after the end of the input.
+    decoder: Option<Decoder>,
     decoded: io::Cursor<String>,
 }
 
 impl<R: BufRead> Read for Utf16Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let invalid =
-            || io::Error::new(io::ErrorKind::InvalidData, "the input is not valid UTF-16");
-        while self.decoded.fill_buf()?.is_empty() {
+        while self.decoded.fill_buf()?.is_empty()
+            && let Some(decoder) = &mut self.decoder
+        {
             let piece = self.source.fill_buf()?;
-            let length = piece.len();
-            if length == 0 {
-                return if self.undecoded.is_empty() {
-                    Ok(0)
-                } else {
-                    Err(invalid())
-                };
+            let is_last = piece.is_empty();
+            let mut text = String::with_capacity(DECODED_BYTES_MAX);
+            let (result, read_bytes) =
+                decoder.decode_to_string_without_replacement(piece, &mut text, is_last);
+            if matches!(result, DecoderResult::Malformed(..)) {
+                let reason = "the input is not valid UTF-16";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }
-            self.undecoded.extend_from_slice(piece);
-            self.source.consume(length);
-            let mut units: Vec<u16> = self.order.units(&self.undecoded).collect();
-            units.pop_if(|unit| (0xd800..0xdc00).contains(unit));
-            self.undecoded.drain(..units.len() * 2);
-            self.decoded = io::Cursor::new(String::from_utf16(&units).map_err(|_| invalid())?);
+            self.source.consume(read_bytes);
+            self.decoded = io::Cursor::new(text);
+            if is_last {
+                self.decoder = None;
+            }
         }
         self.decoded.read(buffer)
     }
@@ -103,6 +98,14 @@ mod tests {
     fn binary_input_is_not_changed() {
         let binary = b"\xff\xfe\x01\x00\x02\x00";
         assert_eq!(converted(binary, 64), (binary.into(), false));
-        assert_eq!(converted(b"a\0b\0\n\0", 64), (b"a\0b\0\n\0".into(), true));
+        assert_eq!(converted(b"a\0b\0\n\0", 64), (b"a\0b\0\n\0".into(), false));
+    }
+
+    #[test]
+    fn invalid_utf16_is_an_error() {
+        for bytes in [&b"\xff\xfea\0\0\xd8b\0"[..], b"\xff\xfea\0b"] {
+            let (mut reader, _) = as_utf8(bytes).unwrap();
+            reader.read_to_end(&mut Vec::new()).unwrap_err();
+        }
     }
 }
