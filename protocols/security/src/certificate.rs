@@ -1,26 +1,28 @@
 //! What a certificate says: its user, its host names, its key and its expiry.
 //!
 //! What it is not    verification, which is left to TLS.
+//! Invariants        1. whatever TLS accepts is read, since a revoked certificate must not go
+//!                      unnoticed. `X509Certificate` refuses more, such as an empty set in a name,
+//!                      so each field is given to its own parser only when it is needed.
 //! Source            RFC 5280 §4.1.
 
 use std::net::IpAddr;
 
-use crate::der::{Element, OBJECT_IDENTIFIER, SEQUENCE, elements};
+use x509_parser::asn1_rs::{Any, Class, DerParser, FromDer, SequenceIterator, SetOf, Tag};
+use x509_parser::error::X509Error;
+use x509_parser::extensions::{GeneralName, SubjectAlternativeName, X509ExtensionParser};
+use x509_parser::nom::combinator::complete;
+use x509_parser::nom::multi::many0;
+use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_EXT_SUBJECT_ALT_NAME};
+use x509_parser::time::ASN1Time;
+use x509_parser::x509::AttributeTypeAndValue;
+
 use crate::user::check_name;
 
-const EXPLICIT_VERSION: u8 = 0xa0;
-const EXPLICIT_EXTENSIONS: u8 = 0xa3;
-const DNS_NAME: u8 = 0x82;
-const IP_ADDRESS: u8 = 0x87;
-
-/// 2.5.4.3
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-
-/// 2.5.29.17
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
+const EXTENSIONS_TAG: Tag = Tag(3);
 
 /// UTF8String, PrintableString, TeletexString and IA5String.
-const STRINGS: [u8; 4] = [0x0c, 0x13, 0x14, 0x16];
+const STRING_TAGS: [&[u8]; 4] = [&[0x0c], &[0x13], &[0x14], &[0x16]];
 
 /// Kinds of keys that TLS here cannot use, by their encoded object identifier.
 const UNSUPPORTED_KEYS: [(&[u8], &str); 7] = [
@@ -51,28 +53,32 @@ pub struct Certificate<'a> {
     pub issuer: &'a [u8],
     /// The content of the subject's name.
     pub subject: &'a [u8],
-    validity: Element<'a>,
-    public_key: Element<'a>,
-    extensions: Element<'a>,
+    /// The content of the SubjectPublicKeyInfo.
+    pub public_key_info: &'a [u8],
+    validity: &'a [u8],
+    extensions: &'a [u8],
 }
 
 impl<'a> Certificate<'a> {
     /// Reads a certificate in DER.
     #[must_use]
     pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let signed = elements(der).next()?.children().next()?;
-        let mut fields = signed
-            .children()
-            .skip_while(|one| one.tag == EXPLICIT_VERSION);
+        let signed = content(content(der)?)?;
+        let is_version = |field: &Any<'_>| field.class() == Class::ContextSpecific;
+        let mut fields = elements(signed).skip_while(is_version);
         Some(Self {
-            serial: fields.next()?.content,
+            serial: fields.next()?.data,
             // After the signature algorithm.
-            issuer: fields.nth(1)?.content,
-            validity: fields.next()?,
-            subject: fields.next().filter(|one| one.tag == SEQUENCE)?.content,
-            public_key: fields.next()?,
+            issuer: fields.nth(1)?.data,
+            validity: fields.next()?.data,
+            subject: fields
+                .next()
+                .filter(|field| field.tag() == Tag::Sequence)?
+                .data,
+            public_key_info: fields.next()?.data,
             extensions: fields
-                .find(|one| one.tag == EXPLICIT_EXTENSIONS)
+                .find(|field| field.tag() == EXTENSIONS_TAG)
+                .and_then(|field| content(field.data))
                 .unwrap_or_default(),
         })
     }
@@ -80,64 +86,88 @@ impl<'a> Certificate<'a> {
     /// The common name; `None` unless there is exactly one usable name.
     #[must_use]
     pub fn common_name(&self) -> Option<&'a str> {
-        let attributes = elements(self.subject).flat_map(Element::children);
-        let mut names = attributes.filter_map(|attribute| value_of(attribute, COMMON_NAME));
-        let first = names.next()?;
-        let name = std::str::from_utf8(first.content).ok()?;
-        let is_usable = STRINGS.contains(&first.tag) && check_name(name).is_ok();
+        type Attributes<'a> = SetOf<AttributeTypeAndValue<'a>>;
+        let sets = SequenceIterator::<Attributes<'a>, DerParser, X509Error>::new(self.subject);
+        let sets: Vec<_> = sets.collect::<Result<_, _>>().ok()?;
+        let attributes = sets.iter().flat_map(|set| set.iter());
+        let mut names = attributes.filter(|name| *name.attr_type() == OID_X509_COMMON_NAME);
+        let value = names.next()?.attr_value();
+        let name = std::str::from_utf8(value.data).ok()?;
+        let is_usable = STRING_TAGS.contains(&value.header.raw_tag()?) && check_name(name).is_ok();
         (is_usable && names.next().is_none()).then_some(name)
     }
 
     /// The DNS names and IP addresses of its subjectAltName.
     pub fn hosts(&self) -> impl Iterator<Item = String> + use<'a> {
-        let extensions = self.extensions.children().flat_map(Element::children);
-        let values = extensions.filter_map(|extension| value_of(extension, SUBJECT_ALT_NAME));
-        let names = values
-            .flat_map(Element::children)
-            .flat_map(Element::children);
-        names.filter_map(|name| match name.tag {
-            DNS_NAME => String::from_utf8(name.content.to_vec()).ok(),
-            IP_ADDRESS => {
-                let short = <[u8; 4]>::try_from(name.content).map(IpAddr::from);
-                let address =
-                    short.or_else(|_| <[u8; 16]>::try_from(name.content).map(IpAddr::from));
-                address.ok().map(|address| address.to_string())
+        let parser = X509ExtensionParser::new().with_deep_parse_extensions(false);
+        let extensions = many0(complete(parser))(self.extensions)
+            .unwrap_or_default()
+            .1;
+        let names = extensions
+            .into_iter()
+            .filter(|extension| extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME)
+            .filter_map(|extension| SubjectAlternativeName::from_der(extension.value).ok())
+            .flat_map(|(_, value)| value.general_names);
+        names.filter_map(|name| {
+            if let GeneralName::DNSName(host) = name {
+                return Some(host.to_owned());
             }
-            _ => None,
+            let GeneralName::IPAddress(bytes) = name else {
+                return None;
+            };
+            let short = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let address = short.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            address.ok().map(|address| address.to_string())
         })
     }
 
     /// The start of its validity, in seconds since 1970.
     #[must_use]
     pub fn start_seconds(&self) -> Option<u64> {
-        self.validity.children().next()?.seconds()
+        seconds(self.validity)
     }
 
     /// The end of its validity, in seconds since 1970.
     #[must_use]
     pub fn expiry_seconds(&self) -> Option<u64> {
-        self.validity.children().nth(1)?.seconds()
+        let (expiry, _start) = Any::from_der(self.validity).ok()?;
+        seconds(expiry)
     }
 
-    /// The whole SubjectPublicKeyInfo.
+    /// Whether it certifies this SubjectPublicKeyInfo.
     #[must_use]
-    pub const fn public_key_info(&self) -> &'a [u8] {
-        self.public_key.encoded
+    pub fn has_public_key(&self, der: &[u8]) -> bool {
+        content(der) == Some(self.public_key_info)
     }
 
     /// The content of the key's algorithm identifier, and the key.
     #[must_use]
     pub fn public_key(&self) -> Option<(&'a [u8], &'a [u8])> {
-        let mut parts = self.public_key.children();
-        Some((parts.next()?.content, parts.next()?.bits()?))
+        algorithm_and_bits(self.public_key_info)
     }
 }
 
-/// The value of an attribute or an extension, if it has this identifier.
-fn value_of<'a>(pair: Element<'a>, identifier: &[u8]) -> Option<Element<'a>> {
-    let mut parts = pair.children();
-    let first = parts.next()?;
-    (first.tag == OBJECT_IDENTIFIER && first.content == identifier).then(|| parts.last())?
+/// The elements in the content of a sequence, up to the first that is malformed.
+pub(crate) fn elements(content: &[u8]) -> impl Iterator<Item = Any<'_>> {
+    SequenceIterator::<Any<'_>, DerParser>::new(content).map_while(Result::ok)
+}
+
+/// The first element, without its tag and length.
+fn content(der: &[u8]) -> Option<&[u8]> {
+    Some(Any::from_der(der).ok()?.1.data)
+}
+
+/// The content of an algorithm identifier, and the bytes of the key or signature that follows it.
+pub(crate) fn algorithm_and_bits(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (bits, algorithm) = Any::from_der(der).ok()?;
+    // The first byte of a BIT STRING counts its unused bits.
+    Some((algorithm.data, content(bits)?.strip_prefix(&[0])?))
+}
+
+/// A time as seconds since 1970; an earlier one is 0.
+pub(crate) fn seconds(der: &[u8]) -> Option<u64> {
+    let (_, time) = ASN1Time::from_der(der).ok()?;
+    Some(u64::try_from(time.timestamp()).unwrap_or(0))
 }
 
 /// The user that a client certificate in DER names; see [`Certificate::common_name`].
@@ -176,27 +206,114 @@ pub fn chain_order(chain: &[Certificate<'_>], leaf: usize) -> Vec<usize> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::{Certificate, chain_order, common_name};
-    use crate::der::tests::element;
 
-    /// Attributes by the last number of their identifier: 3 is the common name.
+    /// Ed25519.
+    pub(crate) const ALGORITHM: &[u8] = &[0x30, 5, 6, 3, 0x2b, 0x65, 0x70];
+
+    /// With a length that is longer than DER allows.
+    pub(crate) fn element(tag: u8, content: &[u8]) -> Vec<u8> {
+        let length = u16::try_from(content.len()).unwrap().to_be_bytes();
+        [&[tag, 0x82], &length, content].concat()
+    }
+
+    /// `number` ends its identifier: 3 is the common name.
+    fn attribute(number: u8, tag: u8, text: &[u8]) -> Vec<u8> {
+        element(
+            0x30,
+            &[&[6, 3, 0x55, 4, number], &*element(tag, text)].concat(),
+        )
+    }
+
     pub(crate) fn name(attributes: &[(u8, &str)]) -> Vec<u8> {
-        let set = |(number, text): &(u8, &str)| {
-            let pair = [&[6, 3, 0x55, 4, *number], &*element(0x0c, text.as_bytes())].concat();
-            element(0x31, &element(0x30, &pair))
-        };
+        let set =
+            |(number, text): &(u8, &str)| element(0x31, &attribute(*number, 0x0c, text.as_bytes()));
         element(0x30, &attributes.iter().flat_map(set).collect::<Vec<_>>())
     }
 
+    pub(crate) fn time(text: &str) -> Vec<u8> {
+        element(if text.len() < 15 { 0x17 } else { 0x18 }, text.as_bytes())
+    }
+
+    pub(crate) fn signed(fields: &[&[u8]]) -> Vec<u8> {
+        let parts = [&element(0x30, &fields.concat()), ALGORITHM, &[3, 2, 0, 9]];
+        element(0x30, &parts.concat())
+    }
+
+    /// A certificate of version 1.
+    fn with_fields(issuer: &str, serial: &[u8], expiry: &str, subject: &[u8]) -> Vec<u8> {
+        signed(&[
+            &element(2, serial),
+            ALGORITHM,
+            &name(&[(3, issuer)]),
+            &element(0x30, &[time("700101000001Z"), time(expiry)].concat()),
+            subject,
+            &element(0x30, &[ALGORITHM, &[3, 2, 0, 7]].concat()),
+        ])
+    }
+
     pub(crate) fn certificate(issuer: &str, serial: u8, subject: &[(u8, &str)]) -> Vec<u8> {
-        let (head, empty) = (vec![0xa0, 0, 2, 1, serial, 0x30, 0], vec![0x30, 0]);
-        let fields = [
-            head,
-            name(&[(3, issuer)]),
-            empty.clone(),
-            name(subject),
-            empty,
-        ];
-        element(0x30, &element(0x30, &fields.concat()))
+        with_fields(issuer, &[serial], "300101000000Z", &name(subject))
+    }
+
+    #[test]
+    fn unusual_serial_numbers_and_dates_are_read() {
+        for (serial, expiry, seconds) in [
+            (&[0][..], "500101000000Z", Some(0)),
+            (&[0xff, 0x80], "19010101000000Z", Some(0)),
+            (&[0, 0, 7], "7001010001Z", Some(60)),
+            (&[0x7f; 40], "491231235959Z", Some(2_524_607_999)),
+            (&[1], "99991231235959Z", Some(253_402_300_799)),
+            (&[1], "260230000000Z", None),
+        ] {
+            let der = with_fields("issuer", serial, expiry, &name(&[]));
+            let fields = Certificate::parse(&der).unwrap();
+            assert_eq!(fields.serial, serial);
+            assert_eq!(fields.start_seconds(), Some(1));
+            assert_eq!(fields.expiry_seconds(), seconds);
+            assert_eq!(fields.issuer, &name(&[(3, "issuer")])[4..]);
+            assert_eq!(fields.public_key(), Some((&ALGORITHM[2..], &[7][..])));
+        }
+    }
+
+    #[test]
+    fn the_common_name_is_found_in_unusual_subjects() {
+        let common = |tag, text: &str| attribute(3, tag, text.as_bytes());
+        let universal = attribute(10, 0x1c, b"\0\0\0o");
+        for (sets, expected) in [
+            (vec![common(0x13, "not_printable@")], Some("not_printable@")),
+            (vec![common(0x14, "Köln")], Some("Köln")),
+            (vec![common(0x16, "a")], Some("a")),
+            (vec![[universal, common(0x0c, "a")].concat()], Some("a")),
+            (vec![vec![], common(0x0c, "a")], Some("a")),
+            (vec![common(0x0c, "a"), vec![], common(0x0c, "b")], None),
+            (
+                vec![[common(0x0c, "a"), common(0x1e, "\0b")].concat()],
+                None,
+            ),
+            (vec![common(0x12, "12")], None),
+            (vec![common(0x8c, "a")], None),
+        ] {
+            let subject: Vec<u8> = sets.iter().flat_map(|set| element(0x31, set)).collect();
+            let der = with_fields("issuer", &[1], "300101000000Z", &element(0x30, &subject));
+            assert_eq!(common_name(&der), expected, "{sets:?}");
+        }
+    }
+
+    /// A peer's certificates are read before they are verified.
+    #[test]
+    fn no_wrong_byte_causes_a_panic_or_a_read_beyond_the_name() {
+        let subject = name(&[(10, "plant"), (3, "sensor-1")]);
+        let good = with_fields("issuer", &[1], "20500101000000Z", &subject);
+        for index in 0..good.len() {
+            for byte in 0..=u8::MAX {
+                let mut bad = good.clone();
+                bad[index] = byte;
+                let fields = Certificate::parse(&bad);
+                let dated = fields.filter(|fields| fields.expiry_seconds().is_some());
+                let name = dated.and_then(|fields| fields.common_name());
+                assert!(name.is_none_or(|name| name.len() <= 8), "{index} {byte}");
+            }
+        }
     }
 
     #[test]

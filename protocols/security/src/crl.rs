@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use sha2::{Digest, Sha256};
+use x509_parser::asn1_rs::{Any, FromDer, Tag};
 
-use crate::certificate::Certificate;
-use crate::der::{Element, INTEGER, SEQUENCE, elements};
+use crate::certificate::{Certificate, algorithm_and_bits, elements, seconds};
 
 /// The start of a SHA-256 hash.
 type Hash = [u8; 16];
@@ -32,7 +32,8 @@ pub struct RevocationList<'a> {
     pub algorithm: &'a [u8],
     /// The signature.
     pub signature: &'a [u8],
-    entries: Element<'a>,
+    /// The content of the sequence of entries.
+    entries: &'a [u8],
 }
 
 /// What the lists of one listener revoke.
@@ -94,36 +95,38 @@ impl CertificateId {
 
 impl<'a> RevocationList<'a> {
     /// Reads a list in DER.
+    ///
+    /// `CertificateRevocationList` would allocate for each entry and its extensions, many times the
+    /// size of the file. So the entries stay encoded until they are needed.
     #[must_use]
     pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut parts = elements(der)
-            .next()
-            .filter(|all| all.encoded == der)?
-            .children();
-        let signed = parts.next()?;
+        let ([], list) = Any::from_der(der).ok()? else {
+            return None;
+        };
+        let (rest, signed) = Any::from_der(list.data).ok()?;
+        let (algorithm, signature) = algorithm_and_bits(rest)?;
         // The version is optional.
-        let mut fields = signed.children().skip_while(|one| one.tag == INTEGER);
-        let issuer = fields.nth(1)?.content;
+        let mut fields = elements(signed.data).skip_while(|field| field.tag() == Tag::Integer);
+        let issuer = fields.nth(1)?.data;
         // A certificate has no time at this place.
-        fields.next()?.seconds()?;
+        let is_time = |field: &Any<'_>| [Tag::UtcTime, Tag::GeneralizedTime].contains(&field.tag());
+        fields.next().filter(is_time)?;
+        let entries = fields.find(|field| field.tag() == Tag::Sequence);
         Some(Self {
             issuer,
-            signed: signed.encoded,
-            algorithm: parts.next()?.content,
-            signature: parts.next()?.bits()?,
-            entries: fields.find(|one| one.tag == SEQUENCE).unwrap_or_default(),
+            signed: list.data.strip_suffix(rest)?,
+            algorithm,
+            signature,
+            entries: entries.map_or(&[], |entries| entries.data),
         })
     }
 
-    /// The serial number of each entry, with its time in seconds since 1970.
+    /// The serial number of each entry, with its time in seconds since 1970. An entry whose time is
+    /// invalid still revokes.
     pub fn entries(&self) -> impl Iterator<Item = (&'a [u8], u64)> + use<'a> {
-        self.entries.children().filter_map(|entry| {
-            let mut fields = entry.children();
-            let serial = fields.next()?.content;
-            Some((
-                serial,
-                fields.next().and_then(Element::seconds).unwrap_or(0),
-            ))
+        elements(self.entries).filter_map(|entry| {
+            let (rest, serial) = Any::from_der(entry.data).ok()?;
+            Some((serial.data, seconds(rest).unwrap_or(0)))
         })
     }
 }
@@ -179,21 +182,53 @@ impl Revocations {
 mod tests {
     use super::{CertificateId, RevocationList, Revocations};
     use crate::certificate::Certificate;
-    use crate::certificate::tests::{certificate, name};
-    use crate::der::tests::element;
+    use crate::certificate::tests::{ALGORITHM, certificate, element, name, signed, time};
 
     /// A list of version 1, without a next update.
     fn list(issuer: &str, serial: &[u8]) -> Vec<u8> {
-        let time = element(0x17, b"260101000000Z");
-        let entry = element(0x30, &[element(2, serial), time.clone()].concat());
-        let signed = [
-            vec![0x30, 0],
-            name(&[(3, issuer)]),
-            time,
-            element(0x30, &entry),
+        let update = time("260101000000Z");
+        let entry = element(0x30, &[element(2, serial), update.clone()].concat());
+        signed(&[
+            ALGORITHM,
+            &name(&[(3, issuer)]),
+            &update,
+            &element(0x30, &entry),
+        ])
+    }
+
+    #[test]
+    fn a_list_of_version_2_is_read_with_or_without_entries() {
+        let entry = |serial, date| element(0x30, &[element(2, serial), time(date)].concat());
+        let entries = [
+            entry(&[0xff], "700101000001Z"),
+            entry(&[7], "260230000000Z"),
         ];
-        let parts = [element(0x30, &signed.concat()), vec![0x30, 0, 3, 1, 0]];
-        element(0x30, &parts.concat())
+        let (issuer, update) = (name(&[(3, "root")]), time("19690101000000Z"));
+        for (entries, expected) in [
+            (vec![], vec![]),
+            (
+                element(0x30, &entries.concat()),
+                vec![(&[0xff][..], 1), (&[7], 0)],
+            ),
+        ] {
+            let der = signed(&[
+                &[2, 1, 1],
+                ALGORITHM,
+                &issuer,
+                &update,
+                &update,
+                &entries,
+                &[0xa0, 2, 0x30, 0],
+            ]);
+            let list = RevocationList::parse(&der).unwrap();
+            assert_eq!(Vec::from_iter(list.entries()), expected);
+            assert_eq!(
+                (list.algorithm, list.signature),
+                (&ALGORITHM[2..], &[9][..])
+            );
+            assert_eq!(list.signed, &der[4..der.len() - ALGORITHM.len() - 4]);
+        }
+        assert!(RevocationList::parse(&certificate("root", 1, &[])).is_none());
     }
 
     #[test]

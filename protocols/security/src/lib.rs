@@ -18,7 +18,6 @@ pub mod advice;
 pub mod audit;
 pub mod certificate;
 pub mod crl;
-mod der;
 pub mod imported;
 pub mod kafka;
 pub mod limits;

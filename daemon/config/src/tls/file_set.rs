@@ -108,7 +108,7 @@ impl FileSet {
             let all = certificates(key, file).ok()?;
             let kinds = all
                 .iter()
-                .map(|one| unsupported_key(Certificate::parse(one)?.public_key_info()));
+                .map(|one| unsupported_key(Certificate::parse(one)?.public_key_info));
             let kind = kinds.collect::<Option<Vec<_>>>()?.pop()?;
             Some(format!(
                 "{key} of {}: the authority has {kind}, so its certificates will be refused; use \

@@ -31,7 +31,11 @@ pub(crate) fn load(
     let signer = signer.map_err(|_| refused(key, &unusable_key(private.secret_der())))?;
     let parsed = parse_all(&chain).map_err(|reason| refused(certificate, reason))?;
     let public = signer.public_key();
-    let is_own = |one: &Certificate<'_>| Some(one.public_key_info()) == public.as_deref();
+    let is_own = |fields: &Certificate<'_>| {
+        public
+            .as_ref()
+            .is_some_and(|key| fields.has_public_key(key))
+    };
     let leaf = parsed.iter().position(is_own).ok_or_else(|| {
         let (name, file) = (certificate.0, certificate.1.display());
         let reason = format!(
