@@ -222,9 +222,37 @@ impl Login {
         })
     }
 
+    #[expect(
+        clippy::expect_used,
+        reason = "the version is a supported one, strings are constants, and a token is short"
+    )]
     fn encode<'a>(&self, response: &impl ResponseMessage<'a>) -> Vec<u8> {
         let (correlation_id, version) = self.request;
         let frame = encode_response(correlation_id, version, response);
-        frame.map(|frame| frame.to_vec()).unwrap_or_default()
+        frame.expect("a SASL response fits its version").to_vec()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_lite::api::Message;
+    use kafka_lite::api::sasl_authenticate::SaslAuthenticateRequest;
+
+    use super::{Login, Step};
+    use crate::limits::LOGIN_FRAME_BYTES_MAX;
+
+    #[test]
+    fn the_longest_token_and_a_rejection_are_encoded_in_every_version() {
+        // A challenge repeats the client's nonce, and adds the server's and a salt.
+        let token = vec![b'r'; 2 * LOGIN_FRAME_BYTES_MAX];
+        for version in 0..=SaslAuthenticateRequest::API.last {
+            let mut login = Login::new(false, "nonce".to_owned());
+            login.request = (7, version);
+            assert!(login.encode_token(&token).len() > token.len());
+            let Step::Reject { response, .. } = login.reject(None, "wrong password") else {
+                panic!("expected a rejection");
+            };
+            assert!(String::from_utf8_lossy(&response).contains("wrong password"));
+        }
     }
 }
