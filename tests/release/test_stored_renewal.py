@@ -54,7 +54,7 @@ def test_both_logins_and_the_users_of_the_bundle_are_known(tmp_path):
     gateway.settings |= stored.KEEP_FOREVER
     with gateway:
         assert '"127.19.51.2:2"' in gateway.cli("site", "export").stdout
-        wait_until(lambda: "cannot connect to 127.19.51.2:1:" in gateway.log(), "the next login")
+        wait_until(lambda: "cannot reach 127.19.51.2:1:" in gateway.log(), "the next login")
         assert users(gateway) == ["boiler", "local"]
         gateway.stop()
         gateway.join(gateway.root / "later.tar")

@@ -173,8 +173,7 @@ impl Cluster {
         &mut self,
         attempt: impl FnMut(&mut Self) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let is_unsent = |error: &ClientError| matches!(error, ClientError::Unreachable { .. });
-        self.retry(is_unsent, attempt)
+        self.retry(ClientError::is_unreachable, attempt)
     }
 
     /// As [`Cluster::search`], for a request that does no harm when it arrives twice.
@@ -222,7 +221,7 @@ impl Cluster {
     /// A connection to any broker: one that was named, else one that the cluster has told of.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if none answers.
+    /// None responds.
     pub fn any(&mut self) -> Result<&mut Connection, ClientError> {
         if self.first.is_broken() {
             let told = self.brokers.iter().map(|broker| &broker.address);
@@ -238,7 +237,7 @@ impl Cluster {
     /// A connection to a node, at the address that it advertises.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`], or an unknown node.
+    /// The node is unreachable or unknown.
     pub fn node(&mut self, id: i32) -> Result<&mut Connection, ClientError> {
         if !self.brokers.iter().any(|broker| broker.id == id) {
             self.refresh()?;

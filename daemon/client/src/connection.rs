@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use config::address::Address;
 use config::security::random_bytes;
-use kafka_lite::api::{ApiKey, ApiTable, RequestMessage, ResponseMessage};
-use kafka_lite::error_code::ErrorCode;
+use kafka_lite::api::{ApiTable, RequestMessage, ResponseMessage};
 use kafka_lite::sasl::nonce;
 pub use outbound::kafka_client::TLS_ALERT;
-use outbound::kafka_client::{CallError, Cause, Client, Frame, LoginError, Sent, is_closed};
+use outbound::kafka_client::{Client, Frame, Sent};
+use outbound::kafka_problem::{Advice, Peer};
 
-use super::error::{ClientError, system_words};
+use super::error::ClientError;
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
-use super::login::{Login, explain, secure};
+use super::login::{Login, TLS_FLAGS, secure};
 
 /// The name that we give ourselves.
 const CLIENT_ID: &str = "sluice";
@@ -26,20 +26,30 @@ const API_VERSIONS_VERSION: i16 = 3;
 /// Between two looks whether an answer is still wanted.
 const SILENCE: Duration = Duration::from_millis(500);
 
-/// The end of the message about a TLS handshake that the other side has closed.
-pub const CLOSED_HANDSHAKE_ADVICE: &str = "; if the listener has no TLS, leave out the TLS flags";
+/// In terms of the flags of a command.
+pub const ADVICE: Advice = Advice {
+    tls_keys: TLS_FLAGS,
+    server_certificate: "",
+    client_certificate: "",
+    add_tls: "add --tls or --tls-ca",
+    remove_tls: "if the listener has no TLS, leave out the TLS flags",
+    add_login: "does it need --username?",
+    remove_login: "leave out --username",
+    mechanism: "choose with --sasl-mechanism",
+    password: "",
+    token: "",
+    other: "",
+};
 
 /// An open connection, its versions known.
 #[derive(Debug)]
 pub struct Connection {
-    address: Address,
     client: Client,
 }
 
 /// An answer as it came; [`Answer::read`] borrows the message from it.
 #[derive(Debug)]
 pub struct Answer {
-    address: Address,
     frame: Frame,
 }
 
@@ -47,35 +57,38 @@ impl Connection {
     /// Connects, asks for the versions and logs in.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] when no connection can be opened; others if the first call
-    /// fails.
+    /// The step that failed.
     pub fn open(address: &Address) -> Result<Self, ClientError> {
         Self::open_as(address, Login::current())
     }
 
     pub(crate) fn open_as(address: &Address, login: &Login) -> Result<Self, ClientError> {
         let credentials = login.fetch_credentials().map_err(ClientError::Other)?;
-        let socket =
-            dial(&address.host, address.port).map_err(|error| unreachable_at(address, &error))?;
+        let peer = Peer {
+            address: address.clone(),
+            advice: &ADVICE,
+        };
+        let socket = dial(&address.host, address.port).map_err(|error| {
+            match error.kind() == io::ErrorKind::ConnectionRefused {
+                true => peer.dial_problem(&error, start_advice()),
+                false => peer.dial_problem(&error, ""),
+            }
+        })?;
         let stream = secure(socket, login.tls.clone(), &address.host)
-            .map_err(|error| handshake_error(address, &error))?;
-        let mut client = Client::new(stream, CLIENT_ID, RESPONSE_BYTES_MAX);
-        let negotiated = client.negotiate(API_VERSIONS_VERSION, Some(REQUEST_TIMEOUT));
-        negotiated.map_err(|error| negotiation_error(address, error))?;
+            .map_err(|error| peer.handshake_problem(&error))?;
+        let mut client = Client::new(stream, peer, CLIENT_ID, RESPONSE_BYTES_MAX);
+        client.negotiate(API_VERSIONS_VERSION, Some(REQUEST_TIMEOUT))?;
         if let Some(credentials) = &credentials {
             let nonce = nonce(&random_bytes().map_err(ClientError::Other)?, 0);
-            client
-                .authenticate(credentials, &nonce, Some(REQUEST_TIMEOUT + ANSWER_GRACE))
-                .map_err(|error| login_error(address, &credentials.username, error))?;
+            client.authenticate(credentials, &nonce, Some(REQUEST_TIMEOUT + ANSWER_GRACE))?;
         }
-        let address = address.clone();
-        Ok(Self { address, client })
+        Ok(Self { client })
     }
 
     /// Where the connection goes.
     #[must_use]
     pub const fn address(&self) -> &Address {
-        &self.address
+        self.client.address()
     }
 
     /// Whether a call failed half way or the broker has hung up since the last one; the
@@ -88,16 +101,15 @@ impl Connection {
     /// The highest version that both sides speak and that is at most `newest`.
     ///
     /// # Errors
-    /// [`ClientError::Version`].
+    /// There is none.
     pub fn version_of(&self, table: &ApiTable, newest: i16) -> Result<i16, ClientError> {
-        let version = self.client.version_of(table, newest);
-        version.map_err(|error| call_error(&self.address, error))
+        Ok(self.client.version_of(table, newest)?)
     }
 
     /// Sends a request in the highest common version and waits for the answer.
     ///
     /// # Errors
-    /// As the kinds of [`ClientError`] say; never [`ClientError::Refused`].
+    /// [`ClientError::Call`].
     pub fn call<'a, Q: RequestMessage<'a>>(&mut self, request: &Q) -> Result<Answer, ClientError> {
         self.call_up_to(i16::MAX, REQUEST_TIMEOUT, request)
     }
@@ -149,8 +161,7 @@ impl Connection {
         request: &Q,
     ) -> Result<Sent, ClientError> {
         let version = self.version_of(Q::API, newest)?;
-        let sent = self.client.send(version, request);
-        sent.map_err(|error| call_error(&self.address, error))
+        Ok(self.client.send(version, request)?)
     }
 
     fn receive(
@@ -166,11 +177,8 @@ impl Connection {
             }
         }
         let left = deadline.saturating_duration_since(Instant::now());
-        let frame = self.client.receive(sent, Some(left));
-        Ok(Answer {
-            address: self.address.clone(),
-            frame: frame.map_err(|error| call_error(&self.address, error))?,
-        })
+        let frame = self.client.receive(sent, Some(left))?;
+        Ok(Answer { frame })
     }
 }
 
@@ -178,10 +186,9 @@ impl Answer {
     /// Decodes the answer.
     ///
     /// # Errors
-    /// [`ClientError::Decode`].
+    /// It is not a valid response.
     pub fn read<'a, R: ResponseMessage<'a>>(&'a self) -> Result<R, ClientError> {
-        let decoded = self.frame.decode();
-        decoded.map_err(|error| call_error(&self.address, error))
+        Ok(self.frame.decode()?)
     }
 
     /// The version that was spoken.
@@ -203,7 +210,7 @@ pub fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// The end of the message about a refused connection. Where the service is installed, a broker
+/// The advice for a refused connection. Where the service is installed, a broker
 /// that is started by hand would take its ports and its data directory.
 #[must_use]
 pub fn start_advice() -> &'static str {
@@ -216,88 +223,9 @@ pub fn start_advice() -> &'static str {
         .into_iter()
         .any(has_unit)
     {
-        "; is the broker running? start it with `sudo systemctl start sluice`"
+        "is the broker running? start it with `sudo systemctl start sluice`"
     } else {
-        "; is the broker running? start it with `sluice start`"
-    }
-}
-
-fn unreachable_at(address: &Address, error: &io::Error) -> ClientError {
-    let hint = if error.kind() == io::ErrorKind::ConnectionRefused {
-        start_advice()
-    } else {
-        ""
-    };
-    ClientError::Unreachable {
-        address: address.clone(),
-        reason: system_words(error),
-        hint,
-    }
-}
-
-fn handshake_error(address: &Address, error: &io::Error) -> ClientError {
-    ClientError::Unreachable {
-        address: address.clone(),
-        reason: system_words(error),
-        hint: if is_closed(error) {
-            CLOSED_HANDSHAKE_ADVICE
-        } else {
-            ""
-        },
-    }
-}
-
-fn negotiation_error(address: &Address, error: CallError) -> ClientError {
-    let advice = error.wrong_port_advice(address.port);
-    let mut error = call_error(address, error);
-    if let (ClientError::Lost { reason, .. }, Some(advice)) = (&mut error, advice) {
-        *reason = format!("{reason}; {advice}");
-    }
-    error
-}
-
-fn call_error(address: &Address, CallError(key, cause): CallError) -> ClientError {
-    let lost = |error: io::Error| ClientError::lost(address, key, &error);
-    let ended = |reason: &str| lost(io::Error::other(reason));
-    let (address, api) = (address.clone(), key.name());
-    match cause {
-        Cause::NoCommonVersion => ClientError::Version { address, api },
-        Cause::Encode(error) => ClientError::Encode { api, error },
-        Cause::Io(error) => lost(explain(error, None)),
-        Cause::ClosedAtFirstRequest => match key == ApiKey::SaslHandshake {
-            false => ended("the broker closed the connection; does it need --username?"),
-            true => lost(io::ErrorKind::UnexpectedEof.into()),
-        },
-        Cause::ExpectsTls => ended("the listener speaks TLS; add --tls or --tls-ca"),
-        Cause::NotKafka(reason) => ended(&format!("this is no Kafka broker: {reason}")),
-        Cause::Decode(error) => ClientError::Decode {
-            address,
-            api,
-            error,
-        },
-        Cause::Mismatch(reason) => ClientError::Other(format!("{api} from {address}: {reason}")),
-        Cause::Refused(code) => ClientError::refused(format!("{api} of {address}"), code, None),
-    }
-}
-
-fn login_error(address: &Address, username: &str, error: LoginError) -> ClientError {
-    let subject = match username {
-        "" => format!("login with a token at {address}"),
-        _ => format!("login of {username} at {address}"),
-    };
-    match error {
-        LoginError::Call(error) => call_error(address, error),
-        LoginError::Handshake(code, offered) => {
-            let reason = match code == ErrorCode::IllegalSaslState {
-                true => "this listener takes no password; leave out --username".to_owned(),
-                false => format!("the listener offers {offered}; choose with --sasl-mechanism"),
-            };
-            ClientError::refused(subject, code, Some(&reason))
-        }
-        LoginError::Rejected { code, message, .. } => {
-            ClientError::refused(subject, code, message.as_deref())
-        }
-        LoginError::Exchange(reason) => ClientError::Other(format!("{subject}: {reason}")),
+        "is the broker running? start it with `sluice start`"
     }
 }
 
@@ -318,7 +246,7 @@ mod tests {
         assert_eq!(
             Connection::open(&address).unwrap_err().to_string(),
             format!(
-                "cannot reach 127.0.0.1:{port}: connection refused{}",
+                "cannot reach 127.0.0.1:{port}: connection refused; {}",
                 super::start_advice()
             )
         );

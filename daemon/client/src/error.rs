@@ -3,64 +3,18 @@
 //! What it is        one enum; each text names the place (address, topic, partition, group).
 //! Source            the texts of Kafka's codes follow Apache Kafka 4.x, `Errors`.
 
-use std::io;
-
-use config::address::Address;
-use kafka_lite::api::ApiKey;
 use kafka_lite::catalog::is_internal;
-use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::error_code::ErrorCode;
+pub use outbound::kafka_problem::system_words;
+use outbound::kafka_problem::{Problem, ProblemKind, one_line};
 use thiserror::Error;
 
 /// Why an operation did not succeed.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// No connection could be opened.
-    #[error("cannot reach {address}: {reason}{hint}")]
-    Unreachable {
-        /// Where we tried.
-        address: Address,
-        /// What the system says.
-        reason: String,
-        /// What to do about it; starts with `; `.
-        hint: &'static str,
-    },
-    /// The connection broke after the request was written: its outcome is unknown.
-    #[error("{api} to {address}: {reason}")]
-    Lost {
-        /// The broker.
-        address: Address,
-        /// Name of the request.
-        api: &'static str,
-        /// What the system says.
-        reason: String,
-    },
-    /// The broker does not speak a version that we do.
-    #[error("{address} does not support {api} in a version that sluice supports")]
-    Version {
-        /// The broker.
-        address: Address,
-        /// Name of the request.
-        api: &'static str,
-    },
-    /// The broker sent something that is not the answer.
-    #[error("{api} from {address}: failed to decode the response: {error}")]
-    Decode {
-        /// The broker.
-        address: Address,
-        /// Name of the request.
-        api: &'static str,
-        /// Where it differs.
-        error: DecodeError,
-    },
-    /// A value has no form on the wire.
-    #[error("failed to encode the {api} request: {error}")]
-    Encode {
-        /// Name of the request.
-        api: &'static str,
-        /// Why.
-        error: EncodeError,
-    },
+    /// The connection, the login or the exchange of a request and its response has failed.
+    #[error(transparent)]
+    Call(#[from] Problem),
     /// The broker refused.
     #[error("{subject}: {code}: {message}", code = code.name())]
     Refused {
@@ -88,19 +42,14 @@ impl ClientError {
         }
     }
 
-    pub(super) fn lost(address: &Address, api: ApiKey, error: &io::Error) -> Self {
-        Self::Lost {
-            address: address.clone(),
-            api: api.name(),
-            reason: system_words(error),
-        }
-    }
-
     /// The error for an address that came from the cluster's metadata, not from the user.
     pub(super) fn of_advertised(mut self) -> Self {
-        if let Self::Unreachable { hint, .. } = &mut self {
-            *hint = "; the cluster advertises this address: is the broker running, and is its \
-                     kafka.advertise reachable from here?";
+        if let Self::Call(problem) = &mut self
+            && problem.kind == ProblemKind::Unreachable
+        {
+            problem.advice = "the cluster advertises this address: is the broker running, and is \
+                              its kafka.advertise reachable from here?"
+                .to_owned();
         }
         self
     }
@@ -110,19 +59,35 @@ impl ClientError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { code, .. } => Some(*code),
-            Self::Unreachable { .. }
-            | Self::Lost { .. }
-            | Self::Version { .. }
-            | Self::Decode { .. }
-            | Self::Encode { .. }
-            | Self::Other(_) => None,
+            Self::Call(_) | Self::Other(_) => None,
         }
+    }
+
+    fn is_of_kind(&self, kind: ProblemKind) -> bool {
+        matches!(self, Self::Call(problem) if problem.kind == kind)
+    }
+
+    /// Whether no connection could be opened, so that nothing was sent.
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        self.is_of_kind(ProblemKind::Unreachable)
+    }
+
+    /// Whether the connection broke during a call, whose outcome is unknown.
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_of_kind(ProblemKind::Lost) || self.is_of_kind(ProblemKind::InvalidLength)
+    }
+
+    /// Whether the broker has no version of the API in common with us.
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        self.is_of_kind(ProblemKind::Unsupported)
     }
 
     /// Whether the connection failed, so that another broker or a later moment may do.
     #[must_use]
-    pub const fn is_connection(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Lost { .. })
+    pub fn is_connection(&self) -> bool {
+        self.is_unreachable() || self.is_lost()
     }
 
     /// Whether leaders or coordinators have to be looked up again.
@@ -193,39 +158,6 @@ pub fn is_stale_metadata(code: ErrorCode) -> bool {
             | ErrorCode::UnknownTopicId
             | ErrorCode::InconsistentTopicId
     )
-}
-
-/// What the system says, in few words: the kinds that everybody meets, else its own text.
-#[must_use]
-pub fn system_words(error: &io::Error) -> String {
-    let kind = error.kind();
-    let words = SYSTEM_WORDS.iter().find(|(known, _)| *known == kind);
-    words.map_or_else(
-        || one_line(&error.to_string()),
-        |(_, words)| (*words).to_owned(),
-    )
-}
-
-/// Kinds of failures that everybody meets.
-const SYSTEM_WORDS: [(io::ErrorKind, &str); 8] = [
-    (io::ErrorKind::ConnectionRefused, "connection refused"),
-    (io::ErrorKind::ConnectionReset, "the connection was reset"),
-    (io::ErrorKind::BrokenPipe, "the connection was reset"),
-    (
-        io::ErrorKind::UnexpectedEof,
-        "the broker closed the connection",
-    ),
-    (io::ErrorKind::TimedOut, "timeout waiting for the response"),
-    (
-        io::ErrorKind::WouldBlock,
-        "timeout waiting for the response",
-    ),
-    (io::ErrorKind::HostUnreachable, "no route to host"),
-    (io::ErrorKind::NetworkUnreachable, "no route to host"),
-];
-
-fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// The meaning of a code for which the broker sent no words.

@@ -15,6 +15,12 @@ use rustls::ClientConfig;
 
 use super::limits::REQUEST_TIMEOUT;
 
+/// The flags that an error of TLS names.
+pub(crate) const TLS_FLAGS: ClientKeys = ClientKeys {
+    authorities: "--tls-ca",
+    certificate: "--tls-certificate",
+};
+
 static LOGIN: OnceLock<Arc<Login>> = OnceLock::new();
 
 /// TLS and credentials; the default has neither.
@@ -78,11 +84,7 @@ pub fn explain(error: io::Error, host: Option<&str>) -> io::Error {
     let Some(cause) = tls_error(&error) else {
         return error;
     };
-    let keys = ClientKeys {
-        authorities: "--tls-ca",
-        certificate: "--tls-certificate",
-    };
-    io::Error::other(TlsFailure(explain_to_client(cause, host, keys)))
+    io::Error::other(TlsFailure(explain_to_client(cause, host, TLS_FLAGS)))
 }
 
 /// A failure of TLS, with what to check.

@@ -91,7 +91,7 @@ pub fn batch_bytes_max(cluster: &mut Cluster, topic: &str) -> Result<usize, Clie
         ..DescribeConfigsRequest::default()
     };
     let answer = match cluster.any()?.call(&request) {
-        Err(ClientError::Version { .. }) => return Ok(BATCH_BYTES_MAX),
+        Err(error) if error.is_unsupported() => return Ok(BATCH_BYTES_MAX),
         answer => answer?,
     };
     let response: DescribeConfigsResponse<'_> = answer.read()?;
@@ -354,7 +354,7 @@ impl Producer {
 /// A new producer id and its epoch; `None` from a broker that is too old or does not allow it.
 fn init_producer_id(cluster: &mut Cluster) -> Result<Option<(i64, i16)>, ClientError> {
     let answer = match cluster.any()?.call(&InitProducerIdRequest::default()) {
-        Err(ClientError::Version { .. }) => return Ok(None),
+        Err(error) if error.is_unsupported() => return Ok(None),
         answer => answer?,
     };
     let response: InitProducerIdResponse = answer.read()?;
@@ -368,13 +368,14 @@ fn init_producer_id(cluster: &mut Cluster) -> Result<Option<(i64, i16)>, ClientE
 /// reason where more was sent than one ordinary batch.
 fn with_size(mut error: ClientError, batches: &[(i32, &[u8])]) -> ClientError {
     let bytes: usize = batches.iter().map(|(_, batch)| batch.len()).sum();
-    if let ClientError::Lost { reason, .. } = &mut error
+    if error.is_lost()
         && bytes > BATCH_BYTES_MAX
+        && let ClientError::Call(problem) = &mut error
     {
-        *reason = format!(
-            "{reason}; the request had {bytes} bytes of records, which may be more than \
+        problem.add_advice(&format!(
+            "the request had {bytes} bytes of records, which may be more than \
              socket.request.max.bytes of the broker"
-        );
+        ));
     }
     error
 }

@@ -1,18 +1,17 @@
 //! The blocking Kafka client of commands and probes: framing, versions (KIP-35, KIP-511) and SASL.
 //!
-//! One request is in flight at a time. Errors are data, because the advice differs: a command
-//! names its flags, and a probe the keys of a mirror.
+//! One request is in flight at a time.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
+use config::HostPort;
 use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use kafka_lite::api::{
     ApiKey, ApiTable, RequestMessage, ResponseMessage, decode_body, encode_request,
 };
-use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::decode_response_header;
@@ -20,6 +19,7 @@ use kafka_lite::sasl::{Credentials, Exchange, SaltedPassword};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::blocking::BlockingStream;
+use crate::kafka_problem::{Cause, LoginCause, Peer, Problem};
 
 /// The start of the alert that a TLS listener sends to a client without TLS.
 pub const TLS_ALERT: [u8; 2] = [0x15, 0x03];
@@ -28,6 +28,7 @@ pub const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 #[derive(Debug)]
 pub struct Client {
     id: &'static str,
+    peer: Peer,
     stream: BlockingStream,
     splitter: FrameSplitter,
     next_correlation_id: i32,
@@ -48,90 +49,22 @@ pub struct Sent {
 /// A response that is not decoded yet.
 #[derive(Debug)]
 pub struct Frame {
+    peer: Peer,
     request: Sent,
     bytes: Vec<u8>,
 }
 
-/// A failed call of an API.
-#[derive(Debug)]
-pub struct CallError(pub ApiKey, pub Cause);
-
-/// Why a call failed.
-#[derive(Debug)]
-pub enum Cause {
-    /// The broker has no version in common with us.
-    NoCommonVersion,
-    /// The request does not fit its version.
-    Encode(EncodeError),
-    /// The connection failed or timed out.
-    Io(io::Error),
-    /// The broker closed at the first request after `ApiVersions`, as a SASL listener does.
-    ClosedAtFirstRequest,
-    /// The response is a TLS alert.
-    ExpectsTls,
-    /// The response starts with an impossible length, like that of a web server.
-    NotKafka(String),
-    /// The response is malformed.
-    Decode(DecodeError),
-    /// The response belongs to another request.
-    Mismatch(String),
-    /// `ApiVersions` returned an error.
-    Refused(ErrorCode),
-}
-
-/// Why a SASL login failed.
-#[derive(Debug)]
-pub enum LoginError {
-    /// One of its calls failed.
-    Call(CallError),
-    /// The broker refused the handshake, and offers these mechanisms.
-    Handshake(ErrorCode, String),
-    /// The broker refused the credentials.
-    Rejected {
-        /// The code of its response.
-        code: ErrorCode,
-        /// The message of its response.
-        message: Option<String>,
-        /// The reason that it gave inside the mechanism's exchange.
-        refusal: Option<String>,
-    },
-    /// The broker's part of the exchange is invalid.
-    Exchange(String),
-}
-
-impl CallError {
-    /// What to check if the first request to this port has failed as at another kind of server.
-    pub fn wrong_port_advice(&self, port: u16) -> Option<&'static str> {
-        let Self(_, cause) = self;
-        let is_foreign = matches!(cause, Cause::NotKafka(_))
-            || matches!(cause, Cause::Io(error) if is_closed(error));
-        match port {
-            1883 | 8883 => Some("this is MQTT's port; Kafka's is usually 9092, or 9093 with TLS"),
-            9644 => Some("this is the admin port; Kafka's is usually 9092, or 9093 with TLS"),
-            _ => is_foreign.then_some("is this an MQTT or HTTP port, or does it need TLS?"),
-        }
-    }
-}
-
-/// Whether the other side has closed the connection.
-pub fn is_closed(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
-    )
-}
-
-impl From<CallError> for LoginError {
-    fn from(error: CallError) -> Self {
-        Self::Call(error)
-    }
-}
-
 impl Client {
     /// A client with this client id. [`Self::negotiate`] comes next.
-    pub fn new(stream: BlockingStream, id: &'static str, response_bytes_max: usize) -> Self {
+    pub fn new(
+        stream: BlockingStream,
+        peer: Peer,
+        id: &'static str,
+        response_bytes_max: usize,
+    ) -> Self {
         Self {
             id,
+            peer,
             stream,
             splitter: FrameSplitter::for_responses(response_bytes_max),
             next_correlation_id: 0,
@@ -141,11 +74,16 @@ impl Client {
         }
     }
 
+    /// Where the connection goes.
+    pub const fn address(&self) -> &HostPort {
+        &self.peer.address
+    }
+
     /// Asks for the broker's versions: in `version`, or in version 0 if the broker lacks that.
     ///
     /// # Errors
-    /// [`CallError`].
-    pub fn negotiate(&mut self, version: i16, timeout: Option<Duration>) -> Result<(), CallError> {
+    /// The call failed.
+    pub fn negotiate(&mut self, version: i16, timeout: Option<Duration>) -> Result<(), Problem> {
         let request = ApiVersionsRequest {
             client_software_name: "sluice".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
@@ -158,7 +96,9 @@ impl Client {
         }
         let response: ApiVersionsResponse<'_> = frame.decode()?;
         if !response.error_code.is_none() {
-            return Err(CallError(sent.api, Cause::Refused(response.error_code)));
+            return Err(self
+                .peer
+                .call_problem(sent.api, Cause::Refused(response.error_code)));
         }
         self.versions = response.api_keys;
         Ok(())
@@ -167,19 +107,19 @@ impl Client {
     /// Logs in with SASL. The timeout applies to each step.
     ///
     /// # Errors
-    /// [`LoginError`].
+    /// A call failed, or the broker refused.
     pub fn authenticate(
         &mut self,
         credentials: &Credentials,
         nonce: &str,
         timeout: Option<Duration>,
-    ) -> Result<(), LoginError> {
+    ) -> Result<(), Problem> {
         let mechanism = credentials.mechanism.name().into();
         let frame = self.call(&SaslHandshakeRequest { mechanism }, timeout)?;
         let response: SaslHandshakeResponse<'_> = frame.decode()?;
         if !response.error_code.is_none() {
-            let offered = response.mechanisms.join(", ");
-            return Err(LoginError::Handshake(response.error_code, offered));
+            let cause = LoginCause::Handshake(response.error_code, response.mechanisms.join(", "));
+            return Err(self.peer.login_problem(credentials, cause));
         }
         let mut exchange = Exchange::new(credentials, nonce);
         let mut salted = SaltedPassword::default();
@@ -189,11 +129,9 @@ impl Client {
             let frame = self.call(&SaslAuthenticateRequest { auth_bytes }, timeout)?;
             let response: SaslAuthenticateResponse<'_> = frame.decode()?;
             if !response.error_code.is_none() {
-                return Err(LoginError::Rejected {
-                    code: response.error_code,
-                    message: response.error_message.as_deref().map(str::to_owned),
-                    refusal: exchange.refusal().map(str::to_owned),
-                });
+                let message = exchange.refusal().or(response.error_message.as_deref());
+                let cause = LoginCause::Rejected(response.error_code, message);
+                return Err(self.peer.login_problem(credentials, cause));
             }
             let lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
             if lifetime_ms > 0 {
@@ -201,7 +139,8 @@ impl Client {
                 self.replace_at = Instant::now().checked_add(half);
             }
             let responded = exchange.respond(&mut salted, &response.auth_bytes);
-            next = responded.map_err(|error| LoginError::Exchange(error.to_string()))?;
+            let responded = responded.map_err(|error| LoginCause::Exchange(error.to_string()));
+            next = responded.map_err(|cause| self.peer.login_problem(credentials, cause))?;
         }
         Ok(())
     }
@@ -209,8 +148,8 @@ impl Client {
     /// The highest version up to `newest` that both sides support.
     ///
     /// # Errors
-    /// [`Cause::NoCommonVersion`].
-    pub fn version_of(&self, table: &ApiTable, newest: i16) -> Result<i16, CallError> {
+    /// There is none.
+    pub fn version_of(&self, table: &ApiTable, newest: i16) -> Result<i16, Problem> {
         let key = table.key;
         let range = self.versions.iter().find(|one| one.api_key == key.code());
         let common = range.and_then(|range| {
@@ -218,18 +157,18 @@ impl Client {
             let first = range.min_version.max(table.first_advertised);
             (version >= first && table.is_accepted(version)).then_some(version)
         });
-        common.ok_or(CallError(key, Cause::NoCommonVersion))
+        common.ok_or_else(|| self.peer.call_problem(key, Cause::NoCommonVersion))
     }
 
     /// Sends a request in the highest common version, and reads its response.
     ///
     /// # Errors
-    /// [`CallError`].
+    /// The call failed.
     pub fn call<'a, Q: RequestMessage<'a>>(
         &mut self,
         request: &Q,
         timeout: Option<Duration>,
-    ) -> Result<Frame, CallError> {
+    ) -> Result<Frame, Problem> {
         let sent = self.send(self.version_of(Q::API, i16::MAX)?, request)?;
         self.receive(sent, timeout)
     }
@@ -237,20 +176,20 @@ impl Client {
     /// The first half of a call.
     ///
     /// # Errors
-    /// [`CallError`].
+    /// The call failed.
     pub fn send<'a, Q: RequestMessage<'a>>(
         &mut self,
         version: i16,
         request: &Q,
-    ) -> Result<Sent, CallError> {
+    ) -> Result<Sent, Problem> {
         let (api, correlation_id) = (Q::API.key, self.next_correlation_id);
         self.next_correlation_id = correlation_id.wrapping_add(1);
         let frame = encode_request(correlation_id, Some(self.id), version, request);
-        let frame = frame.map_err(|error| CallError(api, Cause::Encode(error)))?;
+        let frame = frame.map_err(|error| self.peer.call_problem(api, Cause::Encode(error)))?;
         for piece in &frame.pieces {
             let written = self.stream.write_all(piece);
             self.has_failed |= written.is_err();
-            written.map_err(|error| CallError(api, Cause::Io(error)))?;
+            written.map_err(|error| self.peer.call_problem(api, Cause::Io(error)))?;
         }
         Ok(Sent {
             api,
@@ -262,21 +201,18 @@ impl Client {
     /// The second half of a call.
     ///
     /// # Errors
-    /// [`CallError`].
-    pub fn receive(
-        &mut self,
-        request: Sent,
-        timeout: Option<Duration>,
-    ) -> Result<Frame, CallError> {
+    /// The call failed.
+    pub fn receive(&mut self, request: Sent, timeout: Option<Duration>) -> Result<Frame, Problem> {
         let read = self.read_frame(request, timeout.map(|timeout| Instant::now() + timeout));
         self.has_failed |= read.is_err();
-        read.map_err(|cause| CallError(request.api, cause))
+        read.map_err(|cause| self.peer.call_problem(request.api, cause))
     }
 
     fn read_frame(&mut self, request: Sent, deadline: Option<Instant>) -> Result<Frame, Cause> {
         let mut prefix = [0_u8; LENGTH_PREFIX_BYTES];
         read_exact(&mut self.stream, &mut prefix, deadline).map_err(|error| {
-            match request.correlation_id == 1 && error.kind() == ErrorKind::UnexpectedEof {
+            let is_first = request.correlation_id == 1 && request.api != ApiKey::SaslHandshake;
+            match is_first && error.kind() == ErrorKind::UnexpectedEof {
                 true => Cause::ClosedAtFirstRequest,
                 false => Cause::Io(error),
             }
@@ -292,7 +228,12 @@ impl Client {
         };
         let mut bytes = vec![0; frame_end.saturating_sub(LENGTH_PREFIX_BYTES)];
         read_exact(&mut self.stream, &mut bytes, deadline).map_err(Cause::Io)?;
-        Ok(Frame { request, bytes })
+        let peer = self.peer.clone();
+        Ok(Frame {
+            peer,
+            request,
+            bytes,
+        })
     }
 
     /// Whether nothing arrives for this long, not even the end of the connection.
@@ -317,18 +258,19 @@ impl Frame {
     /// Decodes it.
     ///
     /// # Errors
-    /// [`Cause::Decode`] or [`Cause::Mismatch`].
-    pub fn decode<'a, R: ResponseMessage<'a>>(&'a self) -> Result<R, CallError> {
+    /// It is malformed, or belongs to another request.
+    pub fn decode<'a, R: ResponseMessage<'a>>(&'a self) -> Result<R, Problem> {
         self.decode_as(self.version())
     }
 
-    fn decode_as<'a, R: ResponseMessage<'a>>(&'a self, version: i16) -> Result<R, CallError> {
-        let failed = |error| CallError(R::API.key, Cause::Decode(error));
+    fn decode_as<'a, R: ResponseMessage<'a>>(&'a self, version: i16) -> Result<R, Problem> {
+        let failed = |error| self.peer.call_problem(R::API.key, Cause::Decode(error));
         let (found, body) = decode_response_header(R::API, version, &self.bytes).map_err(failed)?;
         let expected = self.request.correlation_id;
         if found != expected {
-            let reason = format!("the response has correlation id {found}, expected {expected}");
-            return Err(CallError(R::API.key, Cause::Mismatch(reason)));
+            return Err(self
+                .peer
+                .call_problem(R::API.key, Cause::Mismatch { found, expected }));
         }
         decode_body(version, body).map_err(failed)
     }

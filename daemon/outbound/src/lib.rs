@@ -11,6 +11,7 @@ pub mod excess_rights;
 pub mod http;
 pub mod kafka;
 pub mod kafka_client;
+pub mod kafka_problem;
 mod limits;
 pub mod metadata;
 mod meter;

@@ -31,7 +31,7 @@ use kafka_lite::record_batch::{
 };
 
 use crate::Meter;
-use crate::kafka::{Connection, Frame, Problem};
+use crate::kafka::{Connection, Frame, Problem, ProblemKind};
 use crate::metadata::{self, topic_of};
 
 const CLIENT_ID: &str = "sluice-orders";
@@ -318,7 +318,7 @@ impl OrderTopic {
             // A refused login says more than another address that is down.
             let was_refused = opened
                 .as_ref()
-                .is_err_and(|problem: &Problem| problem.is_login_refused);
+                .is_err_and(|problem: &Problem| problem.kind == ProblemKind::LoginRefused);
             if attempt.is_ok() || !was_refused {
                 opened = attempt;
             }

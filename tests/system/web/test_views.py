@@ -152,7 +152,8 @@ def test_an_unreachable_centre_is_described_without_the_marks_of_a_terminal(tmp_
         shows(gateway, "/ui/doctor", "mirror hq")
         for path in ("/", "/ui/mirrors", "/ui/doctor"):
             text = get(gateway, path).text
-            assert "Connection refused" in text and not re.search("`|os error", text), text
+            assert "connection refused" in text.lower(), text
+            assert not re.search("`|os error", text), text
         assert "tests both" not in get(gateway, "/ui/doctor").text
 
 

@@ -18,7 +18,7 @@ use mirror::SiteSpelling;
 use mirror_service::selection::select;
 use node::shard::{Process, Shard};
 use outbound::Meter;
-use outbound::kafka::Problem;
+use outbound::kafka::{Problem, ProblemKind};
 use outbound::order_topic::OrderTopic;
 use security::acl::Operation;
 
@@ -217,7 +217,7 @@ impl Trial {
         let (topic, inbox) = self.read_topic(mirror).map_err(|problem| {
             let redactor = Redactor::of_files(mirror.password_files()).unwrap_or_default();
             let reason = redactor.text(&problem.detail);
-            match problem.is_login_refused {
+            match problem.kind == ProblemKind::LoginRefused {
                 true => Failure::Password(reason),
                 false => Failure::Other(reason),
             }

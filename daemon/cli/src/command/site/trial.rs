@@ -10,7 +10,7 @@ use config::mirror::MirrorConfig;
 use kafka_lite::sasl::{Credentials, Mechanism};
 use rustls::ClientConfig;
 
-use crate::client::connection::{CLOSED_HANDSHAKE_ADVICE, start_advice};
+use crate::client::connection::{ADVICE, start_advice};
 use crate::client::login::Login;
 use crate::client::{Address, ClientError, Cluster};
 use crate::command::{complain, show};
@@ -75,13 +75,13 @@ fn connect(addresses: Vec<Address>, login: Login) -> Result<(), ClientError> {
 pub(super) fn with_own_flags(error: &ClientError, user_flag: &str) -> String {
     error
         .to_string()
-        .replace(start_advice(), "; check --centre")
+        .replace(start_advice(), "check --centre")
         .replace(
-            CLOSED_HANDSHAKE_ADVICE,
-            "; if the listener has no TLS, add --centre-plaintext",
+            ADVICE.remove_tls,
+            "if the listener has no TLS, add --centre-plaintext",
         )
         .replace(
-            "add --tls or --tls-ca",
+            ADVICE.add_tls,
             "leave out --centre-plaintext, and add --centre-ca FILE or set security.protocol in \
              the site's mirror.toml",
         )

@@ -145,7 +145,7 @@ fn sizes(cluster: &mut Cluster, topic: &Topic) -> Result<BTreeMap<i32, i64>, Cli
     let mut sizes = BTreeMap::new();
     cluster.at_every_broker(|_, broker| {
         let answer = match broker.call(&request) {
-            Err(ClientError::Version { .. }) => return Ok(()),
+            Err(error) if error.is_unsupported() => return Ok(()),
             answer => answer?,
         };
         let response: DescribeLogDirsResponse<'_> = answer.read()?;

@@ -131,7 +131,7 @@ fn trim_together(
                         }
                     }
                 }
-                Err(ClientError::Unreachable { .. }) => break,
+                Err(error) if error.is_unreachable() => break,
                 Err(error) if error.is_stale_metadata() => break,
                 // The request may have arrived, and a second one could delete newer records.
                 Err(error) => {
