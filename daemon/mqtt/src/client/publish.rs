@@ -26,10 +26,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use access::limits::READ_BUFFER_BYTES;
+use mqtt::connection::{Obtained, Wait};
 use mqtt::inbound::PublishToken;
 use mqtt::mapping::{DeviceTime, Publisher, Target};
-use runtime::task;
-
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
@@ -193,15 +192,16 @@ impl<'a> Intake<'a> {
         if message.retain && stall::is_stalled(shard) && !retained::exists(shard) {
             return Err(Obstacle::DiskStalls);
         }
-        if !connection.has_raised_limit.replace(false)
-            && topics::is_limit_too_low(shard, place, message.payload)
-        {
+        let has_raised_limit = connection.waiting.borrow_mut().take_raised_limit();
+        if !has_raised_limit && topics::is_limit_too_low(shard, place, message.payload) {
             if stall::is_stalled(shard) {
                 return Err(Obstacle::DiskStalls);
             }
-            connection.carry_out_later(shard, async move |shard, connection| {
+            connection.wait_for(shard, Wait::SizeLimit, async move |shard, _| {
                 let raised = stall::unless_stalled(&shard, topics::raise_limit(&shard, place));
-                connection.has_raised_limit.set(raised.await.is_some());
+                raised
+                    .await
+                    .map_or(Obtained::Nothing, |_| Obtained::RaisedLimit)
             });
             return Err(Obstacle::Wait);
         }
@@ -237,7 +237,7 @@ impl<'a> Intake<'a> {
         let mut admitted = None;
         if message.retain {
             let Some(admission) = admission(shard, connection, &message) else {
-                *connection.granted.borrow_mut() = Some(memory);
+                connection.waiting.borrow_mut().keep_memory(memory);
                 return Err(Obstacle::Wait);
             };
             let is_refused = match admission {
@@ -348,7 +348,7 @@ impl<'a> Intake<'a> {
     /// Reserves memory for a message; if there is none and it may wait, asks to be tried again.
     fn reserve(&self, message: &MessageView<'_>, may_wait: bool) -> Option<Reservation> {
         let (shard, connection) = (self.shard, self.connection);
-        let granted = connection.granted.take();
+        let granted = connection.waiting.borrow_mut().take_memory();
         if granted.is_some() {
             return granted;
         }
@@ -364,14 +364,9 @@ impl<'a> Intake<'a> {
             (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_leaving_half(bytes))?
         });
         if memory.is_none() && may_wait && !stall::is_stalled(shard) {
-            connection.wait();
-            let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-            task::spawn(async move {
+            connection.wait_for(shard, Wait::Memory, async move |shard, _| {
                 let memory = stall::unless_stalled(&shard, budget.reserve(bytes)).await;
-                if connection.takes_publishes() {
-                    *connection.granted.borrow_mut() = memory;
-                    connection.go_on(&shard);
-                }
+                memory.map_or(Obtained::Nothing, Obtained::Memory)
             });
         }
         memory
@@ -385,8 +380,9 @@ pub(crate) fn must_wait_for_qos2(shard: &Rc<Shard>, connection: &Rc<MqttConnecti
         return false;
     }
     let turn = connection.publishes.exact_turns.take();
-    connection.carry_out_later(shard, async move |shard, _| {
+    connection.wait_for(shard, Wait::EarlierQos2, async move |shard, _| {
         stall::defer(&shard, 0, async move { turn.wait().await }).await;
+        Obtained::Nothing
     });
     true
 }
@@ -397,15 +393,13 @@ fn admission(
     connection: &Rc<MqttConnection>,
     message: &MessageView<'_>,
 ) -> Option<Admission> {
-    let known = connection.admission.take().map(|admission| *admission);
+    let known = connection.waiting.borrow_mut().take_admission();
     let admission = known.or_else(|| retained::try_admit(shard, message));
     if admission.is_none() {
         let message = message.to_message();
-        connection.carry_out_later(shard, async move |shard, connection| {
+        connection.wait_for(shard, Wait::Admission, async move |shard, _| {
             let admission = retained::admit_unless_stalled(&shard, &message).await;
-            if connection.takes_publishes() {
-                *connection.admission.borrow_mut() = admission.map(Box::new);
-            }
+            admission.map_or(Obtained::Nothing, Obtained::Admission)
         });
     }
     admission
@@ -444,11 +438,12 @@ fn route(
         }))
     };
     if rules::is_changing(shard) {
-        connection.carry_out_later(shard, async |shard, connection| {
+        connection.wait_for(shard, Wait::Rules, async |shard, connection| {
             connection.unless_closed(rules::settled(&shard)).await;
             if connection.has_given_way() {
                 rules::settled(&shard).await;
             }
+            Obtained::Nothing
         });
         return Err(Obstacle::Wait);
     }
@@ -471,7 +466,7 @@ fn route(
         return Err(Obstacle::Refused(ReasonCode::ServerUnavailable));
     }
     let mut found = topics::find(shard, target);
-    if found == Found::Refused || connection.falls_back.replace(false) {
+    if found == Found::Refused || connection.waiting.borrow_mut().take_fallback() {
         if !rules::may_fall_back(shard, &target.topic) {
             let cause = "mqtt.topics.max or memory allows no Kafka topic for it";
             return refuse(found == Found::Refused, ReasonCode::QuotaExceeded, cause);
@@ -493,21 +488,17 @@ fn route(
 /// Makes a topic and goes on; what cannot be made goes to the catch-all. It also
 /// goes on when the disk stalls.
 fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) {
-    connection.wait();
-    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-    task::spawn(async move {
+    connection.wait_for(shard, Wait::Topic, async move |shard, connection| {
         let made = stall::unless_stalled(&shard, topics::make(&shard, name.clone())).await;
-        if let Some(Err(code)) = made {
-            refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
-            if is_without_controller(&shard, code) {
-                return connection.give_up(&shard);
-            }
-            connection.falls_back.set(true);
-            if name == mqtt::mapping::CATCH_ALL_TOPIC {
-                connection.end(&shard, ReasonCode::QuotaExceeded);
-                return;
-            }
+        let Some(Err(code)) = made else {
+            return Obtained::Nothing;
+        };
+        refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
+        if is_without_controller(&shard, code) {
+            connection.give_up(&shard);
+        } else if name == mqtt::mapping::CATCH_ALL_TOPIC {
+            connection.end(&shard, ReasonCode::QuotaExceeded);
         }
-        connection.go_on(&shard);
+        Obtained::Fallback
     });
 }

@@ -13,6 +13,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mqtt::connection::{Obtained, Wait};
 use mqtt::filter::is_shared;
 use mqtt::limits::SESSION_REWRITTEN_SUBSCRIPTIONS_MAX;
 use mqtt::live::CutId;
@@ -87,7 +88,10 @@ fn respond_later(
 ) {
     let rest = Box::pin(rest);
     let Some(memory) = filter_bytes.and_then(|bytes| reserve(shard, bytes)) else {
-        return connection.carry_out_later(shard, async |_, _| rest.await);
+        return connection.wait_for(shard, Wait::Subscriptions, async |_, _| {
+            rest.await;
+            Obtained::Nothing
+        });
     };
     let shard = Rc::clone(shard);
     let connection = Rc::clone(connection);

@@ -9,7 +9,7 @@
 //!                   3. after [`Output::Close`] there is no further output.
 //! Source            MQTT 5.0 §3, §4; MQTT 3.1.1.
 //! Reading order     [`Connection::handle_frame`], [`Connection::poll_output`]; then the phases:
-//!                   `open`, `publish`, `end`.
+//!                   `open`, `publish`, `end`. [`WaitState`] has the outputs that must wait.
 
 mod end;
 mod open;
@@ -18,6 +18,7 @@ mod publish;
 #[cfg(test)]
 mod tests;
 mod unstorable;
+mod waiting;
 
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use smallvec::SmallVec;
 pub use self::publish::Accepted;
 pub use self::unstorable::Dropped;
 use self::unstorable::Skipped;
+pub use self::waiting::{Obtained, Wait, WaitState};
 use crate::encode::{self, Acknowledgement, Delivery};
 use crate::framing::{
     CONNECT, FrameStatus, FramingError, NO_CONNECT, check_connect_flags, decode, poll_frame,

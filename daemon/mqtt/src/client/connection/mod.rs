@@ -8,8 +8,8 @@
 //! The task in [`super::reader`] calls [`MqttConnection::handle_bytes`] after each read. Then:
 //! 1. `take_frames` gives the core one complete frame at a time. The rest stays in `pending`.
 //! 2. A PUBLISH goes to [`super::publish`]. `carry_out` passes other outputs to their modules.
-//! 3. An output that has to wait, for example for memory or a new topic, is stored in `held`, and
-//!    no further frame is taken. [`MqttConnection::go_on`] continues when the wait has ended.
+//! 3. An output that has to wait, for example for memory or a new topic, is held in the
+//!    [`WaitState`], and no further frame is taken until [`MqttConnection::wait_for`] has ended.
 //! 4. [`MqttConnection::flush`] writes the core's responses to the socket. A PUBACK follows later,
 //!    when the batcher reports the commit to [`outcomes`].
 //!
@@ -36,7 +36,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use access::limits::EOF_GRACE;
-use mqtt::connection::{Accepted, Closing, Connection, Output};
+use mqtt::connection::{Accepted, Closing, Connection, Obtained, Output, Wait};
 use mqtt::framing::FrameStatus;
 use mqtt::gaps::Gaps;
 use mqtt::packet::Connect;
@@ -51,8 +51,6 @@ use runtime::task;
 use tracing::debug;
 
 use self::pacing::PacketMemory;
-use self::postponed::Postponed;
-use self::takeover::Takeover;
 use crate::base::limits::MQTT_READ_AHEAD_BYTES;
 use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
@@ -67,8 +65,8 @@ use crate::log::messages::Deliverable;
 use crate::state::owner::Holder;
 use crate::state::retained::Admission;
 
-/// The first byte of a DISCONNECT, which has to follow postponed publishes and subscriptions.
-const DISCONNECT: u8 = 0xe0;
+/// What a connection waits for, with the daemon's memory and admissions.
+type WaitState = mqtt::connection::WaitState<Reservation, Admission>;
 
 /// One connection; its tasks and its unfinished publishes share it.
 pub(crate) struct MqttConnection {
@@ -96,28 +94,14 @@ pub(crate) struct MqttConnection {
     /// Length of the packet that is being read, if it is not complete.
     needed_bytes: Cell<usize>,
     packet_memory: RefCell<Option<PacketMemory>>,
-    /// An order that waits.
-    held: RefCell<Option<Output>>,
-    postponed: Postponed,
-    /// Something must happen before `held` is tried again.
-    waits: Cell<bool>,
-    /// Memory that the held publish has already.
-    pub(crate) granted: RefCell<Option<Reservation>>,
-    /// Whether the held publish may be retained, once that is known.
-    pub(crate) admission: RefCell<Option<Box<Admission>>>,
-    /// Raising the size limit of its topic was just tried.
-    pub(crate) has_raised_limit: Cell<bool>,
+    pub(crate) waiting: RefCell<WaitState>,
     /// One of its messages has been stored.
     pub(crate) has_published: Cell<bool>,
-    /// The topic of the held publish cannot be made.
-    pub(crate) falls_back: Cell<bool>,
     /// It is listed in [`responses::Responses`].
     has_deferred_responses: Cell<bool>,
     is_busy: Cell<bool>,
     again: Cell<bool>,
     room: Notify,
-    takeover: Cell<Takeover>,
-    closing: Cell<Option<Closing>>,
     closed: Step,
 }
 
@@ -148,20 +132,12 @@ impl MqttConnection {
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),
-            held: RefCell::default(),
-            postponed: Postponed::default(),
-            waits: Cell::new(false),
-            granted: RefCell::default(),
-            admission: RefCell::default(),
-            has_raised_limit: Cell::new(false),
+            waiting: RefCell::default(),
             has_published: Cell::new(false),
-            falls_back: Cell::new(false),
             has_deferred_responses: Cell::new(false),
             is_busy: Cell::new(false),
             again: Cell::new(false),
             room: Notify::default(),
-            takeover: Cell::default(),
-            closing: Cell::new(None),
             closed: Step::default(),
         })
     }
@@ -222,7 +198,7 @@ impl MqttConnection {
 
     /// Whether nothing more is read.
     pub(crate) fn is_closed(&self) -> bool {
-        self.closing.get().is_some()
+        self.waiting.borrow().is_closed()
     }
 
     /// What `wait` gives; `None` as soon as the connection is closed. A closed connection counts
@@ -309,12 +285,9 @@ impl MqttConnection {
         self.needed_bytes.set(0);
         loop {
             self.carry_out(shard, &mut intake);
-            if self.waits.get() || self.is_closed() || intake.base.stopping.get() {
+            if intake.base.stopping.get() || !self.waiting.borrow_mut().prepare_for_frame() {
                 break;
             }
-            // What the last publish did not use, if it was refused or a duplicate.
-            self.granted.take();
-            self.admission.take();
             let Some(rest @ [_, ..]) = bytes.get(used..) else {
                 break;
             };
@@ -326,7 +299,7 @@ impl MqttConnection {
             if let Some(one) = accepted
                 && intake.take((one.token, one.exactly_once_id), one.message()) == Taken::MustWait
             {
-                *self.held.borrow_mut() = Some(one.to_output());
+                self.waiting.borrow_mut().hold(one.to_output());
             }
         }
         if self.core.borrow().awaits_confirmations() || self.window_due_ms().is_some() {
@@ -358,19 +331,18 @@ impl MqttConnection {
             Ok(FrameStatus::Complete { end }) => {
                 let frame = rest.get(..end)?;
                 let first_byte = *frame.first()?;
-                let can_take = core.can_take(first_byte)
-                    || (stall::is_stalled(shard) && core.can_take_while_stalled(first_byte));
-                if !can_take
-                    || (first_byte == DISCONNECT
-                        && (self.has_open_requests() || !self.postponed.is_empty()))
-                {
+                let is_stalled = stall::is_stalled(shard);
+                let mut waiting = self.waiting.borrow_mut();
+                if !waiting.can_take(&core, first_byte, is_stalled, || self.has_open_requests()) {
                     return None;
                 }
                 let accepted = core.accept_frame(now_ms, frame);
                 BaseState::of(shard).metrics.count_received_packet(end);
                 // The message keeps the memory of its packet, so that it never waits uncounted.
                 let memory = self.packet_memory.take();
-                *self.granted.borrow_mut() = memory.and_then(PacketMemory::into_grant);
+                if let Some(memory) = memory.and_then(PacketMemory::into_grant) {
+                    waiting.keep_memory(memory);
+                }
                 Some((end, accepted))
             }
             Ok(FrameStatus::BodyMissing { end }) => {
@@ -387,11 +359,7 @@ impl MqttConnection {
 
     /// Carries out the orders of the core, until there is none or one has to wait.
     fn carry_out(self: &Rc<Self>, shard: &Rc<Shard>, intake: &mut Intake<'_>) {
-        while !self.waits.get() {
-            let held = self.held.take().or_else(|| self.poll_postponed(shard));
-            let Some(output) = held.or_else(|| self.core.borrow_mut().poll_output()) else {
-                return;
-            };
+        while let Some(output) = self.poll_output(shard) {
             match output {
                 Output::Publish {
                     token,
@@ -399,7 +367,7 @@ impl MqttConnection {
                     ref message,
                 } => {
                     if intake.take((token, exactly_once_id), message.view()) == Taken::MustWait {
-                        *self.held.borrow_mut() = Some(output);
+                        self.waiting.borrow_mut().hold(output);
                     }
                 }
                 Output::Dropped(dropped) => {
@@ -419,7 +387,7 @@ impl MqttConnection {
                     if self.publishes.may_match_exact(packet)
                         && must_wait_for_qos2(shard, self) =>
                 {
-                    *self.held.borrow_mut() = Some(output);
+                    self.waiting.borrow_mut().hold(output);
                 }
                 Output::Subscribe(packet) => subscribe::subscribe(shard, self, packet),
                 Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
@@ -438,16 +406,22 @@ impl MqttConnection {
         }
     }
 
-    /// Carries out an order that takes time; what comes behind it waits.
-    pub(crate) fn carry_out_later<F>(self: &Rc<Self>, shard: &Rc<Shard>, work: F)
+    fn poll_output(&self, shard: &Shard) -> Option<Output> {
+        let mut waiting = self.waiting.borrow_mut();
+        waiting.poll_output(&mut self.core.borrow_mut(), stall::is_stalled(shard))
+    }
+
+    /// Takes no further output or frame until `work` has ended.
+    pub(crate) fn wait_for<F>(self: &Rc<Self>, shard: &Rc<Shard>, wait: Wait, work: F)
     where
-        F: AsyncFnOnce(Rc<Shard>, Rc<Self>) + 'static,
+        F: AsyncFnOnce(Rc<Shard>, Rc<Self>) -> Obtained<Reservation, Admission> + 'static,
     {
-        self.wait();
+        self.waiting.borrow_mut().begin_wait(wait);
         let (shard, this) = (Rc::clone(shard), Rc::clone(self));
         task::spawn(async move {
-            work(Rc::clone(&shard), Rc::clone(&this)).await;
-            this.go_on(&shard);
+            let obtained = work(Rc::clone(&shard), Rc::clone(&this)).await;
+            this.waiting.borrow_mut().handle_wait_ended(obtained);
+            this.resume(&shard);
         });
     }
 
@@ -466,24 +440,13 @@ impl MqttConnection {
 
     /// The session expiry that DISCONNECT named.
     pub(crate) fn closing_expiry(&self) -> Option<u32> {
-        self.closing.get()?.session_expiry_seconds
+        self.waiting.borrow().closing()?.session_expiry_seconds
     }
 
     /// Whether the way in which it was closed asks for its will.
     pub(crate) fn leaves_will(&self) -> bool {
-        let closing = self.closing.get();
+        let closing = self.waiting.borrow().closing();
         closing.is_some_and(|closing| closing.publishes_will)
-    }
-
-    /// The order at hand waits; [`MqttConnection::go_on`] ends that.
-    pub(crate) fn wait(&self) {
-        self.waits.set(true);
-    }
-
-    /// What the held order waited for has happened.
-    pub(crate) fn go_on(self: &Rc<Self>, shard: &Rc<Shard>) {
-        self.waits.set(false);
-        self.resume(shard);
     }
 
     /// The session is open, or the client is refused.
@@ -517,8 +480,9 @@ impl MqttConnection {
             let deliveries = Deliveries::new(shard, limits, &session, opened.gaps);
             deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
             *self.deliveries.borrow_mut() = Some(deliveries);
-            self.carry_out_later(shard, async move |shard, this| {
+            self.wait_for(shard, Wait::Subscriptions, async move |shard, this| {
                 subscribe::start(&shard, &this, &session).await;
+                Obtained::Nothing
             });
         }
         self.watch_timeout(shard);
@@ -526,7 +490,7 @@ impl MqttConnection {
 
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
         debug!(peer = %self.peer(), client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
-        self.closing.set(Some(closing));
+        self.waiting.borrow_mut().handle_closed(closing);
         (ClientState::of(shard).report_activity)(shard, self, Some(closing.reason));
         self.closed.take();
         self.flush(shard);
@@ -557,21 +521,16 @@ impl MqttConnection {
     }
 
     fn discard_input(&self) {
-        self.waits.set(false);
-        self.held.take();
-        self.postponed.clear();
+        self.waiting.borrow_mut().discard();
         self.pending.take();
         self.packet_memory.take();
-        self.granted.take();
-        self.admission.take();
     }
 
     /// Ends the connection from this side.
     pub(crate) fn end(self: &Rc<Self>, shard: &Rc<Shard>, reason: ReasonCode) {
         self.core.borrow_mut().handle_end(reason);
-        self.held.take();
-        self.postponed.clear();
-        self.go_on(shard);
+        self.waiting.borrow_mut().discard();
+        self.resume(shard);
     }
 
     /// Ends the connection after a failure in a cluster, so that the client reconnects and sends
@@ -609,12 +568,12 @@ impl MqttConnection {
 
     fn has_held(&self) -> bool {
         let core = self.core.borrow();
+        let waiting = self.waiting.borrow();
         let waits = core.is_opening()
-            || self.waits.get()
+            || waiting.wait().is_some()
             || self.has_open_requests()
             || core.waiting_publishes() > 0;
-        self.held.borrow().is_some()
-            || !self.postponed.is_empty()
+        waiting.output_count() > 0
             || (self.has_open_requests() && self.expiry_seconds.get() > 0)
             || waits && !self.pending.borrow().is_empty()
     }

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use mqtt::connection::Output;
 use mqtt::framing::FrameStatus;
 use node::shard::Shard;
 
@@ -56,17 +55,9 @@ impl MqttConnection {
         {
             return false;
         }
-        let held = self.held.borrow();
-        let waiting_topic = match &*held {
-            Some(Output::Publish { message, .. }) => Some(&*message.topic),
-            None if !self.waits.get() => None,
-            Some(_) | None => return false,
-        };
-        let packet = self
-            .core
-            .borrow()
-            .overtaking_subscribe(waiting_topic, earlier, frame);
-        drop(held);
+        let waiting = self.waiting.borrow();
+        let packet = waiting.overtaking_subscribe(&self.core.borrow(), earlier, frame);
+        drop(waiting);
         let packet = packet.filter(|packet| !self.publishes.may_match_exact(packet));
         let Some(packet) = packet.filter(|packet| subscribe::needs_no_pause(shard, packet)) else {
             return false;

@@ -12,28 +12,18 @@ use mqtt::reason::ReasonCode;
 use node::shard::Shard;
 use runtime::task;
 
-use super::MqttConnection;
+use super::{MqttConnection, WaitState};
 use crate::base::limits::MQTT_TAKEOVER_WAIT;
-use crate::base::{BaseState, now_ms, refusals, stall};
+use crate::base::stall::{self, Purpose};
+use crate::base::{BaseState, now_ms, refusals};
 use crate::client::{deliver, subscribe};
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Takeover {
-    #[default]
-    None,
-    /// The successor waits.
-    Finishing,
-    /// It is closed, and its held and postponed publishes continue.
-    GaveWay,
-}
 
 impl MqttConnection {
     /// A newer connection waits for the client identifier.
     pub(crate) fn handle_takeover(self: &Rc<Self>, shard: &Rc<Shard>) {
-        if self.is_closed() || self.is_taken_over() {
+        if !self.waiting.borrow_mut().handle_takeover() {
             return;
         }
-        self.takeover.set(Takeover::Finishing);
         self.sender.shut_down_reading();
         self.room.notify();
         let shard = Rc::clone(shard);
@@ -47,24 +37,19 @@ impl MqttConnection {
     }
 
     pub(super) fn is_taken_over(&self) -> bool {
-        self.takeover.get() != Takeover::None
+        self.waiting.borrow().is_taken_over()
     }
 
     /// Whether it is closed, and its remaining publishes are still stored.
     pub(crate) fn has_given_way(&self) -> bool {
-        self.takeover.get() == Takeover::GaveWay
-    }
-
-    /// Whether a publish that has waited is still to be stored.
-    pub(crate) fn takes_publishes(&self) -> bool {
-        !self.is_closed() || self.has_given_way()
+        self.waiting.borrow().has_given_way()
     }
 
     /// Whether the successor would only wait for the end of a stall.
     pub(super) fn must_give_way(&self, shard: &Shard) -> bool {
-        let is_working =
-            self.waits.get() || self.has_open_requests() || self.core.borrow().is_opening();
-        self.is_taken_over() && stall::is_stalled(shard) && !is_working
+        let waiting = self.waiting.borrow();
+        waiting.must_give_way(&self.core.borrow(), stall::is_stalled(shard))
+            && !self.has_open_requests()
     }
 
     /// Takes all packets that were read, without waiting, and closes.
@@ -72,11 +57,8 @@ impl MqttConnection {
         if self.is_closed() {
             return;
         }
-        self.takeover.set(Takeover::GaveWay);
-        self.held
-            .borrow_mut()
-            .take_if(|output| !self.outlives_session(output));
-        self.postponed.prepare_for_leftovers();
+        let is_persistent = self.expiry_seconds.get() > 0;
+        self.waiting.borrow_mut().give_way(is_persistent);
         let bytes = self.pending.take();
         self.packet_memory.take();
         let mut rest = bytes.as_slice();
@@ -102,13 +84,6 @@ impl MqttConnection {
         self.resume(shard);
     }
 
-    /// QoS 2 needs its persistent session to be stored exactly once, so the client repeats it.
-    fn outlives_session(&self, output: &Output) -> bool {
-        let is_persistent = self.expiry_seconds.get() > 0;
-        matches!(output, Output::Publish { exactly_once_id, .. }
-            if exactly_once_id.is_none() || !is_persistent)
-    }
-
     /// Performs the outputs that need no wait. Returns the number of publishes without memory.
     fn take_leftover_outputs(self: &Rc<Self>, shard: &Rc<Shard>) -> usize {
         let mut lost_count = 0;
@@ -116,10 +91,15 @@ impl MqttConnection {
             let Some(output) = self.core.borrow_mut().poll_output() else {
                 return lost_count;
             };
-            let is_kept = self.outlives_session(&output);
+            let is_kept = output.outlives_session(self.expiry_seconds.get() > 0);
             match output {
                 Output::Publish { token, message, .. } if is_kept => {
-                    lost_count += usize::from(!self.postponed.keep_leftover(shard, token, message));
+                    let bytes = WaitState::postponed_bytes(&message);
+                    let mut waiting = self.waiting.borrow_mut();
+                    match stall::try_reserve(shard, Purpose::Postponed, bytes) {
+                        Some(memory) => waiting.keep_leftover(token, message, memory),
+                        None => lost_count += 1,
+                    }
                 }
                 Output::Close(closing) => self.handle_close(shard, closing),
                 Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
@@ -142,12 +122,12 @@ impl MqttConnection {
 
     /// Gives the publishes that are left as much time as those of a client without a successor.
     pub(crate) async fn finish_leftovers(&self, shard: &Shard) {
-        let left_count = || usize::from(self.held.borrow().is_some()) + self.postponed.count();
         if self.has_given_way() {
-            let finished = self.room.until(|| left_count() == 0);
+            let is_finished = || self.waiting.borrow().output_count() == 0;
+            let finished = self.room.until(is_finished);
             let _late: Result<(), task::Elapsed> = task::timeout(EOF_GRACE, finished).await;
-            self.report_lost_publishes(shard, left_count());
-            self.takeover.set(Takeover::Finishing);
+            let lost_count = self.waiting.borrow_mut().abandon_leftovers();
+            self.report_lost_publishes(shard, lost_count);
         }
         self.discard_input();
     }
