@@ -135,13 +135,8 @@ impl<M, A> Queue<M, A> {
     fn forget_obtained(&mut self) {
         self.memory = None;
         self.admission = None;
-    }
-
-    fn is_empty(&self) -> bool {
-        self.held.is_none()
-            && self.postponed.is_empty()
-            && !self.has_raised_limit
-            && !self.falls_back
+        self.has_raised_limit = false;
+        self.falls_back = false;
     }
 }
 
@@ -255,10 +250,11 @@ impl<M, A> WaitState<M, A> {
         if self.wait.is_some() || self.is_closed() {
             return false;
         }
-        if let Some(queue) = &mut self.queue {
-            queue.forget_obtained();
+        if self.output_count() == 0 {
+            self.queue = None;
+        } else {
+            self.queue().forget_obtained();
         }
-        self.queue.take_if(|queue| queue.is_empty());
         true
     }
 

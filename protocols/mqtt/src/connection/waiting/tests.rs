@@ -50,6 +50,8 @@ struct Simulation {
     unread: VecDeque<Vec<u8>>,
     /// The result of the wait that is under way.
     result: Option<Obtained<Grant, Grant>>,
+    /// The publish for which a topic or its limit was last changed.
+    changed_topic_for: Option<u8>,
     uncommitted: VecDeque<PublishToken>,
     /// The numbers of the packets, in the order in which they took effect.
     performed: Vec<u8>,
@@ -93,6 +95,7 @@ impl Simulation {
             sent: Vec::new(),
             unread: VecDeque::new(),
             result: None,
+            changed_topic_for: None,
             uncommitted: VecDeque::new(),
             performed: Vec::new(),
             grants: Rc::default(),
@@ -238,7 +241,10 @@ impl Simulation {
             }
         }
         let was_changed = self.state.take_fallback() || self.state.take_raised_limit();
-        if !was_changed && self.meets_fault(6) {
+        if was_changed {
+            assert_eq!(self.changed_topic_for, Some(number), "seed {}", self.seed);
+        } else if self.meets_fault(6) {
+            self.changed_topic_for = Some(number);
             return Some(match self.random.one_in(2) {
                 true => (Wait::Topic, Obtained::Fallback),
                 false => (Wait::SizeLimit, Obtained::RaisedLimit),
