@@ -62,7 +62,7 @@ impl Connection {
     /// Says why, where the version can, and closes; the will is published.
     ///
     /// A client that only has to reconnect gets no DISCONNECT, because libmosquitto never
-    /// reconnects after one. Besides, 0x88 is no valid code of a DISCONNECT [MQTT 5.0 §3.14.2.1].
+    /// reconnects after one.
     pub(super) fn disconnect(&mut self, reason: ReasonCode) {
         let must_reconnect = matches!(
             reason,

@@ -288,8 +288,8 @@ impl Connection {
     }
 
     /// Sends PUBREL for a delivery with QoS 2.
-    pub fn send_pubrel(&mut self, packet_id: u16, reason: ReasonCode) {
-        let kind = Acknowledgement::Pubrel;
+    pub fn send_pubrel(&mut self, packet_id: u16) {
+        let (kind, reason) = (Acknowledgement::Pubrel, ReasonCode::Success);
         self.respond(|out, version| encode::acknowledgement(out, version, kind, packet_id, reason));
     }
 

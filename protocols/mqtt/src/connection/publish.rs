@@ -209,14 +209,15 @@ impl Connection {
         match self.inbound.handle_pubrel(packet_id) {
             Some(true) => self.outputs.push(Output::Release(packet_id)),
             Some(false) => {}
-            None => self.complete(packet_id, ReasonCode::PacketIdentifierNotFound),
+            // Its PUBCOMP was lost. With 0x92, MQTT.js would report that the publish has failed.
+            None => self.complete(packet_id),
         }
     }
 
     /// The identifier is free again, durably.
     pub fn handle_released(&mut self, packet_id: u16) {
         if !self.inbound.is_unconfirmed(packet_id) {
-            self.complete(packet_id, ReasonCode::Success);
+            self.complete(packet_id);
         }
         self.inbound.handle_released(packet_id);
         self.end_when_answered();
@@ -241,8 +242,8 @@ impl Connection {
         }
     }
 
-    fn complete(&mut self, packet_id: u16, reason: ReasonCode) {
-        let kind = Acknowledgement::Pubcomp;
+    fn complete(&mut self, packet_id: u16) {
+        let (kind, reason) = (Acknowledgement::Pubcomp, ReasonCode::Success);
         if self.state == State::Open {
             encode::acknowledgement(&mut self.out, self.version, kind, packet_id, reason);
         }

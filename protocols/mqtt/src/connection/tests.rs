@@ -138,6 +138,27 @@ fn a_refused_publish_disconnects_an_old_client_and_is_told_to_a_new_one() {
 }
 
 #[test]
+fn an_end_before_the_connack_tells_the_client_to_try_again() {
+    for reason in [
+        ReasonCode::ServerShuttingDown,
+        ReasonCode::SessionTakenOver,
+        ReasonCode::AdministrativeAction,
+    ] {
+        let mut connection = new();
+        connection.handle_frame(0, &connect5());
+        connection.handle_end(reason);
+        assert_eq!(connection.poll_send(), [0x20, 3, 0, 0x88, 0]);
+    }
+}
+
+#[test]
+fn a_repeated_pubrel_succeeds() {
+    let mut connection = open(&connect5(), Vec::new());
+    connection.handle_frame(1, &[0x62, 2, 0, 9]);
+    assert_eq!(connection.poll_send(), [0x70, 2, 0, 9]);
+}
+
+#[test]
 fn exactly_once_goes_through_four_packets() {
     let mut connection = open(&connect3(), vec![3]);
     connection.handle_frame(1, &publish3(exactly(3), true));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::message::{Message, Qos};
 use crate::packet::Version;
-use crate::reason::ReasonCode;
+use crate::reason::{ReasonCode, Response};
 
 /// What a CONNACK of MQTT 5 says beside the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub fn connack(
 ) {
     let mut body = vec![u8::from(session_present)];
     if version == Version::V5 {
-        body.push(reason.code());
+        body.push(reason.code_in(Response::Connack));
         put_properties(&mut body, |body| put_connack_properties(body, properties));
     } else {
         // MQTT 3.1 has no session present flag.
@@ -127,15 +127,15 @@ pub fn acknowledgement(
     packet_id: u16,
     reason: ReasonCode,
 ) {
-    let first = match kind {
-        Acknowledgement::Puback => 0x40,
-        Acknowledgement::Pubrec => 0x50,
-        Acknowledgement::Pubrel => 0x62,
-        Acknowledgement::Pubcomp => 0x70,
+    let (first, response) = match kind {
+        Acknowledgement::Puback => (0x40, Response::Puback),
+        Acknowledgement::Pubrec => (0x50, Response::Puback),
+        Acknowledgement::Pubrel => (0x62, Response::Pubcomp),
+        Acknowledgement::Pubcomp => (0x70, Response::Pubcomp),
     };
     let [high, low] = packet_id.to_be_bytes();
     if version == Version::V5 && reason != ReasonCode::Success {
-        out.extend_from_slice(&[first, 3, high, low, reason.code()]);
+        out.extend_from_slice(&[first, 3, high, low, reason.code_in(response)]);
     } else {
         out.extend_from_slice(&[first, 2, high, low]);
     }
@@ -149,7 +149,7 @@ pub fn suback(out: &mut Vec<u8>, version: Version, packet_id: u16, reasons: &[Re
     }
     let code = |reason: &ReasonCode| match version {
         Version::V31 | Version::V311 if reason.is_error() => 0x80,
-        Version::V31 | Version::V311 | Version::V5 => reason.code(),
+        Version::V31 | Version::V311 | Version::V5 => reason.code_in(Response::Suback),
     };
     body.extend(reasons.iter().map(code));
     put_packet(out, 0x90, &body);
@@ -160,7 +160,11 @@ pub fn unsuback(out: &mut Vec<u8>, version: Version, packet_id: u16, reasons: &[
     let mut body = packet_id.to_be_bytes().to_vec();
     if version == Version::V5 {
         body.push(0);
-        body.extend(reasons.iter().map(|reason| reason.code()));
+        body.extend(
+            reasons
+                .iter()
+                .map(|reason| reason.code_in(Response::Unsuback)),
+        );
     }
     put_packet(out, 0xb0, &body);
 }
@@ -173,7 +177,7 @@ pub fn pingresp(out: &mut Vec<u8>) {
 /// DISCONNECT; only MQTT 5 has one from the server.
 pub fn disconnect(out: &mut Vec<u8>, version: Version, reason: ReasonCode) {
     if version == Version::V5 {
-        out.extend_from_slice(&[0xe0, 1, reason.code()]);
+        out.extend_from_slice(&[0xe0, 1, reason.code_in(Response::Disconnect)]);
     }
 }
 
@@ -303,6 +307,76 @@ mod tests {
 
     fn read5(out: &[u8]) -> v5::Packet {
         v5::Packet::decode(out).unwrap().unwrap()
+    }
+
+    const REASONS: [ReasonCode; 26] = [
+        ReasonCode::Success,
+        ReasonCode::GrantedQos1,
+        ReasonCode::GrantedQos2,
+        ReasonCode::NoSubscriptionExisted,
+        ReasonCode::Unspecified,
+        ReasonCode::MalformedPacket,
+        ReasonCode::ProtocolError,
+        ReasonCode::ImplementationSpecific,
+        ReasonCode::UnsupportedProtocolVersion,
+        ReasonCode::ClientIdentifierNotValid,
+        ReasonCode::BadUserNameOrPassword,
+        ReasonCode::NotAuthorized,
+        ReasonCode::ServerUnavailable,
+        ReasonCode::ServerShuttingDown,
+        ReasonCode::BadAuthenticationMethod,
+        ReasonCode::KeepAliveTimeout,
+        ReasonCode::SessionTakenOver,
+        ReasonCode::TopicFilterInvalid,
+        ReasonCode::TopicNameInvalid,
+        ReasonCode::ReceiveMaximumExceeded,
+        ReasonCode::TopicAliasInvalid,
+        ReasonCode::PacketTooLarge,
+        ReasonCode::QuotaExceeded,
+        ReasonCode::AdministrativeAction,
+        ReasonCode::PayloadFormatInvalid,
+        ReasonCode::QosNotSupported,
+    ];
+
+    /// `mqtt-proto` has a type for the reasons of each packet, and refuses any other.
+    #[test]
+    fn every_packet_has_a_reason_that_it_may_have() {
+        let version = Version::V5;
+        let properties = ConnackProperties::default();
+        let mut kept_count = 0;
+        for reason in REASONS {
+            let acknowledgement =
+                |kind| bytes(|out| super::acknowledgement(out, version, kind, 0x0100, reason));
+            read5(&acknowledgement(Acknowledgement::Pubrel));
+            read5(&acknowledgement(Acknowledgement::Pubcomp));
+            // The position of the code in each packet.
+            for (mut packet, position) in [
+                (
+                    bytes(|out| super::connack(out, version, false, reason, &properties)),
+                    3,
+                ),
+                (acknowledgement(Acknowledgement::Puback), 4),
+                (acknowledgement(Acknowledgement::Pubrec), 4),
+                (bytes(|out| super::suback(out, version, 1, &[reason])), 5),
+                (bytes(|out| super::unsuback(out, version, 1, &[reason])), 5),
+                (bytes(|out| super::disconnect(out, version, reason)), 2),
+            ] {
+                read5(&packet);
+                let code = packet.get(position).copied().unwrap_or(0);
+                assert_eq!(code >= 0x80, reason.is_error(), "{reason:?}: {packet:x?}");
+                if code == reason.code() {
+                    kept_count += 1;
+                } else {
+                    packet[position] = reason.code();
+                    let is_refused = v5::Packet::decode(&packet).is_err();
+                    assert!(
+                        is_refused,
+                        "{reason:?} is replaced without need: {packet:x?}"
+                    );
+                }
+            }
+        }
+        assert!(kept_count > 2 * REASONS.len());
     }
 
     #[test]

@@ -44,8 +44,6 @@ pub enum ReasonCode {
     TopicFilterInvalid = 0x8f,
     /// The topic is not accepted.
     TopicNameInvalid = 0x90,
-    /// The identifier is not known.
-    PacketIdentifierNotFound = 0x92,
     /// More unacknowledged publishes than Receive Maximum.
     ReceiveMaximumExceeded = 0x93,
     /// The alias is out of range or not set.
@@ -62,7 +60,65 @@ pub enum ReasonCode {
     QosNotSupported = 0x9b,
 }
 
+/// The packets of the server that can report a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Response {
+    /// CONNACK.
+    Connack,
+    /// PUBACK and PUBREC.
+    Puback,
+    /// PUBREL and PUBCOMP.
+    Pubcomp,
+    /// SUBACK.
+    Suback,
+    /// UNSUBACK.
+    Unsuback,
+    /// DISCONNECT.
+    Disconnect,
+}
+
+impl Response {
+    /// The codes that MQTT 5 allows in the packet (§3.2.2.2, §3.4.2.1, §3.7.2.1, §3.9.3, §3.11.3,
+    /// §3.14.2.1).
+    const fn allows(self, code: u8) -> bool {
+        match self {
+            Self::Connack => {
+                matches!(code, 0 | 0x80..=0x8a | 0x8c | 0x90 | 0x95 | 0x97 | 0x99..=0x9d | 0x9f)
+            }
+            Self::Puback => matches!(
+                code,
+                0 | 0x10 | 0x80 | 0x83 | 0x87 | 0x90 | 0x91 | 0x97 | 0x99
+            ),
+            Self::Pubcomp => matches!(code, 0 | 0x92),
+            Self::Suback => matches!(
+                code,
+                0..=2 | 0x80 | 0x83 | 0x87 | 0x8f | 0x91 | 0x97 | 0x9e | 0xa1 | 0xa2
+            ),
+            Self::Unsuback => matches!(code, 0 | 0x11 | 0x80 | 0x83 | 0x87 | 0x8f | 0x91),
+            Self::Disconnect => {
+                matches!(code, 0 | 0x80..=0x83 | 0x87 | 0x89 | 0x8b | 0x8d..=0x90 | 0x93..=0xa2)
+            }
+        }
+    }
+}
+
 impl ReasonCode {
+    /// The byte for a packet of MQTT 5. Client libraries fail on a code that the packet may not
+    /// have, so a general one takes its place.
+    #[must_use]
+    pub const fn code_in(self, response: Response) -> u8 {
+        if response.allows(self.code()) {
+            return self.code();
+        }
+        let general = match (response, self.is_error()) {
+            (Response::Pubcomp, _) | (_, false) => Self::Success,
+            // The client is to try again.
+            (Response::Connack, true) => Self::ServerUnavailable,
+            (_, true) => Self::Unspecified,
+        };
+        general.code()
+    }
+
     /// The byte on the wire.
     #[must_use]
     pub const fn code(self) -> u8 {
@@ -98,7 +154,6 @@ impl ReasonCode {
             | Self::SessionTakenOver
             | Self::TopicFilterInvalid
             | Self::TopicNameInvalid
-            | Self::PacketIdentifierNotFound
             | Self::ReceiveMaximumExceeded
             | Self::TopicAliasInvalid
             | Self::PacketTooLarge

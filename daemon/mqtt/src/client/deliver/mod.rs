@@ -36,7 +36,6 @@ use mqtt::gaps::Gaps;
 use mqtt::message::Qos;
 use mqtt::ordering::Turns;
 use mqtt::outbound::{Outbound, ReceiveLimits};
-use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
 use mqtt::store::Kept;
 use mqtt::subscriptions::{Match, Subscriptions};
@@ -443,8 +442,7 @@ pub(crate) fn handle_pubrec(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, 
         return;
     }
     if !outbound.complete(now_ms(shard), packet_id, Outbound::handle_pubrec) {
-        let mut core = connection.core.borrow_mut();
-        return core.send_pubrel(packet_id, ReasonCode::PacketIdentifierNotFound);
+        return connection.core.borrow_mut().send_pubrel(packet_id);
     }
     deliveries.memberships.handle_acknowledged(shard, packet_id);
     deliveries

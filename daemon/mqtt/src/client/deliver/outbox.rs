@@ -196,7 +196,7 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
     let (message, delivery) = match packet {
         Packet::Publish(message, delivery) => (message, delivery),
         Packet::Pubrel(packet_id) => {
-            core.send_pubrel(*packet_id, ReasonCode::Success);
+            core.send_pubrel(*packet_id);
             drop(core);
             return connection.flush(shard);
         }

@@ -88,7 +88,7 @@ fn carry_out(connection: &mut Connection, open: &mut Vec<PublishToken>) -> bool 
                 let reasons = vec![ReasonCode::Success; unsubscribe.filters.len()];
                 connection.handle_unsubscribed(unsubscribe.packet_id, &reasons);
             }
-            Output::Received(packet_id) => connection.send_pubrel(packet_id, ReasonCode::Success),
+            Output::Received(packet_id) => connection.send_pubrel(packet_id),
             Output::Delivered(_) | Output::Completed(_) | Output::Dropped(_) => {}
             Output::Close(_) => is_closed = true,
         }
