@@ -21,6 +21,7 @@ use access::ticket::ConnectionTicket;
 use access::{Client, Listener, Session};
 use config::listener::Authentication;
 use futures_util::future::join;
+use mqtt::keep_alive::{KeepAlive, KeepAliveReader};
 use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::{Reader, Stream, Writer};
@@ -36,6 +37,7 @@ use crate::base::limits::{
 };
 use crate::base::{BaseState, refusals, role};
 use crate::client::reader::{self, Framing};
+use crate::client::sender::start_probes;
 use crate::client::users::{self, Relayed};
 use crate::service::{MqttService, home};
 
@@ -99,7 +101,13 @@ pub async fn serve(
             let revocable = Relayed::new(&shard, id, &session, stream.descriptor());
             // This frees its login slot.
             drop(session);
-            Box::pin(relay(&shard, stream, *tunnel, revocable.as_ref())).await;
+            Box::pin(relay(
+                &shard,
+                (stream, framing),
+                *tunnel,
+                revocable.as_ref(),
+            ))
+            .await;
         }
         None if shard.is_stopping() || session.unless_evicted(ready(())).await.is_none() => {}
         None => refusals::NO_HOME.reached(format_args!("closing client {}", session.peer)),
@@ -134,7 +142,12 @@ async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) 
 }
 
 /// Copies bytes in both directions until the home ends the connection or goes down.
-async fn relay(shard: &Shard, client: Stream, tunnel: Tunnel, revocable: Option<&Relayed>) {
+async fn relay(
+    shard: &Shard,
+    (client, framing): (Stream, Framing),
+    tunnel: Tunnel,
+    revocable: Option<&Relayed>,
+) {
     let is_reported = Cell::new(false);
     let report = async || {
         let revoked = revocable.and_then(|one| one.revoked_client(shard));
@@ -150,14 +163,22 @@ async fn relay(shard: &Shard, client: Stream, tunnel: Tunnel, revocable: Option<
     let upstream = async {
         // On flash, the home may hold the response that would carry TCP's acknowledgement.
         let acknowledged = shard.process().is_on_flash.then_some(to_client);
-        copy(&mut client_reader, &mut home_writer, None, acknowledged).await;
+        let inspect = probe_without_keep_alive(to_client, framing);
+        copy(
+            &mut client_reader,
+            &mut home_writer,
+            None,
+            acknowledged,
+            inspect,
+        )
+        .await;
         report().await;
         // The home handles what it has received, then closes.
         drop(home_writer);
     };
     let downstream = async {
         let watched = Some((to_home, to_client));
-        copy(&mut home_reader, &mut client_writer, watched, None).await;
+        copy(&mut home_reader, &mut client_writer, watched, None, |_| {}).await;
         client_writer.send_close_notify();
         socket::shut_down(to_client);
         report().await;
@@ -165,6 +186,22 @@ async fn relay(shard: &Shard, client: Stream, tunnel: Tunnel, revocable: Option<
     };
     join(upstream, downstream).await;
     drop(tunnel.guard);
+}
+
+/// Returns a function for the client's bytes that starts TCP probes if its keep-alive is 0. The
+/// home cannot do that, because it only has the tunnel.
+fn probe_without_keep_alive(descriptor: RawFd, framing: Framing) -> impl FnMut(&[u8]) {
+    let is_websocket = framing == Framing::WebSocket;
+    let mut reader = Some(Box::new(KeepAliveReader::new(is_websocket)));
+    move |bytes| match reader.as_mut().map(|reader| reader.handle_bytes(bytes)) {
+        None | Some(KeepAlive::Incomplete) => {}
+        Some(keep_alive) => {
+            reader = None;
+            if keep_alive == KeepAlive::Seconds(0) {
+                start_probes(descriptor);
+            }
+        }
+    }
 }
 
 /// Returns when the home has ended the client's connection, or cannot be reached. The notice
@@ -184,12 +221,13 @@ async fn report_revocation(shard: &Shard, client: &Client) {
 
 /// Copies until either side ends. With `watched`, the sockets of reader and writer, a write that
 /// blocks is given up when the reader's peer has closed. With `acknowledged`, the reader's socket,
-/// TCP acknowledges each read at once.
+/// TCP acknowledges each read at once. `inspect` sees each read.
 async fn copy(
     reader: &mut Reader,
     writer: &mut Writer,
     watched: Option<(RawFd, RawFd)>,
     acknowledged: Option<RawFd>,
+    mut inspect: impl FnMut(&[u8]),
 ) {
     let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
     loop {
@@ -197,6 +235,7 @@ async fn copy(
         (result, buffer) = reader.read(buffer).await;
         let Ok(1..) = result else { return };
         let rest = reader::read_rest(reader, &mut buffer);
+        inspect(&buffer);
         let count = buffer.len();
         let is_full = buffer.capacity() == count;
         while !buffer.is_empty() {

@@ -14,6 +14,7 @@ pub mod filter;
 pub mod filter_index;
 pub mod filter_set;
 pub mod framing;
+pub mod keep_alive;
 pub mod limits;
 pub mod message;
 pub mod packet;

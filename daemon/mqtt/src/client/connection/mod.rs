@@ -465,6 +465,9 @@ impl MqttConnection {
 
     fn enter(self: &Rc<Self>, shard: &Rc<Shard>, connect: &Connect, opened: open::Opened) {
         self.charge_early_packets(shard);
+        if connect.keep_alive_seconds == 0 {
+            self.sender.start_probes();
+        }
         *self.client_id.borrow_mut() = opened.client_id;
         (ClientState::of(shard).report_activity)(shard, self, None);
         self.expiry_seconds.set(connect.session_expiry_seconds);

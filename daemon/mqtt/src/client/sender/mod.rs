@@ -28,7 +28,7 @@ use self::payload::Payload;
 pub(crate) use self::payload::{HeldPayloads, may_wait};
 pub(crate) use self::socket::ChargedSockets;
 use self::socket::Socket;
-use crate::base::limits::{MQTT_SEND_BYTES_MAX, MQTT_SOCKET_PAUSE};
+use crate::base::limits::{MQTT_PROBE_PAUSES, MQTT_SEND_BYTES_MAX, MQTT_SOCKET_PAUSE};
 use crate::base::refusals;
 use crate::log::messages::Deliverable;
 
@@ -123,6 +123,13 @@ impl Sender {
         }
     }
 
+    /// See [`start_probes`].
+    pub(crate) fn start_probes(&self) {
+        if let Some(descriptor) = self.shared.socket.descriptor() {
+            start_probes(descriptor);
+        }
+    }
+
     /// Whether the client has closed its side, however much of what it sent is unread.
     pub(crate) fn has_peer_closed(&self) -> bool {
         let descriptor = self.shared.socket.descriptor();
@@ -167,6 +174,14 @@ impl Sender {
         shared.socket.release();
         shared.half.take();
     }
+}
+
+/// Has TCP notice when a client without a keep-alive vanishes. Its socket's read then fails.
+pub(crate) fn start_probes(descriptor: RawFd) {
+    let (first, next) = MQTT_PROBE_PAUSES;
+    // Only a socket that has ended refuses that.
+    let is_set = system::set_probe_pauses(descriptor, first, next).is_ok();
+    system::probe(descriptor, is_set);
 }
 
 impl Shared {

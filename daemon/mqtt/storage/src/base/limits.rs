@@ -235,6 +235,11 @@ pub const MQTT_HOME_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// all clients reconnect, the home's RPC port must keep handshakes free for links.
 pub const MQTT_RELAY_OPENINGS_MAX: u64 = 16;
 
+/// Silence after which TCP probes a client with a keep-alive of 0, and the time between probes.
+/// Linux gives the connection up after nine of them.
+pub const MQTT_PROBE_PAUSES: (Duration, Duration) =
+    (Duration::from_secs(20 * 60), Duration::from_secs(60));
+
 /// Time between checks whether the home has closed a connection whose client reads nothing.
 pub const MQTT_RELAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
