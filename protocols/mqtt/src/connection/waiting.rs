@@ -45,7 +45,9 @@ pub enum Wait {
     Rules,
     /// An earlier publish with QoS 2 is not appended yet.
     EarlierQos2,
-    /// Subscriptions are being resumed or changed.
+    /// The subscriptions of its session are being resumed, and its CONNACK waits too.
+    Session,
+    /// Subscriptions are being changed, or resuming them takes too long for the CONNACK.
     Subscriptions,
     /// The disk stalls, and there is no memory to postpone more.
     Disk,
@@ -163,6 +165,12 @@ impl<M, A> WaitState<M, A> {
     #[must_use]
     pub fn wait(&self) -> Option<Wait> {
         self.wait
+    }
+
+    /// Whether nothing may be sent yet. A client that has its CONNACK expects every later message.
+    #[must_use]
+    pub fn delays_connack(&self) -> bool {
+        self.wait == Some(Wait::Session) && !self.is_closed()
     }
 
     /// Stops outputs and frames until [`WaitState::handle_wait_ended`].

@@ -32,6 +32,7 @@ mod takeover;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -51,7 +52,7 @@ use runtime::task;
 use tracing::debug;
 
 use self::pacing::PacketMemory;
-use crate::base::limits::MQTT_READ_AHEAD_BYTES;
+use crate::base::limits::{MQTT_READ_AHEAD_BYTES, MQTT_RESUME_CONNACK_WAIT};
 use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
 use crate::client::publish::{Intake, Taken, must_wait_for_qos2};
@@ -481,14 +482,34 @@ impl MqttConnection {
         if session.has_deliveries() {
             let limits = self.core.borrow().receive_limits();
             let deliveries = Deliveries::new(shard, limits, &session, opened.gaps);
-            deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
-            *self.deliveries.borrow_mut() = Some(deliveries);
-            self.wait_for(shard, Wait::Subscriptions, async move |shard, this| {
-                subscribe::start(&shard, &this, &session).await;
+            *self.deliveries.borrow_mut() = Some(Rc::clone(&deliveries));
+            self.wait_for(shard, Wait::Session, async move |shard, this| {
+                this.resume_session(&shard, &session).await;
                 Obtained::Nothing
             });
+            deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
         }
         self.watch_timeout(shard);
+    }
+
+    /// Resumes the subscriptions, and lets the CONNACK leave.
+    async fn resume_session(self: &Rc<Self>, shard: &Rc<Shard>, session: &Session) {
+        let mut resumed = pin!(subscribe::start(shard, self, session));
+        let in_time = task::timeout(MQTT_RESUME_CONNACK_WAIT, &mut resumed).await;
+        if self.delays_connack() {
+            self.waiting.borrow_mut().begin_wait(Wait::Subscriptions);
+            self.handle_own_pause(shard);
+        }
+        self.flush(shard);
+        self.deliveries(shard).give_room();
+        if in_time.is_err() {
+            resumed.await;
+        }
+    }
+
+    /// See [`WaitState::delays_connack`].
+    pub(crate) fn delays_connack(&self) -> bool {
+        self.waiting.borrow().delays_connack()
     }
 
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
@@ -588,6 +609,10 @@ impl MqttConnection {
 
     /// As [`MqttConnection::flush`], then the payload of a message. The socket must not be behind.
     pub(crate) fn flush_with(&self, shard: &Rc<Shard>, message: Option<&Deliverable>) {
+        if self.delays_connack() {
+            debug_assert!(message.is_none(), "no message is sent before the CONNACK");
+            return;
+        }
         let mut bytes = self.core.borrow_mut().poll_send();
         if bytes.is_empty() {
             return;

@@ -20,7 +20,8 @@ impl MqttConnection {
     pub(super) fn take_overtaking_frames(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &mut Vec<u8>) {
         let mut start = 0;
         let mut may_subscribe = true;
-        while let Some((earlier, rest)) = bytes.split_at_checked(start)
+        while !self.delays_connack()
+            && let Some((earlier, rest)) = bytes.split_at_checked(start)
             && let Some(frame) = self.first_frame(rest)
         {
             let mut is_taken = false;

@@ -55,9 +55,10 @@ impl MqttConnection {
     /// The time that the core or a slow packet has is over, perhaps.
     pub(crate) fn handle_timeout(self: &Rc<Self>, shard: &Rc<Shard>) {
         let now_ms = now_ms(shard);
-        if self.needed_bytes.get() > MQTT_READ_AHEAD_BYTES && self.packet_memory.borrow().is_none()
-        {
-            // The socket is not read until the packet has its memory.
+        // The socket is not read until the packet has its memory.
+        let awaits_memory = self.needed_bytes.get() > MQTT_READ_AHEAD_BYTES
+            && self.packet_memory.borrow().is_none();
+        if awaits_memory || self.delays_connack() {
             self.core.borrow_mut().handle_progress(now_ms);
         }
         self.core.borrow_mut().handle_timeout(now_ms);

@@ -253,14 +253,14 @@ impl Deliveries {
 
     /// Whether a message may be sent now.
     pub(crate) fn has_room(&self, connection: &MqttConnection, needs_window: bool) -> bool {
-        let has_window = self.has_window(needs_window);
+        let has_window = self.has_window(connection, needs_window);
         let is_open = connection.takes_deliveries();
         has_window && is_open && !self.ended.get() && !connection.sender.is_behind()
     }
 
-    fn has_window(&self, needs_window: bool) -> bool {
-        let is_free = self.outbox.has_capacity() && !self.is_throttled.get();
-        is_free && (!needs_window || self.outbound.has_room())
+    fn has_window(&self, connection: &MqttConnection, needs_window: bool) -> bool {
+        let is_paused = self.is_throttled.get() || connection.delays_connack();
+        !is_paused && self.outbox.has_capacity() && (!needs_window || self.outbound.has_room())
     }
 
     /// Sets the QoS of a delivery. Above 0 it enters the window, and its identifier is returned.
@@ -468,7 +468,7 @@ pub(crate) async fn wait_for_room(
         if !connection.takes_deliveries() {
             return deliveries.wait_for_end().await;
         }
-        let has_window = deliveries.has_window(needs_window);
+        let has_window = deliveries.has_window(connection, needs_window);
         if connection.sender.is_behind() {
             connection.sender.written().await;
         } else if has_window {

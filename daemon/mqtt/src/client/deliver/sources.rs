@@ -238,6 +238,7 @@ pub(crate) async fn resume_sources(
         deliveries.made_behind.set(u64::MAX);
         deliveries.gate.wake();
         joining::resume(shard, Rc::<Deliveries>::clone(deliveries));
+        Box::pin(joining::listen(shard, &**deliveries)).await;
     }
 }
 

@@ -48,7 +48,7 @@ fn spawn(shard: &Rc<Shard>, receiver: Rc<dyn Receiver>, mut must_pause: bool) {
                 let _elapsed: Result<(), _> = task::timeout(MQTT_LIVE_RETRY_PAUSE, ended).await;
             } else if let Some(registration) = receiver.registration() {
                 // Boxed, so that its state takes no memory while the subscriber lags.
-                Box::pin(attempt(&shard, live, registration)).await;
+                Box::pin(attempt(&shard, &*receiver, registration)).await;
             }
             must_pause = !must_pause;
         }
@@ -56,18 +56,26 @@ fn spawn(shard: &Rc<Shard>, receiver: Rc<dyn Receiver>, mut must_pause: bool) {
     });
 }
 
-/// Ends early if the subscriber changes to the log again.
-async fn attempt(shard: &Rc<Shard>, live: &LiveSubscriber, registration: &Registration) {
-    if registration.waiting_records().matched > MQTT_LIVE_BACKLOG_MAX {
-        return;
+/// Has a subscriber take announcements, unless its backlog is long. Returns whether it catches up.
+pub(crate) async fn listen(shard: &Rc<Shard>, receiver: &dyn Receiver) -> bool {
+    let live = receiver.live();
+    let is_near_end = |it: &Registration| it.waiting_records().matched <= MQTT_LIVE_BACKLOG_MAX;
+    if !is_enabled(shard) || !receiver.registration().is_some_and(is_near_end) {
+        return false;
     }
     live.set_listening(true);
     batches_in_flight(shard, &[]).await;
     if !live.is_listening() || live.mode() == Mode::Live {
-        return;
+        return false;
     }
     live.queue.borrow_mut().set_mode(Mode::CatchingUp);
-    if pass_earlier_messages(shard, live, registration).await {
+    true
+}
+
+/// Ends early if the subscriber changes to the log again.
+async fn attempt(shard: &Rc<Shard>, receiver: &dyn Receiver, registration: &Registration) {
+    let live = receiver.live();
+    if listen(shard, receiver).await && pass_earlier_messages(shard, live, registration).await {
         live.queue.borrow_mut().set_mode(Mode::Live);
         live.changed.notify();
     }

@@ -281,6 +281,10 @@ pub const MQTT_TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
 /// arrived. After it, only its publishes continue.
 pub const MQTT_TAKEOVER_WAIT: Duration = Duration::from_secs(1);
 
+/// Longest time that a CONNACK waits for the subscriptions of its session, as for a partition
+/// without a leader. After it, the client can miss QoS 0 messages until they have been resumed.
+pub const MQTT_RESUME_CONNACK_WAIT: Duration = Duration::from_secs(3);
+
 /// Longest time that the CONNACK of the successor waits. Its packets may wait longer.
 pub const MQTT_SUCCESSOR_CONNACK_WAIT: Duration = Duration::from_millis(1500);
 
