@@ -3,6 +3,8 @@
 //! Such a batch keeps its ticket and is appended again when there is space. Its messages give their
 //! memory back, because the requests that free space need it. QoS 0 alone is not kept.
 //!
+//! A cluster keeps no batch. Its clients stay connected as well, and repeat their messages later.
+//!
 //! Invariant: no batch overtakes a kept one of its partition.
 
 use std::rc::Rc;
@@ -11,6 +13,7 @@ use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::StableSort;
 use node::append::Location;
+use node::health::has_space;
 use node::partition::AppendFault;
 use node::shard::Shard;
 use runtime::task;
@@ -18,9 +21,9 @@ use runtime::task;
 use super::{
     Batch, Member, State, handle_result, handle_withdrawn, key_of, release, state, withdraw_or_end,
 };
-use crate::base::BaseState;
 use crate::base::limits::MQTT_FULL_DISK_RETRY_INTERVAL;
 use crate::base::stall::{self, Purpose};
+use crate::base::{BaseState, live_setting};
 use crate::log::rules;
 use crate::routing::live::publisher as live;
 
@@ -47,6 +50,27 @@ pub(super) fn keep(shard: &Rc<Shard>, number: usize, place: Location, fault: &Ap
             .batch(number)
             .and_then(|batch| batch.keep(shard))
             .is_some()
+}
+
+/// A cluster has failed to store a batch. The home leaves a full disk if it can, so if its own disk
+/// is full, reconnecting would not help the clients.
+pub(super) fn watch_home_disk(shard: &Rc<Shard>) {
+    let is_full = |shard: &Shard| {
+        !has_space(shard, 1)
+            && live_setting::is_enabled(shard)
+            && !BaseState::of(shard).stopping.get()
+    };
+    if stall::is_disk_full(shard) || !is_full(shard) {
+        return;
+    }
+    stall::set_disk_full(shard, true);
+    let shard = Rc::clone(shard);
+    task::spawn(async move {
+        while is_full(&shard) {
+            task::sleep(MQTT_FULL_DISK_RETRY_INTERVAL).await;
+        }
+        stall::set_disk_full(&shard, false);
+    });
 }
 
 impl Batch {

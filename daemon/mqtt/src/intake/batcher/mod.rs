@@ -365,7 +365,12 @@ fn forward(shard: &Rc<Shard>, open: OpenBatch) {
     };
     let (own, back) = (Rc::clone(shard), Rc::clone(shard));
     let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
-    let then = move |result| handle_result(&back, number, result);
+    let then = move |result: AppendResult| {
+        if result.as_ref().is_err_and(AppendFault::is_temporary) {
+            full_disk::watch_home_disk(&back);
+        }
+        handle_result(&back, number, result);
+    };
     let on_accepted = checked::on_accepted(shard, live_id);
     forward::append(
         shard,
