@@ -157,6 +157,8 @@ pub struct Config {
     pub mqtt_events_topic: Option<String>,
     /// `mqtt.publish.rules`
     pub mqtt_publish_rules: mqtt::mapping::Outgoing,
+    /// `mqtt.send.window`
+    pub mqtt_send_window: usize,
     /// `mqtt.topics.max`
     pub mqtt_topics_max: usize,
     /// Whether MQTT messages also go to partitions that were added to their topic.

@@ -141,25 +141,13 @@ pub const RECEIVE_MAXIMUM: u16 = 1024;
 /// acknowledges only after 1,000 messages or 10 seconds. The next one waits in the log.
 pub const SEND_WINDOW_MAX: usize = 2048;
 
-/// The window of a new connection, which is Mosquitto's.
-pub const SEND_WINDOW_START: usize = 20;
+/// A message is acknowledged promptly if that takes at most this much longer, in ms, than the
+/// connection's fastest one. Otherwise it has waited at the client, and the window does not grow.
+pub const SEND_WINDOW_QUEUE_MS: u64 = 100;
 
-/// The window of a very slow client.
-pub const SEND_WINDOW_MIN: usize = 4;
-
-/// Time in ms for which a message may wait at a client behind earlier ones. Beyond it the window
-/// shrinks.
-pub const SEND_WINDOW_QUEUE_MS: u64 = 2_000;
-
-/// An acknowledgement raises the window to at most this multiple of the messages in flight.
-pub const SEND_WINDOW_GROWTH: u64 = 8;
-
-/// Time in ms without an acknowledgement after which a full window doubles: at least, and for a
-/// client whose acknowledgements are far apart.
-pub const SEND_WINDOW_SILENCE_MS: (u64, u64) = (750, 5_000);
-
-/// Time in ms between further doublings. The largest window is reached after 4 seconds.
-pub const SEND_WINDOW_DOUBLING_MS: u64 = 500;
+/// A collector acknowledges its batch within the time that it has held it, divided by this.
+/// Telegraf holds 800 messages for 10 seconds, and acknowledges them in about 30 ms.
+pub const SEND_WINDOW_BATCH_DIVISOR: u64 = 8;
 
 /// The unit in which the kernel counts the memory of a socket. Each client has one for itself.
 pub const SOCKET_PAGE_BYTES: usize = 4 * 1024;

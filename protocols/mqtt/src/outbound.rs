@@ -140,9 +140,11 @@ impl Outbound {
         self.awaiting_pubcomp.contains(&packet_id)
     }
 
-    /// PUBCOMP: the identifier is free.
-    pub fn handle_pubcomp(&mut self, packet_id: u16) {
+    /// PUBCOMP: the identifier is free. False if it did not await that.
+    pub fn handle_pubcomp(&mut self, packet_id: u16) -> bool {
+        let count = self.awaiting_pubcomp.len();
         self.awaiting_pubcomp.retain(|other| *other != packet_id);
+        self.awaiting_pubcomp.len() < count
     }
 
     /// Identifiers between PUBREC and PUBCOMP.

@@ -38,6 +38,7 @@ const REQUIREMENTS: &[Requirement] = &[
     Requirement {
         keys: &[
             "mqtt.connections.max",
+            "mqtt.send.window",
             "mqtt.sessions.per.user.max",
             "mqtt.when.refused",
             "mqtt.will.grace.ms",

@@ -112,6 +112,10 @@ pub(super) static KEYS: &[Key] = &[
         "Kafka topic that gets a JSON record when an MQTT client connects or disconnects",
         |config, text| set(&mut config.mqtt_events_topic, unless("off", text, parse_topic)))
         .with_change(Change::Site),
+    Key::new("mqtt.send.window", "20", "N",
+        "Unacknowledged messages that a subscriber gets at first; raise it for a collector that \
+         acknowledges only after a larger number",
+        |config, text| set(&mut config.mqtt_send_window, number(text, 1, 2048))),
     Key::new("mqtt.topics.max", "1000", "N",
         "Number of topics from which rules create no more; their messages then go to the topic \
          mqtt",

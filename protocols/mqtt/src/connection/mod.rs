@@ -137,6 +137,7 @@ pub struct Connection {
     aliases: Vec<Option<Arc<str>>>,
     keep_alive_ms: u64,
     last_heard_ms: u64,
+    last_request_ms: Option<u64>,
     client_receive_maximum: u16,
     client_packet_bytes_max: u32,
     /// Of CONNECT: whether the session outlives the connection.
@@ -169,6 +170,7 @@ impl Connection {
             aliases: Vec::new(),
             keep_alive_ms: 0,
             last_heard_ms: now_ms,
+            last_request_ms: None,
             client_receive_maximum: u16::MAX,
             client_packet_bytes_max: u32::MAX,
             keeps_session: false,
@@ -241,7 +243,10 @@ impl Connection {
             }
             (_, Incoming::Pingreq) => encode::pingresp(&mut self.out),
             (_, Incoming::Disconnect(disconnect)) => self.handle_disconnect(disconnect),
-            (_, Incoming::Pubrec(id)) => self.outputs.push(Output::Received(id)),
+            (_, Incoming::Pubrec(id)) => {
+                self.last_request_ms = Some(self.last_heard_ms);
+                self.outputs.push(Output::Received(id));
+            }
             (_, Incoming::Pubcomp(id)) => self.outputs.push(Output::Completed(id)),
             (_, Incoming::Auth) => self.reject("unexpected AUTH", ReasonCode::ProtocolError),
         }
@@ -383,6 +388,12 @@ impl Connection {
             State::Open if self.keep_alive_ms > 0 => Some(self.last_heard_ms + self.keep_alive_ms),
             State::Opening | State::Open | State::Closed => None,
         }
+    }
+
+    /// When the client last sent a PUBLISH or a PUBREC that needs a response.
+    #[must_use]
+    pub fn last_request_ms(&self) -> Option<u64> {
+        self.last_request_ms
     }
 
     /// The client's Maximum Packet Size.

@@ -304,7 +304,9 @@ impl Subscribing {
                 assert!(self.outbound.handle_pubrec(id));
                 self.queue((id, None));
             }
-            Some((_, id)) => self.outbound.handle_pubcomp(id),
+            Some((_, id)) => {
+                self.outbound.handle_pubcomp(id);
+            }
             None => {}
         }
     }

@@ -303,7 +303,7 @@ impl MqttConnection {
                 self.waiting.borrow_mut().hold(one.to_output());
             }
         }
-        if self.core.borrow().awaits_confirmations() || self.window_due_ms().is_some() {
+        if self.core.borrow().awaits_confirmations() {
             self.watch_timeout(shard);
         }
         if self.is_closed() { bytes.len() } else { used }
@@ -394,13 +394,13 @@ impl MqttConnection {
                 Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
                 Output::Delivered(packet_id) => {
                     if let Some(deliveries) = self.deliveries_if_any() {
-                        deliveries.handle_acknowledged(shard, packet_id);
+                        deliveries.handle_puback(shard, self, packet_id);
                     }
                 }
                 Output::Received(packet_id) => deliver::handle_pubrec(shard, self, packet_id),
                 Output::Completed(packet_id) => {
                     if let Some(deliveries) = self.deliveries_if_any() {
-                        deliveries.handle_pubcomp(packet_id);
+                        deliveries.handle_pubcomp(shard, self, packet_id);
                     }
                 }
             }

@@ -62,9 +62,6 @@ impl MqttConnection {
             self.core.borrow_mut().handle_progress(now_ms);
         }
         self.core.borrow_mut().handle_timeout(now_ms);
-        if let Some(deliveries) = self.deliveries_if_any() {
-            deliveries.handle_timeout(now_ms);
-        }
         if self.is_packet_overdue(shard, now_ms) {
             let (client_id, peer, bytes) = (self.client_id(), self.peer(), self.needed_bytes.get());
             refusals::PACKET_TIMEOUT.reached(format_args!(
@@ -101,16 +98,9 @@ impl MqttConnection {
     /// Asks for [`MqttConnection::handle_timeout`] when it is due.
     pub(crate) fn watch_timeout(&self, shard: &Rc<Shard>) {
         let due_ms = self.core.borrow().poll_timeout();
-        let all = [due_ms, self.packet_due_ms(), self.window_due_ms()];
-        if let Some(due_ms) = all.into_iter().flatten().min() {
+        if let Some(due_ms) = due_ms.into_iter().chain(self.packet_due_ms()).min() {
             ClientState::of(shard).timers.set(due_ms, self.id);
         }
-    }
-
-    /// When its send window grows, unless the client acknowledges something before.
-    pub(crate) fn window_due_ms(&self) -> Option<u64> {
-        let due_ms = self.deliveries.borrow().as_ref()?.poll_timeout();
-        due_ms.filter(|_| !self.is_closed())
     }
 
     fn packet_due_ms(&self) -> Option<u64> {

@@ -105,7 +105,7 @@ impl MqttConnection {
                 Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
                 Output::Delivered(packet_id) => {
                     if let Some(deliveries) = self.deliveries_if_any() {
-                        deliveries.handle_acknowledged(shard, packet_id);
+                        deliveries.handle_puback(shard, self, packet_id);
                     }
                 }
                 Output::Received(packet_id) => deliver::handle_pubrec(shard, self, packet_id),

@@ -194,20 +194,32 @@ impl Deliveries {
         registration.map_or_else(Backlog::default, Registration::waiting_records)
     }
 
-    /// The client has a message.
-    pub(crate) fn handle_acknowledged(&self, shard: &Rc<Shard>, packet_id: u16) {
-        if self
-            .outbound
-            .complete(now_ms(shard), packet_id, Outbound::handle_acknowledged)
-        {
-            self.memberships.handle_acknowledged(shard, packet_id);
-            self.owed
-                .backlog
-                .borrow_mut()
-                .handle_acknowledged(packet_id);
-            schedule_save(shard, self);
+    /// PUBACK: the client has a message.
+    pub(crate) fn handle_puback(
+        &self,
+        shard: &Rc<Shard>,
+        connection: &MqttConnection,
+        packet_id: u16,
+    ) {
+        let outbound = &self.outbound;
+        if outbound.complete(
+            (shard, connection),
+            packet_id,
+            Outbound::handle_acknowledged,
+        ) {
+            self.handle_delivered(shard, packet_id);
             self.give_room();
         }
+    }
+
+    /// A message does not have to be sent again.
+    fn handle_delivered(&self, shard: &Rc<Shard>, packet_id: u16) {
+        self.memberships.handle_acknowledged(shard, packet_id);
+        self.owed
+            .backlog
+            .borrow_mut()
+            .handle_acknowledged(packet_id);
+        schedule_save(shard, self);
     }
 
     /// Lists a message in flight as one that the session cannot receive.
@@ -221,9 +233,14 @@ impl Deliveries {
     }
 
     /// PUBCOMP: the identifier of a delivery with QoS 2 is free.
-    pub(crate) fn handle_pubcomp(&self, packet_id: u16) {
+    pub(crate) fn handle_pubcomp(
+        &self,
+        shard: &Shard,
+        connection: &MqttConnection,
+        packet_id: u16,
+    ) {
         self.outbound
-            .update(|window| window.handle_pubcomp(packet_id));
+            .complete((shard, connection), packet_id, Outbound::handle_pubcomp);
         self.give_room();
     }
 
@@ -276,18 +293,6 @@ impl Deliveries {
             (delivery.qos, delivery.packet_id, delivery.dup) = sent;
             delivery.packet_id
         })
-    }
-
-    /// When [`Deliveries::handle_timeout`] is due, in ms.
-    pub(crate) fn poll_timeout(&self) -> Option<u64> {
-        self.outbound.size.borrow().poll_timeout()
-    }
-
-    /// Lets a full window grow if the client has acknowledged nothing for a while.
-    pub(crate) fn handle_timeout(&self, now_ms: u64) {
-        if self.outbound.size.borrow_mut().handle_timeout(now_ms) {
-            self.give_room();
-        }
     }
 
     /// Whether it waits for no message of the log, and has no filters but so many new ones.
@@ -441,16 +446,10 @@ pub(crate) fn handle_pubrec(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, 
         // Its PUBREL is queued or sent on this connection.
         return;
     }
-    if !outbound.complete(now_ms(shard), packet_id, Outbound::handle_pubrec) {
+    if !outbound.update(|window| window.handle_pubrec(packet_id)) {
         return connection.core.borrow_mut().send_pubrel(packet_id);
     }
-    deliveries.memberships.handle_acknowledged(shard, packet_id);
-    deliveries
-        .owed
-        .backlog
-        .borrow_mut()
-        .handle_acknowledged(packet_id);
-    schedule_save(shard, &deliveries);
+    deliveries.handle_delivered(shard, packet_id);
     release(shard, connection, &deliveries, &[packet_id]);
 }
 

@@ -96,9 +96,6 @@ pub(crate) fn send(
         deliveries,
         Packet::Publish(message, delivery),
     );
-    if connection.window_due_ms().is_some() {
-        connection.watch_timeout(shard);
-    }
 }
 
 /// Joins the small messages that `send_many` sends into few writes.
@@ -229,7 +226,13 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
             deliveries.record_refused(shard, &client_id, delivery.packet_id);
         }
         // It counts as delivered [MQTT-3.1.2-25].
-        return deliveries.handle_acknowledged(shard, delivery.packet_id);
+        let packet_id = delivery.packet_id;
+        deliveries
+            .outbound
+            .size
+            .borrow_mut()
+            .handle_withdrawn(packet_id);
+        return deliveries.handle_puback(shard, connection, packet_id);
     }
     let metrics = &BaseState::of(shard).metrics;
     metrics.count_delivered(message.payload_bytes());

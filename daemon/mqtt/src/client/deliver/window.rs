@@ -10,7 +10,9 @@ use mqtt::window_size::WindowSize;
 use node::shard::Shard;
 
 use crate::base::limits::MQTT_IN_FLIGHT_BYTES;
+use crate::base::now_ms;
 use crate::client::ClientState;
+use crate::client::connection::MqttConnection;
 use crate::state::StoredState;
 
 /// The places beyond each subscriber's own.
@@ -41,7 +43,6 @@ impl SharedWindow {
 /// An [`Outbound`] whose every change is counted in the shared window.
 pub(super) struct Window {
     outbound: RefCell<Outbound>,
-    /// Follows the messages in flight, so they change only in `send` and `complete`.
     pub(super) size: RefCell<WindowSize>,
     clients: Rc<ClientState>,
     stored: Rc<StoredState>,
@@ -51,7 +52,7 @@ impl Window {
     pub(super) fn new(shard: &Shard, outbound: Outbound) -> Self {
         let window = Self {
             outbound: RefCell::default(),
-            size: RefCell::default(),
+            size: RefCell::new(WindowSize::new(shard.config().mqtt_send_window)),
             clients: Rc::clone(ClientState::of(shard)),
             stored: Rc::clone(StoredState::of(shard)),
         };
@@ -79,27 +80,25 @@ impl Window {
         (name, offset): (PartitionName, i64),
         qos: Qos,
     ) -> (Qos, u16, bool) {
-        self.size.borrow_mut().handle_sent(now_ms);
-        self.update(|window| window.handle_send(name, offset, qos))
+        let sent = self.update(|window| window.handle_send(name, offset, qos));
+        self.size.borrow_mut().handle_sent(now_ms, sent.1);
+        sent
     }
 
-    /// Applies a PUBACK or a PUBREC, and returns whether its identifier is known.
+    /// Applies a PUBACK or a PUBCOMP, and returns whether its identifier is known.
     pub(super) fn complete(
         &self,
-        now_ms: u64,
+        (shard, connection): (&Shard, &MqttConnection),
         packet_id: u16,
         handle: fn(&mut Outbound, u16) -> bool,
     ) -> bool {
-        self.update(|window| {
-            let count = window.in_flight().len();
-            let oldest_id = window.in_flight().front().map(|sent| sent.packet_id);
-            let is_known = handle(window, packet_id);
-            if window.in_flight().len() < count {
-                let mut size = self.size.borrow_mut();
-                size.handle_acknowledged(now_ms, oldest_id == Some(packet_id));
-            }
-            is_known
-        })
+        let is_known = self.update(|window| handle(window, packet_id));
+        if is_known {
+            let request_ms = connection.core.borrow().last_request_ms();
+            let mut size = self.size.borrow_mut();
+            size.handle_completed(now_ms(shard), packet_id, request_ms);
+        }
+        is_known
     }
 
     /// Whether another message may be sent. Stored sessions keep their places while offline.
