@@ -13,8 +13,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kafka_lite::order::CollectByInsert;
-
+use crate::lazy::{Empty, Lazy};
 use crate::limits::{ACKNOWLEDGED_IDS_KEPT, RECEIVED_IDS_MAX};
 use crate::message::Qos;
 use crate::reason::ReasonCode;
@@ -42,14 +41,28 @@ pub struct Inbound {
     at_least_once: VecDeque<Entry>,
     /// No entry of `at_least_once` has a higher identifier.
     highest_id: u16,
-    exactly_once: VecDeque<Entry>,
+    exact: Lazy<Exact>,
+    acknowledged: VecDeque<Acknowledged>,
+    next_token: u64,
+}
+
+/// The publishes with QoS 2.
+#[derive(Clone, Debug, Default)]
+struct Exact {
+    waiting: VecDeque<Entry>,
     /// Identifiers behind their PUBREC, each with whether its release is under way.
     received: VecDeque<(u16, bool)>,
     /// Those of them that an earlier connection has left, each with whether the client has
     /// confirmed it on this connection, by its PUBLISH or its PUBREL.
     inherited: BTreeMap<u16, bool>,
-    acknowledged: VecDeque<Acknowledged>,
-    next_token: u64,
+}
+
+impl Empty for Exact {
+    const EMPTY: &'static Self = &Self {
+        waiting: VecDeque::new(),
+        received: VecDeque::new(),
+        inherited: BTreeMap::new(),
+    };
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,13 +94,14 @@ impl Inbound {
     /// The state of a session that is continued: identifiers that wait for their PUBREL.
     #[must_use]
     pub fn with_received(ids: impl IntoIterator<Item = u16>) -> Self {
-        let unconfirmed = ids.into_iter().map(|id| (id, false));
-        let inherited: BTreeMap<u16, bool> = unconfirmed.collect_by_insert();
-        Self {
-            received: inherited.keys().map(|id| (*id, false)).collect(),
-            inherited,
-            ..Self::default()
+        let mut inbound = Self::default();
+        for id in ids {
+            inbound.exact.allocate().inherited.insert(id, false);
         }
+        if let Some(exact) = inbound.exact.get_mut() {
+            exact.received = exact.inherited.keys().map(|id| (*id, false)).collect();
+        }
+        inbound
     }
 
     /// Takes a publish with QoS 1 or 2; `digest` is of topic and payload.
@@ -100,10 +114,14 @@ impl Inbound {
     ) -> Admission {
         let again = Acknowledged { packet_id, digest };
         if qos == Qos::ExactlyOnce {
-            if let Some((_, is_releasing)) = self.received.iter().find(|one| one.0 == packet_id) {
+            if let Some((_, is_releasing)) =
+                self.exact.received.iter().find(|one| one.0 == packet_id)
+            {
                 return self.handle_repeated(packet_id, *is_releasing);
             }
-            if self.received.len() + self.exactly_once.len() - self.repeats() >= RECEIVED_IDS_MAX {
+            if self.exact.received.len() + self.exact.waiting.len() - self.repeats()
+                >= RECEIVED_IDS_MAX
+            {
                 return Admission::Exceeded;
             }
         } else if dup && self.acknowledged.contains(&again) {
@@ -128,7 +146,7 @@ impl Inbound {
     /// Whether an earlier copy of a publish waits. Rising identifiers need no search.
     fn is_waiting(&mut self, qos: Qos, packet_id: u16, digest: u32) -> bool {
         if qos == Qos::ExactlyOnce {
-            let mut entries = self.exactly_once.iter();
+            let mut entries = self.exact.waiting.iter();
             return entries.any(|entry| entry.packet_id == packet_id);
         }
         if packet_id > self.highest_id {
@@ -149,16 +167,19 @@ impl Inbound {
 
     /// A stored message comes again. Its first PUBREC on this connection follows the earlier ones.
     fn handle_repeated(&mut self, packet_id: u16, is_releasing: bool) -> Admission {
-        if is_releasing || self.exactly_once.is_empty() || !self.inherited.contains_key(&packet_id)
+        if is_releasing
+            || self.exact.waiting.is_empty()
+            || !self.exact.inherited.contains_key(&packet_id)
         {
             return Admission::Again;
         }
         if !self
-            .exactly_once
+            .exact
+            .waiting
             .iter()
             .any(|one| one.packet_id == packet_id)
         {
-            self.exactly_once.push_back(Entry {
+            self.exact.allocate().waiting.push_back(Entry {
                 token: PublishToken(self.next_token),
                 packet_id,
                 digest: 0,
@@ -171,19 +192,24 @@ impl Inbound {
 
     /// Queued PUBRECs of messages that an earlier connection has stored.
     fn repeats(&self) -> usize {
-        if self.inherited.is_empty() {
+        if self.exact.inherited.is_empty() {
             return 0;
         }
-        self.exactly_once
+        self.exact
+            .waiting
             .iter()
-            .filter(|one| self.inherited.contains_key(&one.packet_id))
+            .filter(|one| self.exact.inherited.contains_key(&one.packet_id))
             .count()
     }
 
     /// The publish is committed, or refused with a reason.
     pub fn handle_outcome(&mut self, token: PublishToken, outcome: ReasonCode) {
-        let queues = [&mut self.at_least_once, &mut self.exactly_once];
-        let mut entries = queues.into_iter().flatten();
+        let exact = self
+            .exact
+            .get_mut()
+            .into_iter()
+            .flat_map(|it| &mut it.waiting);
+        let mut entries = self.at_least_once.iter_mut().chain(exact);
         if let Some(entry) = entries.find(|entry| entry.token == token) {
             entry.outcome = Some(outcome);
         }
@@ -195,6 +221,8 @@ impl Inbound {
         let oldest = self.at_least_once.front();
         let qos = if oldest.is_some_and(|entry| entry.outcome.is_some()) {
             Qos::AtLeastOnce
+        } else if self.exact.waiting.is_empty() {
+            return None;
         } else {
             Qos::ExactlyOnce
         };
@@ -203,9 +231,12 @@ impl Inbound {
         let entry = queue.pop_front()?;
         if qos == Qos::ExactlyOnce
             && !reason.is_error()
-            && !self.inherited.contains_key(&entry.packet_id)
+            && !self.exact.inherited.contains_key(&entry.packet_id)
         {
-            self.received.push_back((entry.packet_id, false));
+            self.exact
+                .allocate()
+                .received
+                .push_back((entry.packet_id, false));
         } else if qos == Qos::AtLeastOnce && !reason.is_error() {
             self.remember(entry);
         }
@@ -229,69 +260,74 @@ impl Inbound {
     /// PUBREL came: whether the release is to be stored. `None` for an identifier that is not
     /// known; `Some(false)` when its release is under way already.
     pub fn handle_pubrel(&mut self, packet_id: u16) -> Option<bool> {
-        let (_, is_releasing) = self.received.iter_mut().find(|one| one.0 == packet_id)?;
-        if self.inherited.contains_key(&packet_id) {
+        let exact = self.exact.get_mut()?;
+        let (_, is_releasing) = exact.received.iter_mut().find(|one| one.0 == packet_id)?;
+        if exact.inherited.contains_key(&packet_id) {
             // A late PUBREC would acknowledge the next message with this identifier.
-            self.exactly_once.retain(|one| one.packet_id != packet_id);
+            exact.waiting.retain(|one| one.packet_id != packet_id);
         }
         Some(!std::mem::replace(is_releasing, true))
     }
 
     /// The client still knows this identifier. True if it is inherited and was not confirmed yet.
     pub fn confirm(&mut self, packet_id: u16) -> bool {
-        let inherited = self.inherited.get_mut(&packet_id);
+        let inherited = self
+            .exact
+            .get_mut()
+            .and_then(|it| it.inherited.get_mut(&packet_id));
         inherited.is_some_and(|is_confirmed| !std::mem::replace(is_confirmed, true))
     }
 
     /// Inherited identifiers that the client has not confirmed.
     pub fn unconfirmed(&self) -> impl Iterator<Item = u16> {
-        let inherited = self.inherited.iter();
+        let inherited = self.exact.inherited.iter();
         inherited.filter_map(|(id, is_confirmed)| (!is_confirmed).then_some(*id))
     }
 
     /// Whether an identifier is one of [`Inbound::unconfirmed`].
     #[must_use]
     pub fn is_unconfirmed(&self, packet_id: u16) -> bool {
-        self.inherited.get(&packet_id) == Some(&false)
+        self.exact.inherited.get(&packet_id) == Some(&false)
     }
 
     /// The release is stored; PUBCOMP may leave.
     pub fn handle_released(&mut self, packet_id: u16) {
-        if let Some(index) = self.received.iter().position(|one| one.0 == packet_id) {
-            self.received.remove(index);
+        let exact = self.exact.allocate();
+        if let Some(index) = exact.received.iter().position(|one| one.0 == packet_id) {
+            exact.received.remove(index);
         }
-        self.inherited.remove(&packet_id);
+        exact.inherited.remove(&packet_id);
     }
 
     /// Publishes that are not finished, as Receive Maximum counts them: those of this connection
     /// [MQTT 5.0 §4.9].
     #[must_use]
     pub fn unfinished(&self) -> usize {
-        self.waiting() + self.received.len() - self.inherited.len()
+        self.waiting() + self.exact.received.len() - self.exact.inherited.len()
     }
 
     /// Publishes whose outcome is not acknowledged yet.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.at_least_once.len() + self.exactly_once.len() - self.repeats()
+        self.at_least_once.len() + self.exact.waiting.len() - self.repeats()
     }
 
     /// Identifiers that wait for their PUBREL.
     pub fn received(&self) -> impl Iterator<Item = u16> {
-        self.received.iter().map(|one| one.0)
+        self.exact.received.iter().map(|one| one.0)
     }
 
     /// Whether a publish with this identifier waits or was received.
     #[must_use]
     pub fn knows(&self, packet_id: u16) -> bool {
-        let mut entries = self.at_least_once.iter().chain(&self.exactly_once);
+        let mut entries = self.at_least_once.iter().chain(&self.exact.waiting);
         self.received().any(|id| id == packet_id) || entries.any(|one| one.packet_id == packet_id)
     }
 
     fn queue(&mut self, qos: Qos) -> &mut VecDeque<Entry> {
         match qos {
             Qos::AtMostOnce | Qos::AtLeastOnce => &mut self.at_least_once,
-            Qos::ExactlyOnce => &mut self.exactly_once,
+            Qos::ExactlyOnce => &mut self.exact.allocate().waiting,
         }
     }
 }

@@ -45,6 +45,7 @@ pub mod connection;
 pub mod deadlines;
 pub mod gaps;
 pub mod inbound;
+pub mod lazy;
 pub mod limits;
 pub mod live;
 pub mod ordering;

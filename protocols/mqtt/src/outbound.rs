@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
 
+use crate::lazy::{Empty, Lazy};
 use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3};
 use crate::message::Qos;
 use crate::session::{Cursor, ExactDeliveries, InFlight, PartitionName, SendWindow, Session};
@@ -55,15 +56,28 @@ pub struct Outbound {
     in_flight: VecDeque<InFlight>,
     /// Messages of an earlier connection that are to be sent again.
     again: BTreeMap<(PartitionName, i64), u16>,
-    /// Identifiers in `in_flight` or `again` that have QoS 2.
-    awaiting_pubrec: BTreeSet<u16>,
-    /// In the order of their PUBRECs [MQTT-4.6.0-4].
-    awaiting_pubcomp: Vec<u16>,
+    exact: Lazy<Exact>,
     /// See [`ExactDeliveries::sent`].
     sent: BTreeMap<PartitionName, i64>,
     last_id: u16,
     /// The identifiers after `last_id` and below this one are known to be free.
     free_below: u32,
+}
+
+/// The incomplete deliveries with QoS 2.
+#[derive(Clone, Debug, Default)]
+struct Exact {
+    /// These are in flight, or are to be sent again.
+    awaiting_pubrec: BTreeSet<u16>,
+    /// In the order of their PUBRECs [MQTT-4.6.0-4].
+    awaiting_pubcomp: Vec<u16>,
+}
+
+impl Empty for Exact {
+    const EMPTY: &'static Self = &Self {
+        awaiting_pubrec: BTreeSet::new(),
+        awaiting_pubcomp: Vec::new(),
+    };
 }
 
 impl Outbound {
@@ -89,14 +103,15 @@ impl Outbound {
             cursors.any(|cursor| cursor.name == sent.name && cursor.offset >= sent.offset)
         };
         let sent = session.exact.sent.iter().filter(|sent| !is_passed(sent));
+        let mut exact = Lazy::<Exact>::default();
+        for packet_id in &session.exact.awaiting_pubrec {
+            exact.allocate().awaiting_pubrec.insert(*packet_id);
+        }
+        for packet_id in &session.exact.awaiting_pubcomp {
+            exact.allocate().awaiting_pubcomp.push(*packet_id);
+        }
         Self {
-            awaiting_pubrec: session
-                .exact
-                .awaiting_pubrec
-                .iter()
-                .copied()
-                .collect_by_insert(),
-            awaiting_pubcomp: session.exact.awaiting_pubcomp.clone(),
+            exact,
             sent: sent
                 .map(|sent| (sent.name, sent.offset))
                 .collect_by_insert(),
@@ -117,9 +132,9 @@ impl Outbound {
     pub fn handle_send(&mut self, name: PartitionName, offset: i64, qos: Qos) -> (Qos, u16, bool) {
         let (packet_id, dup) = self.handle_delivery(name, offset);
         if !dup && qos == Qos::ExactlyOnce {
-            self.awaiting_pubrec.insert(packet_id);
+            self.exact.allocate().awaiting_pubrec.insert(packet_id);
         }
-        if !self.awaiting_pubrec.contains(&packet_id) {
+        if !self.exact.awaiting_pubrec.contains(&packet_id) {
             return (Qos::AtLeastOnce, packet_id, dup);
         }
         if name.is_partition() {
@@ -131,26 +146,27 @@ impl Outbound {
 
     /// PUBREC: the client has the message and PUBREL is due. False for an unknown identifier.
     pub fn handle_pubrec(&mut self, packet_id: u16) -> bool {
-        if self.awaiting_pubrec.remove(&packet_id) {
+        if self.exact.allocate().awaiting_pubrec.remove(&packet_id) {
             if !self.remove_in_flight(packet_id) {
                 self.again.retain(|_, other| *other != packet_id);
             }
-            self.awaiting_pubcomp.push(packet_id);
+            self.exact.allocate().awaiting_pubcomp.push(packet_id);
         }
-        self.awaiting_pubcomp.contains(&packet_id)
+        self.exact.awaiting_pubcomp.contains(&packet_id)
     }
 
     /// PUBCOMP: the identifier is free. False if it did not await that.
     pub fn handle_pubcomp(&mut self, packet_id: u16) -> bool {
-        let count = self.awaiting_pubcomp.len();
-        self.awaiting_pubcomp.retain(|other| *other != packet_id);
-        self.awaiting_pubcomp.len() < count
+        let awaiting = &mut self.exact.allocate().awaiting_pubcomp;
+        let count = awaiting.len();
+        awaiting.retain(|other| *other != packet_id);
+        awaiting.len() < count
     }
 
     /// Identifiers between PUBREC and PUBCOMP.
     #[must_use]
     pub fn awaiting_pubcomp(&self) -> &[u16] {
-        &self.awaiting_pubcomp
+        &self.exact.awaiting_pubcomp
     }
 
     /// What to store. Retained and shared messages are not sent again under their identifier, so
@@ -160,9 +176,11 @@ impl Outbound {
         let mut window = SendWindow::default();
         window.in_flight.reserve_exact(self.unacknowledged_count());
         let exact: &mut ExactDeliveries = &mut window.exact;
-        exact.awaiting_pubcomp.clone_from(&self.awaiting_pubcomp);
+        exact
+            .awaiting_pubcomp
+            .clone_from(&self.exact.awaiting_pubcomp);
         for one in self.unacknowledged() {
-            let is_exact = self.awaiting_pubrec.contains(&one.packet_id);
+            let is_exact = self.exact.awaiting_pubrec.contains(&one.packet_id);
             let exact_id = is_exact.then_some(one.packet_id);
             if one.name.is_partition() {
                 window.in_flight.push(one);
@@ -202,30 +220,32 @@ impl Outbound {
     /// Whether another message may be sent.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.in_flight.len() + self.awaiting_pubcomp.len() < self.window && !self.is_qos2_full()
+        self.in_flight.len() + self.exact.awaiting_pubcomp.len() < self.window
+            && !self.is_qos2_full()
     }
 
     /// The client may also hold the messages of an earlier connection. If these alone fill the
     /// window, one message at a time passes, or they could never be sent again.
     fn is_qos2_full(&self) -> bool {
-        let held_count = self.awaiting_pubrec.len() + self.awaiting_pubcomp.len();
-        let is_qos2 = |sent: &InFlight| self.awaiting_pubrec.contains(&sent.packet_id);
+        let held_count = self.exact.awaiting_pubrec.len() + self.exact.awaiting_pubcomp.len();
+        let is_qos2 = |sent: &InFlight| self.exact.awaiting_pubrec.contains(&sent.packet_id);
         self.qos2_window.is_some_and(|limit| held_count >= limit)
-            && (!self.awaiting_pubcomp.is_empty() || self.in_flight.iter().rev().any(is_qos2))
+            && (!self.exact.awaiting_pubcomp.is_empty() || self.in_flight.iter().rev().any(is_qos2))
     }
 
     /// As [`Outbound::has_room`], while the shared window has `shared_free` unused places. A
     /// subscriber leaves four times as many as it takes, so that a few cannot take them all.
     #[must_use]
     pub fn has_room_within(&self, shared_free: usize) -> bool {
-        let is_own = self.in_flight.len() + self.awaiting_pubcomp.len() < SEND_WINDOW_OWN;
+        let is_own = self.in_flight.len() + self.exact.awaiting_pubcomp.len() < SEND_WINDOW_OWN;
         self.has_room() && (is_own || 4 * self.shared_count() < shared_free)
     }
 
     /// The places that it takes of the shared window.
     #[must_use]
     pub fn shared_count(&self) -> usize {
-        (self.unacknowledged_count() + self.awaiting_pubcomp.len()).saturating_sub(SEND_WINDOW_OWN)
+        (self.unacknowledged_count() + self.exact.awaiting_pubcomp.len())
+            .saturating_sub(SEND_WINDOW_OWN)
     }
 
     /// The length of [`Outbound::unacknowledged`].
@@ -293,7 +313,7 @@ impl Outbound {
             if id == 1 || u32::from(id) >= self.free_below {
                 let used = self.in_flight.iter().map(|sent| &sent.packet_id);
                 let used = used
-                    .chain(&self.awaiting_pubcomp)
+                    .chain(&self.exact.awaiting_pubcomp)
                     .chain(self.again.values());
                 let next_used = used.filter(|used| **used >= id).min();
                 self.free_below = next_used.map_or(u32::MAX, |used| u32::from(*used));
@@ -307,8 +327,8 @@ impl Outbound {
     /// The client has the message; false for an identifier that is not known.
     pub fn handle_acknowledged(&mut self, packet_id: u16) -> bool {
         let is_known = self.remove_in_flight(packet_id);
-        if is_known {
-            self.awaiting_pubrec.remove(&packet_id);
+        if is_known && let Some(exact) = self.exact.get_mut() {
+            exact.awaiting_pubrec.remove(&packet_id);
         }
         is_known
     }
@@ -333,12 +353,15 @@ impl Outbound {
         let mut released = Vec::new();
         self.again.retain(|(other, offset), packet_id| {
             let is_gone = *other == name && *offset < next;
-            if is_gone && self.awaiting_pubrec.remove(packet_id) {
+            if is_gone
+                && let Some(exact) = self.exact.get_mut()
+                && exact.awaiting_pubrec.remove(packet_id)
+            {
+                exact.awaiting_pubcomp.push(*packet_id);
                 released.push(*packet_id);
             }
             !is_gone
         });
-        self.awaiting_pubcomp.extend(&released);
         released
     }
 

@@ -148,6 +148,9 @@ impl Subscriptions {
                 index.insert(&subscription.filter.as_str().into(), self.list.len());
             }
             self.sys_count += usize::from(is_in_tree(&subscription.filter));
+            if self.list.is_empty() {
+                self.list.reserve_exact(1);
+            }
             self.list.push(Some(subscription));
             self.unchanged_start = None;
             self.replaced = Vec::new();

@@ -120,6 +120,10 @@ impl Memberships {
     }
 }
 
+fn memberships(deliveries: &Deliveries) -> &Memberships {
+    deliveries.memberships.get_or_init(Box::default)
+}
+
 fn acknowledge(shard: &Rc<Shard>, group: &Arc<str>, holder: Holder, place: (PartitionName, i64)) {
     let owner = owner_of(shard, group);
     if owner == shard.id() {
@@ -169,7 +173,7 @@ pub(crate) async fn join(
     deliveries: &Rc<Deliveries>,
     group: &Arc<str>,
 ) -> Result<(), ReasonCode> {
-    let known = deliveries.memberships.all.borrow().get(group).cloned();
+    let known = memberships(deliveries).all.borrow().get(group).cloned();
     if deliveries.has_ended() || known.is_some_and(|known| !known.has_left.get()) {
         return Ok(());
     }
@@ -186,7 +190,7 @@ pub(crate) async fn join(
         has_started: Cell::new(false),
         room: Notify::default(),
     });
-    let all = &deliveries.memberships.all;
+    let all = &memberships(deliveries).all;
     all.borrow_mut()
         .insert(Arc::clone(group), Rc::clone(&membership));
     let joined = shard.call_with(owner_of(shard, group), move |there, answer| {
@@ -220,13 +224,10 @@ pub(crate) fn start(
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
 ) {
-    let all: Vec<_> = deliveries
-        .memberships
-        .all
-        .borrow()
-        .values()
-        .cloned()
-        .collect();
+    let Some(memberships) = deliveries.memberships.get() else {
+        return;
+    };
+    let all = Vec::from_iter(memberships.all.borrow().values().cloned());
     for membership in all {
         if membership.has_left.get() || membership.has_started.replace(true) {
             continue;
@@ -241,11 +242,11 @@ pub(crate) fn start(
 
 /// The client unsubscribes from a group; what is in flight may still be acknowledged.
 pub(crate) async fn unsubscribe(shard: &Rc<Shard>, deliveries: &Deliveries, group: &str) {
-    let known = deliveries.memberships.all.borrow().get(group).cloned();
+    let known = memberships(deliveries).all.borrow().get(group).cloned();
     if let Some(membership) = known.filter(|known| !known.has_left.replace(true)) {
         membership.room.notify();
         if leave(shard, &membership, false).await {
-            deliveries.add_orphans(deliveries.memberships.take_orphans(group));
+            deliveries.add_orphans(memberships(deliveries).take_orphans(group));
         }
     }
 }
@@ -253,8 +254,8 @@ pub(crate) async fn unsubscribe(shard: &Rc<Shard>, deliveries: &Deliveries, grou
 /// The connection has ended: others get what it did not acknowledge. `is_kept` says whether its
 /// session goes on.
 pub(crate) async fn end(shard: &Rc<Shard>, deliveries: &Deliveries, is_kept: bool) {
-    let all = deliveries.memberships.all.take();
-    for membership in all.into_values() {
+    let all = deliveries.memberships.get().map(|it| it.all.take());
+    for membership in all.unwrap_or_default().into_values() {
         let mut lost = Membership {
             joining: membership.joining.clone(),
             has_left: Cell::new(true),
@@ -350,7 +351,7 @@ fn hand_on(
         expiry_seconds,
         ..Delivery::default()
     };
-    let number = deliveries.memberships.number();
+    let number = memberships(deliveries).number();
     if let Some(packet_id) =
         deliveries.begin(shard, &mut delivery, qos, (PartitionName::SHARED, number))
     {
@@ -360,7 +361,7 @@ fn hand_on(
             number,
             ticket: given.ticket,
         };
-        let in_flight = &deliveries.memberships.in_flight;
+        let in_flight = &memberships(deliveries).in_flight;
         in_flight.borrow_mut().insert(packet_id, sent);
     } else {
         acknowledge(shard, group, membership.joining.holder, place);

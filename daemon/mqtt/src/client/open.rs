@@ -411,15 +411,15 @@ struct Ended<'a> {
 
 impl Closed for Ended<'_> {
     async fn exact_steps_ended(&self) {
-        self.connection.publishes.exact.ended().await;
+        if let Some(exact) = self.connection.publishes.exact_if_any() {
+            exact.steps.ended().await;
+        }
     }
 
     fn return_intents(&self) {
-        sessions::return_intents(
-            self.shard,
-            &self.client_id,
-            self.connection.publishes.intents.take(),
-        );
+        if let Some(exact) = self.connection.publishes.exact_if_any() {
+            sessions::return_intents(self.shard, &self.client_id, exact.intents.take());
+        }
     }
 
     async fn save_session(&mut self) {

@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::encode::Delivery;
+use mqtt::lazy::Lazy;
 use mqtt::live::CutId;
 use mqtt::message::Qos;
 use mqtt::retained::{Backlog, Missing, Snapshot};
@@ -38,7 +39,7 @@ use crate::state::retained::{self, LoadedPage, StateAtCut};
 /// The retained messages that a connection still has to send.
 #[derive(Default)]
 pub(crate) struct Owed {
-    pub(crate) backlog: RefCell<Backlog>,
+    pub(crate) backlog: RefCell<Lazy<Backlog>>,
     /// The oldest first. Messages from after its cut wait.
     stages: RefCell<VecDeque<Stage>>,
     is_sending: Cell<bool>,
@@ -81,10 +82,11 @@ pub(crate) enum Values {
 impl Owed {
     /// The backlog of a stored session; nothing is sent before it is looked up again.
     pub(crate) fn new(saved: &[(String, String)]) -> Self {
-        Self {
-            backlog: RefCell::new(Backlog::resume(saved)),
-            ..Self::default()
+        let owed = Self::default();
+        if !saved.is_empty() {
+            *owed.backlog.borrow_mut().allocate() = Backlog::resume(saved);
         }
+        owed
     }
 
     /// Looks up what is retained for filters, each from a topic on, until [`start`] sends it.
@@ -110,7 +112,11 @@ impl Owed {
                     from: (*from).into(),
                     cut,
                 });
-                self.backlog.borrow_mut().set(filter, missing);
+                let mut backlog = self.backlog.borrow_mut();
+                match missing {
+                    Some(_) => backlog.allocate().set(filter, missing),
+                    None => backlog.update(|it| it.set(filter, None)),
+                }
             }
         }
     }
@@ -332,17 +338,23 @@ impl Transfer<'_> {
         }
         let subscription = deliveries.subscription(&filter);
         let Some(subscription) = subscription.or_else(|| missing.begun_delivery(&filter)) else {
-            return owed.backlog.borrow_mut().handle_unsubscribed(&filter);
+            return owed
+                .backlog
+                .borrow_mut()
+                .update(|it| it.handle_unsubscribed(&filter));
         };
         if let Some(withheld) = withheld {
-            owed.backlog.borrow_mut().defer(&filter, &missing.from);
+            owed.backlog
+                .borrow_mut()
+                .allocate()
+                .defer(&filter, &missing.from);
             self.send_desired_later(withheld.generation);
             owed.withheld.replace(Some(Rc::new(withheld)));
         }
         let next = coalesce(shard, self.connection, deliveries, || {
             self.send_page((&filter, &subscription), page)
         });
-        owed.backlog.borrow_mut().advance(next);
+        owed.backlog.borrow_mut().update(|it| it.advance(next));
     }
 
     /// Other messages do not wait for the desired values that are withheld in this generation.
@@ -378,11 +390,8 @@ impl Transfer<'_> {
             // The waiting messages include no earlier desired value.
             match self.values().filter(|_| !message.stored.is_desired()) {
                 Some(Values::Before(time_ms)) if message.stored.timestamp_ms >= time_ms => {
-                    deliveries
-                        .owed
-                        .backlog
-                        .borrow_mut()
-                        .defer(filter, &content.topic);
+                    let mut backlog = deliveries.owed.backlog.borrow_mut();
+                    backlog.allocate().defer(filter, &content.topic);
                     continue;
                 }
                 Some(Values::Since(time_ms)) if message.stored.timestamp_ms < time_ms => continue,
@@ -400,7 +409,9 @@ impl Transfer<'_> {
             };
             if let Some(packet_id) = packet_id {
                 let mut backlog = deliveries.owed.backlog.borrow_mut();
-                backlog.handle_sent(filter, &content.topic, packet_id);
+                backlog
+                    .allocate()
+                    .handle_sent(filter, &content.topic, packet_id);
             }
             send(self.shard, connection, deliveries, message, delivery);
         }

@@ -376,10 +376,10 @@ impl<'a> Intake<'a> {
 /// Whether a packet has to wait because an earlier publish with QoS 2 is not appended yet. The
 /// connection then continues by itself. In a stall, publishes are postponed instead.
 pub(crate) fn must_wait_for_qos2(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
-    if connection.publishes.exact_turns.is_idle() || stall::is_stalled(shard) {
+    if !connection.publishes.awaits_intent() || stall::is_stalled(shard) {
         return false;
     }
-    let turn = connection.publishes.exact_turns.take();
+    let turn = connection.publishes.exact().turns.take();
     connection.wait_for(shard, Wait::EarlierQos2, async move |shard, _| {
         stall::defer(&shard, 0, async move { turn.wait().await }).await;
         Obtained::Nothing

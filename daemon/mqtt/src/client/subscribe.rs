@@ -86,7 +86,12 @@ fn respond_later(
     filter_bytes: Option<usize>,
     rest: impl Future<Output = ()> + 'static,
 ) {
+    let deliveries = connection.deliveries(shard);
     let rest = Box::pin(rest);
+    let rest = async move {
+        rest.await;
+        deliveries.handle_request_ended();
+    };
     let Some(memory) = filter_bytes.and_then(|bytes| reserve(shard, bytes)) else {
         return connection.wait_for(shard, Wait::Subscriptions, async |_, _| {
             rest.await;

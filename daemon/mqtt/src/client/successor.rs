@@ -127,8 +127,9 @@ impl<'a> Successor<'a> {
         for holder in registry::claimants(shard, &self.connect.client_id).await {
             let state = shard.call(holder.shard, move |there| {
                 let earlier = ClientState::of(there).connection(holder.connection)?;
-                let publishes = &earlier.publishes;
-                let uses_ids = !publishes.exact.is_idle() || !publishes.intents.borrow().is_empty();
+                let exact = earlier.publishes.exact_if_any();
+                let uses_ids =
+                    exact.is_some_and(|it| !it.steps.is_idle() || !it.intents.borrow().is_empty());
                 Some((earlier.closing_expiry() == Some(0), uses_ids))
             });
             if let Some((ends_session, uses_ids)) = state.await {

@@ -1,6 +1,6 @@
 //! A connection, as the messages see it that it has published.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,14 +21,7 @@ use crate::base::turn::UnderWay;
 /// The unfinished publishes of one connection.
 #[derive(Default)]
 pub(crate) struct Publishes {
-    /// Steps of publishes with QoS 2 that are under way.
-    pub(crate) exact: UnderWay,
-    /// Orders the appends of publishes with QoS 2.
-    pub(crate) exact_turns: Turns,
-    /// The MQTT topics of these turns, each followed by a line feed. Empty if they are too many.
-    exact_topics: RefCell<String>,
-    /// Those of its session, from CONNACK to its end.
-    pub(crate) intents: RefCell<Intents>,
+    exact: OnceCell<Box<ExactPublishes>>,
     /// Other publishes whose outcome is not known yet.
     pub(crate) appends: UnderWay,
     /// Keeps its messages from overtaking one that the client has to send again.
@@ -39,11 +32,39 @@ pub(crate) struct Publishes {
     pub(crate) cadence: WriteCadence,
 }
 
+/// The publishes with QoS 2 of a persistent session.
+#[derive(Default)]
+pub(crate) struct ExactPublishes {
+    /// Their steps that are under way.
+    pub(crate) steps: UnderWay,
+    /// Orders their appends.
+    pub(crate) turns: Turns,
+    /// The MQTT topics of these turns, each followed by a line feed. Empty if they are too many.
+    topics: RefCell<String>,
+    /// Those of its session, from CONNACK to its end.
+    pub(crate) intents: RefCell<Intents>,
+}
+
 impl Publishes {
+    /// Its publishes with QoS 2; allocated at the first call.
+    pub(crate) fn exact(&self) -> &ExactPublishes {
+        self.exact.get_or_init(Box::default)
+    }
+
+    /// The same, if it has had any.
+    pub(crate) fn exact_if_any(&self) -> Option<&ExactPublishes> {
+        self.exact.get().map(Box::as_ref)
+    }
+
+    /// Whether a publish with QoS 2 is not appended yet.
+    pub(crate) fn awaits_intent(&self) -> bool {
+        self.exact.get().is_some_and(|exact| !exact.turns.is_idle())
+    }
+
     /// A publish with QoS 2 waits for its intent, and takes effect in this turn.
     pub(super) fn take_exact_turn(&self, topic: &str) -> Turn {
-        let mut topics = self.exact_topics.borrow_mut();
-        let is_first = self.exact_turns.is_idle();
+        let mut topics = self.exact().topics.borrow_mut();
+        let is_first = !self.awaits_intent();
         if is_first || topics.len() > MQTT_EXACT_TOPICS_BYTES_MAX {
             topics.clear();
         }
@@ -51,19 +72,22 @@ impl Publishes {
             topics.push_str(topic);
             topics.push('\n');
         }
-        self.exact_turns.take()
+        self.exact().turns.take()
     }
 
     /// Whether a subscription that starts now might get such an earlier publish.
     pub(crate) fn may_match_exact(&self, packet: &Subscribe) -> bool {
-        let topics = self.exact_topics.borrow();
+        if !self.awaits_intent() {
+            return false;
+        }
+        let topics = self.exact().topics.borrow();
         let may_match =
             |filter: &str| topics.is_empty() || topics.lines().any(|topic| matches(filter, topic));
         let mut filters = packet
             .filters
             .iter()
             .flat_map(|request| split_shared(&request.filter));
-        !self.exact_turns.is_idle() && filters.any(|(_, filter)| may_match(filter))
+        filters.any(|(_, filter)| may_match(filter))
     }
 }
 

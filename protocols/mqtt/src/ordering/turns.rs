@@ -1,6 +1,6 @@
 //! Lets the tasks of one thread pass a point in the order in which they were started.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 
 /// A queue of tasks. It takes no memory before its first turn.
 #[derive(Default)]
-pub struct Turns(OnceCell<Rc<RefCell<Queue>>>);
+pub struct Turns(RefCell<Option<Rc<RefCell<Queue>>>>);
 
 /// A place in the queue. Dropping it ends the turn.
 pub struct Turn {
@@ -32,7 +32,8 @@ struct Place {
 impl Turns {
     /// Takes the place after the last one.
     pub fn take(&self) -> Turn {
-        let shared = self.0.get_or_init(Rc::default);
+        let mut slot = self.0.borrow_mut();
+        let shared = slot.get_or_insert_default();
         let mut queue = shared.borrow_mut();
         let number = queue.first.wrapping_add(queue.places.len());
         queue.places.push_back(Place::default());
@@ -44,9 +45,16 @@ impl Turns {
 
     /// Whether all turns have ended.
     pub fn is_idle(&self) -> bool {
-        self.0
-            .get()
+        let slot = self.0.borrow();
+        slot.as_ref()
             .is_none_or(|queue| queue.borrow().places.is_empty())
+    }
+
+    /// Frees the queue if all turns have ended, for an owner that seldom takes one.
+    pub fn free_if_idle(&self) {
+        if self.is_idle() {
+            self.0.take();
+        }
     }
 }
 

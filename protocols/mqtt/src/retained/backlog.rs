@@ -13,6 +13,7 @@ use std::sync::Arc;
 use kafka_lite::order::CollectByInsert;
 
 use super::Missing;
+use crate::lazy::{Empty, Lazy};
 use crate::live::CutId;
 use crate::session::Subscription;
 
@@ -46,6 +47,28 @@ pub struct Backlog {
     in_flight: BTreeMap<u16, (Arc<str>, Arc<str>)>,
     /// By filter, the first topic whose value has to follow the session's waiting messages.
     deferred: BTreeMap<Arc<str>, Arc<str>>,
+}
+
+impl Empty for Backlog {
+    const EMPTY: &'static Self = &Self {
+        missing: BTreeMap::new(),
+        places: BTreeMap::new(),
+        last_number: 0,
+        in_flight: BTreeMap::new(),
+        deferred: BTreeMap::new(),
+    };
+}
+
+impl Lazy<Backlog> {
+    /// Changes a backlog unless it is empty, and frees it once it is.
+    pub fn update(&mut self, change: impl FnOnce(&mut Backlog)) {
+        if let Some(backlog) = self.get_mut() {
+            change(backlog);
+        }
+        self.free_if(|it| {
+            it.missing.is_empty() && it.in_flight.is_empty() && it.deferred.is_empty()
+        });
+    }
 }
 
 impl Backlog {
@@ -94,11 +117,6 @@ impl Backlog {
     fn remove_missing(&mut self, filter: &str) {
         if let Some(place) = self.places.remove(filter) {
             self.missing.remove(&place);
-        }
-        if self.missing.is_empty() {
-            // An emptied tree keeps its last node.
-            self.missing.clear();
-            self.places.clear();
         }
     }
 

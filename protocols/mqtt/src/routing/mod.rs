@@ -27,7 +27,7 @@ mod spread;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -41,6 +41,7 @@ pub use self::lag::Lag;
 use self::partition::Partition;
 pub use self::spread::Spread;
 use crate::gaps::Gaps;
+use crate::lazy::SmallMap;
 use crate::limits::{MATCHED_DENSE_RECORDS, MATCHED_RANGES_MAX, SUBSCRIPTION_BYTES};
 use crate::session::PartitionName;
 
@@ -150,7 +151,7 @@ pub struct Router {
 
 #[derive(Debug)]
 struct Subscriber {
-    filters: BTreeSet<Arc<str>>,
+    filters: SmallMap<Arc<str>, ()>,
     partitions: Vec<PartitionName>,
     is_online: bool,
 }
@@ -164,7 +165,7 @@ impl Router {
     pub fn add(&mut self, is_online: bool) -> SubscriberId {
         self.last_id += 1;
         let subscriber = Subscriber {
-            filters: BTreeSet::new(),
+            filters: SmallMap::default(),
             partitions: Vec::new(),
             is_online,
         };
@@ -178,8 +179,8 @@ impl Router {
         let Some(subscriber) = self.subscribers.remove(&id) else {
             return Vec::new();
         };
-        for filter in subscriber.filters {
-            self.remove_filter(id, filter);
+        for filter in subscriber.filters.keys() {
+            self.remove_filter(id, Arc::clone(filter));
         }
         let detach = |name| {
             let partition = self.partitions.get_mut(&name)?;
@@ -211,7 +212,7 @@ impl Router {
             if let Some(changes) = changes {
                 changes.push(FilterChange::Added(Arc::clone(&shared)));
             }
-            subscriber.filters.insert(shared);
+            subscriber.filters.insert(shared, ());
             self.filter_bytes += subscription_bytes(filter);
         }
     }
@@ -219,7 +220,7 @@ impl Router {
     /// Removes a filter.
     pub fn unsubscribe(&mut self, id: SubscriberId, filter: &str) {
         if let Some(subscriber) = self.subscribers.get_mut(&id)
-            && let Some(filter) = subscriber.filters.take(filter)
+            && let Some((filter, ())) = subscriber.filters.remove(filter)
         {
             self.remove_filter(id, filter);
         }
@@ -263,7 +264,7 @@ impl Router {
     /// The filters of a subscriber, sorted.
     pub fn filters(&self, id: SubscriberId) -> impl Iterator<Item = &Arc<str>> {
         let subscriber = self.subscribers.get(&id);
-        subscriber.into_iter().flat_map(|it| &it.filters)
+        subscriber.into_iter().flat_map(|it| it.filters.keys())
     }
 
     /// The partitions that a subscriber reads.
@@ -279,6 +280,9 @@ impl Router {
         let Some(subscriber) = self.subscribers.get_mut(&id).filter(|_| is_new) else {
             return false;
         };
+        if subscriber.partitions.is_empty() {
+            subscriber.partitions.reserve_exact(1);
+        }
         subscriber.partitions.push(name);
         let partition = self.partitions.entry(name).or_default();
         partition.attach(id, subscriber.is_online, progress);

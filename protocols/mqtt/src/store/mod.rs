@@ -84,7 +84,8 @@ pub enum Outcome {
 /// The sessions of the client identifiers that one shard owns.
 #[derive(Debug, Default)]
 pub struct SessionStore {
-    clients: BTreeMap<Arc<str>, Client>,
+    /// Boxed, because the nodes of a tree are half empty.
+    clients: BTreeMap<Arc<str>, Box<Client>>,
     count: usize,
     list_bytes: usize,
     shared_window_count: usize,
@@ -413,7 +414,7 @@ impl SessionStore {
     /// Changes one client, keeps the totals current, and drops a client without state.
     fn update<T>(&mut self, client_id: &str, change: impl FnOnce(&mut Client) -> T) -> T {
         let known = self.clients.remove_entry(client_id);
-        let (name, mut client) = known.unwrap_or_else(|| (client_id.into(), Client::default()));
+        let (name, mut client) = known.unwrap_or_else(|| (client_id.into(), Box::default()));
         self.count -= usize::from(client.session.is_some());
         self.list_bytes -= client.session.as_ref().map_or(0, Session::list_bytes);
         self.shared_window_count -= client.shared_window_count();
@@ -438,7 +439,11 @@ impl Client {
         Change::of(SessionKey::Window(client_id.to_owned()), Some(value))
     }
 
-    fn set_session(&mut self, session: Option<Session>) {
+    fn set_session(&mut self, mut session: Option<Session>) {
+        if let Some(session) = &mut session {
+            session.subscriptions.shrink_to_fit();
+            session.cursors.shrink_to_fit();
+        }
         (self.session, self.is_unstored) = (session, false);
         self.moved.clear();
         self.edits = Vec::new();

@@ -94,7 +94,7 @@ pub(crate) struct MqttConnection {
     pending: RefCell<Vec<u8>>,
     /// Length of the packet that is being read, if it is not complete.
     needed_bytes: Cell<usize>,
-    packet_memory: RefCell<Option<PacketMemory>>,
+    packet_memory: RefCell<Option<Box<PacketMemory>>>,
     pub(crate) waiting: RefCell<WaitState>,
     /// One of its messages has been stored.
     pub(crate) has_published: Cell<bool>,
@@ -341,7 +341,7 @@ impl MqttConnection {
                 BaseState::of(shard).metrics.count_received_packet(end);
                 // The message keeps the memory of its packet, so that it never waits uncounted.
                 let memory = self.packet_memory.take();
-                if let Some(memory) = memory.and_then(PacketMemory::into_grant) {
+                if let Some(memory) = memory.and_then(|it| it.into_grant()) {
                     waiting.keep_memory(memory);
                 }
                 Some((end, accepted))
@@ -472,9 +472,11 @@ impl MqttConnection {
         *self.client_id.borrow_mut() = opened.client_id;
         (ClientState::of(shard).report_activity)(shard, self, None);
         self.expiry_seconds.set(connect.session_expiry_seconds);
-        self.publishes
-            .intents
-            .replace(Intents::resumed(&opened.opened.received_ids));
+        let received_ids = &opened.opened.received_ids;
+        if !received_ids.is_empty() {
+            let intents = &self.publishes.exact().intents;
+            intents.replace(Intents::resumed(received_ids));
+        }
         let session = opened.session;
         self.core
             .borrow_mut()

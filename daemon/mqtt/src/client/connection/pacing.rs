@@ -134,12 +134,12 @@ impl MqttConnection {
         let mut pending = self.pending.borrow_mut();
         let read_bytes = pending.len();
         pending.reserve_exact((needed + MQTT_READ_AHEAD_BYTES).saturating_sub(read_bytes));
-        *self.packet_memory.borrow_mut() = Some(PacketMemory {
+        *self.packet_memory.borrow_mut() = Some(Box::new(PacketMemory {
             reservation,
             is_transit,
             due_ms: now_ms(shard) + SLOW_PACKET_MS,
             read_bytes,
-        });
+        }));
         self.core.borrow_mut().handle_progress(now_ms(shard));
         self.watch_timeout(shard);
     }

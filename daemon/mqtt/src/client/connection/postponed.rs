@@ -17,7 +17,7 @@ use crate::base::stall::{self, Purpose};
 impl MqttConnection {
     /// Whether a publish in a stall has to wait for earlier ones.
     pub(crate) fn must_postpone(&self, message: &MessageView<'_>) -> bool {
-        let awaits_intent = !self.publishes.exact_turns.is_idle();
+        let awaits_intent = self.publishes.awaits_intent();
         let waiting = self.waiting.borrow();
         waiting.must_postpone(&self.core.borrow(), message, awaits_intent)
     }

@@ -33,6 +33,7 @@ use std::rc::{Rc, Weak};
 
 use mqtt::encode::Delivery;
 use mqtt::gaps::Gaps;
+use mqtt::lazy::SmallMap;
 use mqtt::message::Qos;
 use mqtt::ordering::Turns;
 use mqtt::outbound::{Outbound, ReceiveLimits};
@@ -77,12 +78,12 @@ pub(crate) struct Deliveries {
     orphans: RefCell<BTreeMap<(PartitionName, i64), Orphan>>,
     outbox: Outbox,
     pub(crate) sys: OnceCell<Rc<SysFeed>>,
-    sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
+    sources: RefCell<SmallMap<PartitionName, Rc<Source>>>,
     registration: OnceCell<Registration>,
     /// Set with `registration`.
     connection: OnceCell<Weak<MqttConnection>>,
     /// Of the one source that reads the log and sends.
-    turn: Rc<MemoryBudget>,
+    turn: OnceCell<Rc<MemoryBudget>>,
     /// That source waits here for the window.
     room: Notify,
     gate: Gate,
@@ -99,7 +100,8 @@ pub(crate) struct Deliveries {
     /// and is read from its beginning; `u64::MAX` when that is done.
     made_behind: Cell<u64>,
     pub(crate) owed: Owed,
-    pub(crate) memberships: Memberships,
+    /// Made with its first shared subscription.
+    pub(crate) memberships: OnceCell<Box<Memberships>>,
     ended: Cell<bool>,
     end: Notify,
     is_unsaved: Cell<bool>,
@@ -144,7 +146,7 @@ impl Deliveries {
             sources: RefCell::default(),
             registration: OnceCell::new(),
             connection: OnceCell::new(),
-            turn: MemoryBudget::new("turn", 1),
+            turn: OnceCell::new(),
             room: Notify::default(),
             gate: Gate::default(),
             live: LiveSubscriber::connected(shard),
@@ -158,7 +160,7 @@ impl Deliveries {
                 session.catalog_version
             }),
             owed: Owed::new(&session.retained),
-            memberships: Memberships::default(),
+            memberships: OnceCell::new(),
             ended: Cell::new(false),
             end: Notify::default(),
             is_unsaved: Cell::new(false),
@@ -180,6 +182,13 @@ impl Deliveries {
             }
             registration
         })
+    }
+
+    /// A SUBSCRIBE or an UNSUBSCRIBE has ended. Most clients send no further one.
+    pub(crate) fn handle_request_ended(&self) {
+        self.opening_turns.free_if_idle();
+        self.lookup_turns.free_if_idle();
+        self.response_turns.free_if_idle();
     }
 
     /// How many subscriptions there are, and messages that were not acknowledged.
@@ -214,11 +223,13 @@ impl Deliveries {
 
     /// A message does not have to be sent again.
     fn handle_delivered(&self, shard: &Rc<Shard>, packet_id: u16) {
-        self.memberships.handle_acknowledged(shard, packet_id);
-        self.owed
-            .backlog
+        if let Some(memberships) = self.memberships.get() {
+            memberships.handle_acknowledged(shard, packet_id);
+        }
+        let backlog = &self.owed.backlog;
+        backlog
             .borrow_mut()
-            .handle_acknowledged(packet_id);
+            .update(|it| it.handle_acknowledged(packet_id));
         schedule_save(shard, self);
     }
 
@@ -227,7 +238,7 @@ impl Deliveries {
         let mut all = self.outbound.borrow().unacknowledged().into_iter();
         let own = all.find(|one| one.packet_id == packet_id && one.name.is_partition());
         let own = own.map(|one| (one.name, one.offset));
-        if let Some(place) = own.or_else(|| self.memberships.place_of(packet_id)) {
+        if let Some(place) = own.or_else(|| self.memberships.get()?.place_of(packet_id)) {
             misses::record_message(shard, client_id, place, Certainty::Lost, Cause::Refused);
         }
     }
@@ -256,7 +267,10 @@ impl Deliveries {
 
     /// Removes the subscription to a filter; false when there is none.
     pub(crate) fn drop_subscription(&self, filter: &str) -> bool {
-        self.owed.backlog.borrow_mut().handle_unsubscribed(filter);
+        let backlog = &self.owed.backlog;
+        backlog
+            .borrow_mut()
+            .update(|it| it.handle_unsubscribed(filter));
         if let Some(registration) = self.registration.get() {
             registration.unsubscribe(filter);
         }
@@ -307,7 +321,9 @@ impl Deliveries {
         self.owed.room.notify();
         self.room.notify();
         self.live.changed.notify();
-        self.memberships.give_room();
+        if let Some(memberships) = self.memberships.get() {
+            memberships.give_room();
+        }
         if let Some(feed) = self.sys.get() {
             feed.room.notify();
         }
@@ -400,7 +416,7 @@ impl Deliveries {
         let Some(registration) = self.registration.get() else {
             return ends;
         };
-        for (&name, source) in &*self.sources.borrow() {
+        for (&name, source) in self.sources.borrow().iter() {
             if let Some(end) = registration.head(name).max(source.live_from)
                 && registration.cursor(name).is_some_and(|next| next < end)
             {

@@ -3,7 +3,7 @@
 //! For a persistent session, a PUBLISH with QoS 2 and a PUBREL wait here until the send window is
 //! committed (see [`mqtt::outbound`]). Later packets queue after them, and one commit covers all.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -23,9 +23,17 @@ use crate::client::connection::MqttConnection;
 use crate::log::messages::Deliverable;
 use crate::state::sessions;
 
-/// Packets that wait for a commit.
+/// The packets that are not written yet.
 #[derive(Default)]
 pub(super) struct Outbox {
+    /// Inside [`coalesce`], the bytes that are encoded and not written.
+    coalesced_bytes: Cell<Option<usize>>,
+    held: OnceCell<Box<Held>>,
+}
+
+/// Packets that wait for a commit.
+#[derive(Default)]
+struct Held {
     queue: RefCell<Vec<Packet>>,
     /// Bytes of the messages that are not written yet.
     bytes: Cell<usize>,
@@ -33,8 +41,6 @@ pub(super) struct Outbox {
     memory: RefCell<Option<Reservation>>,
     is_draining: Cell<bool>,
     cadence: PumpCadence,
-    /// Inside [`coalesce`], the bytes that are encoded and not written.
-    coalesced_bytes: Cell<Option<usize>>,
 }
 
 enum Packet {
@@ -45,6 +51,16 @@ enum Packet {
 impl Outbox {
     /// Whether another message may be added.
     pub(super) fn has_capacity(&self) -> bool {
+        self.held.get().is_none_or(|held| held.has_capacity())
+    }
+
+    fn held(&self) -> &Held {
+        self.held.get_or_init(Box::default)
+    }
+}
+
+impl Held {
+    fn has_capacity(&self) -> bool {
         let bytes_max = match *self.memory.borrow() {
             Some(_) => MQTT_HELD_BYTES_MAX,
             None => MQTT_COPIED_BYTES_MAX,
@@ -130,35 +146,36 @@ fn submit(
     deliveries: &Rc<Deliveries>,
     packet: Packet,
 ) {
-    let outbox = &deliveries.outbox;
+    let held = deliveries.outbox.held.get();
     let needs_commit = packet.is_exact() && connection.expiry_seconds.get() > 0;
-    if !needs_commit && !outbox.is_draining.get() {
+    if !needs_commit && !held.is_some_and(|it| it.is_draining.get()) {
         return write(shard, connection, deliveries, &packet);
     }
-    outbox.set_bytes(shard, outbox.bytes.get() + packet.size_bytes());
-    outbox.queue.borrow_mut().push(packet);
-    if outbox.is_draining.replace(true) {
+    let held = deliveries.outbox.held();
+    held.set_bytes(shard, held.bytes.get() + packet.size_bytes());
+    held.queue.borrow_mut().push(packet);
+    if held.is_draining.replace(true) {
         return;
     }
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let deliveries = Rc::clone(deliveries);
     task::spawn_unboxed(async move {
         drain(&shard, &connection, &deliveries).await;
-        deliveries.outbox.is_draining.set(false);
+        deliveries.outbox.held().is_draining.set(false);
     });
 }
 
 async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &Deliveries) {
-    let outbox = &deliveries.outbox;
+    let held = deliveries.outbox.held();
     loop {
-        let packets = outbox.queue.take();
+        let packets = held.queue.take();
         // After the end of the connection the session may belong to the next one.
         if packets.is_empty() || deliveries.has_ended() {
             return;
         }
         if packets.iter().any(Packet::is_exact) {
             let window = deliveries.outbound.borrow().window();
-            let urgency = outbox.cadence.next(shard, packets.len());
+            let urgency = held.cadence.next(shard, packets.len());
             let saved = sessions::change_with(
                 shard,
                 connection.client_id(),
@@ -178,7 +195,7 @@ async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &
                 // which the next connection settles.
                 return connection.end(shard, ReasonCode::NotAuthorized);
             }
-            outbox.set_bytes(shard, outbox.bytes.get() - packet.size_bytes());
+            held.set_bytes(shard, held.bytes.get() - packet.size_bytes());
             write(shard, connection, deliveries, &packet);
         }
         deliveries.give_room();

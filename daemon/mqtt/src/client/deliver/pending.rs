@@ -18,7 +18,7 @@ use mqtt::session::PartitionName;
 use mqtt::subscriptions::Match;
 use node::partition::DownloadPause;
 use node::shard::Shard;
-use runtime::memory_budget::Reservation;
+use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::task;
 
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
@@ -126,7 +126,8 @@ pub(super) fn serve(
     };
     let mut handled = 0;
     // A partition that waits for the window is not overtaken by the others.
-    let read = read.filter(|read| deliveries.turn.used_bytes() == 0 && !read.is_desired);
+    let is_free = deliveries.turn.get().is_none_or(|it| it.used_bytes() == 0);
+    let read = read.filter(|read| is_free && !read.is_desired);
     match (context.sendable(), read) {
         (Some(Ok(Pending { offsets, .. })), Some(read))
             if read.holds(offsets.start) && !context.follows_retained(offsets.start) =>
@@ -234,7 +235,11 @@ impl Context<'_> {
                 changes.after(changes.seen()).await;
                 continue;
             }
-            let turn = self.deliveries.turn.reserve(1).await;
+            let turn = self
+                .deliveries
+                .turn
+                .get_or_init(|| MemoryBudget::new("turn", 1));
+            let turn = turn.reserve(1).await;
             let served = self.read_unless_socket_is_full().await;
             if let Ok(TurnEnd::WaitsForClient { needs_window }) = served {
                 let progress = Box::pin(self.wait_for_client(needs_window));

@@ -91,7 +91,7 @@ fn add_gained(
     gained: Vec<(Location, i64)>,
     since: u64,
 ) {
-    let count = deliveries.sources.borrow().len() + gained.len();
+    let count = deliveries.sources.borrow().count() + gained.len();
     if gained.is_empty() || deliveries.has_ended() || !membership::is_wide(shard, count) {
         for (place, start) in gained {
             let next = deliveries.cursor(name_of(place)).unwrap_or(start);
@@ -367,7 +367,7 @@ async fn find_ends(
     new_filters: Option<Vec<Arc<str>>>,
 ) -> Option<Offsets> {
     let deliveries = &connection.deliveries(shard);
-    let mut places = Vec::from_iter(deliveries.sources.borrow().values().map(|it| it.place));
+    let mut places = Vec::from_iter(deliveries.sources.borrow().iter().map(|(_, it)| it.place));
     if let Some(filters) = new_filters.filter(|_| !deliveries.has_ended()) {
         let registration = deliveries.register(shard, connection);
         quota::charge(shard, connection, deliveries, 0);
@@ -400,7 +400,7 @@ fn add_source(
     (next, live_from): (i64, Option<i64>),
     known: Option<Progress>,
 ) {
-    let (name, count) = (name_of(place), deliveries.sources.borrow().len());
+    let (name, count) = (name_of(place), deliveries.sources.borrow().count());
     if deliveries.sources.borrow().contains_key(&name) {
         return;
     }

@@ -166,7 +166,7 @@ pub(crate) fn release(shard: &Rc<Shard>, connection: Rc<dyn PublishingClient>, p
 
 /// The job starts after the present task.
 fn submit(shard: &Rc<Shard>, urgency: Urgency, job: Job) -> Rc<Worker> {
-    job.connection.publishes().exact.begin();
+    job.connection.publishes().exact().steps.begin();
     state(shard).started_count.update(|count| count + 1);
     stall::handle_writing(shard);
     let worker = state(shard).idle.borrow_mut().pop().unwrap_or_else(|| {
@@ -222,7 +222,7 @@ async fn work(host: ShardHost, worker: Rc<Worker>) {
             connection.publishes().cadence.end(shard, 1);
             Rc::clone(&connection).handle_released(shard, packet_id, released);
         }
-        connection.publishes().exact.end();
+        connection.publishes().exact().steps.end();
         state(shard).ended_count.update(|count| count + 1);
         if state(shard).idle.borrow().len() >= MQTT_IDLE_WORKERS_MAX {
             return;
@@ -260,7 +260,7 @@ impl Worker {
 
 impl Publisher for Client<'_> {
     fn intents(&self) -> &RefCell<Intents> {
-        &self.connection.publishes().intents
+        &self.connection.publishes().exact().intents
     }
 
     fn write(&self, packet_id: u16, intent: Option<Intent>) -> impl Future<Output = bool> {

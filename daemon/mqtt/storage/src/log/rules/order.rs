@@ -1,6 +1,6 @@
 //! Which partitions a subscriber reads across changes of rules, and when each has its turn.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -96,6 +96,12 @@ fn places(shard: &Shard, topic: &Topic) -> impl Iterator<Item = Location> {
 #[derive(Default)]
 pub struct Gate {
     order: Cell<Order>,
+    /// Only a change of rules makes a partition wait.
+    waits: OnceCell<Box<Waits>>,
+}
+
+#[derive(Default)]
+struct Waits {
     /// The partitions that others wait for.
     awaited: RefCell<BTreeSet<PartitionName>>,
     moved: Notify,
@@ -109,14 +115,18 @@ impl Gate {
 
     /// The cursor of a partition has moved.
     pub fn handle_moved(&self, name: PartitionName) {
-        if self.awaited.borrow_mut().remove(&name) {
-            self.wake();
+        if let Some(waits) = self.waits.get()
+            && waits.awaited.borrow_mut().remove(&name)
+        {
+            waits.moved.notify();
         }
     }
 
     /// Partitions that were waited for may not be read after all.
     pub fn wake(&self) {
-        self.moved.notify();
+        if let Some(waits) = self.waits.get() {
+            waits.moved.notify();
+        }
     }
 
     /// The part of `pending` that may be sent now, or the partition that comes first.
@@ -143,8 +153,9 @@ impl Gate {
     /// Waits for the partition `first`, but at most for `pause`: a cursor also passes records that
     /// match nothing, and nobody is notified of that.
     pub async fn wait(&self, shard: &Rc<Shard>, first: PartitionName, pause: Duration) {
-        self.awaited.borrow_mut().insert(first);
-        let moved = self.moved.after(self.moved.seen());
+        let waits = self.waits.get_or_init(Box::default);
+        waits.awaited.borrow_mut().insert(first);
+        let moved = waits.moved.after(waits.moved.seen());
         if task::timeout(pause, moved).await.is_err() {
             check_cut(shard, first);
         }
