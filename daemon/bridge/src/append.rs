@@ -17,12 +17,11 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::filter::is_topic_name;
 use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
-use mqtt_server::bridging::DirectBatch;
 use mqtt_server::bridging::retained::{self, Retaining};
 use mqtt_server::bridging::topics::{self, Found};
+use mqtt_server::bridging::{DirectBatch, PartitionRef};
 use mqtt_server::bridging::{OwnRecord, is_rejected, place_of, retaining};
 use mqtt_server::{MqttService, refusals, rules};
-use node::append::Location;
 use node::health;
 use node::ingest::judges_records;
 use node::partition::AppendResult;
@@ -37,14 +36,14 @@ use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 pub(crate) type Outcomes = Vec<Result<(), String>>;
 
 /// Where a message was committed, unless it was rejected; or why it has to be tried again.
-type Stored = Result<Option<(Location, i64)>, String>;
+type Stored = Result<Option<(PartitionRef, i64)>, String>;
 
 /// Place of a message in the batch of the bridge, its target and its record.
 type Member = (usize, Target, OwnRecord);
 
 /// The messages to one partition.
 struct Group {
-    place: Location,
+    place: PartitionRef,
     members: Vec<Member>,
 }
 
@@ -85,7 +84,7 @@ pub(crate) async fn append_all(
                 }
                 let record = OwnRecord::new(shard, place, message, &target, client_id);
                 // A transform or a schema refuses a batch whole, so there each message has its own.
-                let is_alone = judges_records(shard, place.topic_id);
+                let is_alone = judges_records(shard, place.topic_id());
                 add(&mut groups, place, (number, target, record), is_alone);
             }
             Err(ErrorCode::InvalidTopicException) => {
@@ -151,7 +150,7 @@ async fn retain(shard: &Rc<Shard>, messages: BTreeMap<usize, Retaining>, outcome
     }
 }
 
-fn add(groups: &mut Vec<Group>, place: Location, member: Member, is_alone: bool) {
+fn add(groups: &mut Vec<Group>, place: PartitionRef, member: Member, is_alone: bool) {
     let last = groups.iter_mut().rfind(|group| group.place == place);
     // A batch has one clock tag.
     let is_same_clock = |group: &&mut Group| {
@@ -208,7 +207,7 @@ fn start_all(
 /// Appends records as one batch, behind what was appended before.
 fn start(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     sequence: &Sequence,
     members: &[Member],
     retained: Vec<retained::Ticket>,
@@ -275,7 +274,7 @@ async fn append_one(
     shard: &Rc<Shard>,
     client_id: &Arc<str>,
     messages: &[Message],
-    place: Location,
+    place: PartitionRef,
     member: &Member,
 ) -> Stored {
     let (number, target, _) = member;
@@ -341,7 +340,7 @@ fn is_too_large(code: ErrorCode) -> bool {
 fn told(
     shard: &Rc<Shard>,
     topic: &str,
-    (place, index): (Location, i64),
+    (place, index): (PartitionRef, i64),
     result: &Result<AppendResult, String>,
 ) -> Stored {
     match result {

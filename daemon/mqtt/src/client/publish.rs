@@ -33,13 +33,13 @@ use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
 use mqtt::view::MessageView;
-use node::append::Location;
 use node::ingest::is_name_transformed;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use tracing::warn;
 
 use crate::base::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
+use crate::base::partitions::PartitionRef;
 use crate::base::{BaseState, refusals, stall};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
@@ -78,7 +78,7 @@ pub(crate) struct Intake<'a> {
 pub(crate) struct RouteCache {
     topic: String,
     target: Target,
-    place: Option<Location>,
+    place: Option<PartitionRef>,
 }
 
 impl Drop for Intake<'_> {
@@ -170,7 +170,7 @@ impl<'a> Intake<'a> {
         &mut self,
         cache: &mut RouteCache,
         message: &MessageView<'_>,
-    ) -> Result<Location, Obstacle> {
+    ) -> Result<PartitionRef, Obstacle> {
         let (shard, connection) = (self.shard, self.connection);
         let place = if let Some(place) = cache.place.take()
             && cache.topic == message.topic
@@ -188,7 +188,7 @@ impl<'a> Intake<'a> {
         };
         cache.place = Some(place);
         let now_ms = || *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms());
-        device_time::check(shard, place.topic_id.0, &mut cache.target, now_ms);
+        device_time::check(shard, place.topic_id().0, &mut cache.target, now_ms);
         if message.retain && stall::is_stalled(shard) && !retained::exists(shard) {
             return Err(Obstacle::DiskStalls);
         }
@@ -227,7 +227,7 @@ impl<'a> Intake<'a> {
         &mut self,
         (token, exact_id): (Option<PublishToken>, Option<u16>),
         message: MessageView<'_>,
-        (place, target): (Location, &Target),
+        (place, target): (PartitionRef, &Target),
     ) -> Result<(), Obstacle> {
         let (shard, connection, client_id) = (self.shard, self.connection, &self.client_id);
         let Some(memory) = self.reserve(&message, token.is_some()) else {
@@ -255,7 +255,7 @@ impl<'a> Intake<'a> {
         let packer = &StoredState::of(shard).packer;
         let copy = || packer.borrow_mut().pack(&message, Some(client_id), now_ms);
         let is_tombstone = message.payload.is_empty()
-            && topics::is_tombstone(shard, place.topic_id, message.retain);
+            && topics::is_tombstone(shard, place.topic_id(), message.retain);
         if let Some(ids) = token.zip(exact_id) {
             let message = copy();
             let retained = admitted.map(|one| one.with_message(message.clone()));
@@ -299,7 +299,7 @@ impl<'a> Intake<'a> {
     fn handle_no_memory(
         &self,
         message: MessageView<'_>,
-        (place, target): (Location, &Target),
+        (place, target): (PartitionRef, &Target),
     ) -> Result<(), Obstacle> {
         if message.qos == Qos::AtMostOnce {
             // At most once: dropped under load, and counted.
@@ -327,7 +327,7 @@ impl<'a> Intake<'a> {
     }
 
     /// A stalled disk must neither stop live subscribers nor leave an outdated retained value.
-    fn deliver_unstored(&self, message: MessageView<'_>, place: Location, target: &Target) {
+    fn deliver_unstored(&self, message: MessageView<'_>, place: PartitionRef, target: &Target) {
         let record = RecordParts {
             message,
             client_id: &self.client_id,
@@ -421,7 +421,7 @@ fn route(
     connection: &Rc<MqttConnection>,
     (message, client_id): (&MessageView<'_>, &str),
     target: &mut Target,
-) -> Result<Location, Obstacle> {
+) -> Result<PartitionRef, Obstacle> {
     let topic = message.topic;
     let refuse = |is_final: bool, reason, cause: &str| {
         let is_dropped = is_final

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use node::append::{Location, append_request, own_request, verdict};
+use node::append::{append_request, own_request, verdict};
 use node::partition::{AppendRequest, AppendResult, Author};
 use node::peers::{Order, Sequence};
 use node::shard::Shard;
@@ -11,6 +11,7 @@ use runtime::promise::{Promise, promise};
 use runtime::task;
 use storage::Urgency;
 
+use crate::base::partitions::PartitionRef;
 use crate::log::forward;
 use crate::log::rules::Appending;
 use crate::routing::live::{checked, publisher};
@@ -19,7 +20,7 @@ use crate::state::retained;
 /// A finished batch of messages.
 pub struct DirectBatch {
     /// Its partition, on whichever node that is led.
-    pub place: Location,
+    pub place: PartitionRef,
     /// A transform on ingest does not see the batches of [`Author::Broker`].
     pub author: Author,
     /// Keeps it from overtaking a batch that has failed.
@@ -54,12 +55,12 @@ impl DirectBatch {
             }
             fulfil.fulfil(result);
         };
-        if shard.is_clustered() {
+        let PartitionRef::Local(place) = place else {
             let on_accepted = live_id.and_then(|id| checked::on_accepted(shard, id));
             let writer = (author, Order::Sequence(sequence), on_accepted);
             forward::append(shard, place, writer, bytes, urgency, finish);
             return appended;
-        }
+        };
         let request = AppendRequest {
             urgency,
             sequence: Some(sequence.clone()),

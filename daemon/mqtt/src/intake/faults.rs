@@ -5,11 +5,11 @@ use std::rc::Rc;
 use kafka_lite::error_code::ErrorCode;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Outcome;
-use node::append::Location;
 use node::ingest::{is_name_transformed, judges_records};
 use node::partition::AppendFault;
 use node::shard::Shard;
 
+use crate::base::partitions::PartitionRef;
 use crate::base::refusals;
 
 /// Whether a batch whose append failed may be in the log after all.
@@ -27,10 +27,10 @@ pub fn is_rejected(shard: &Rc<Shard>, topic: &str, fault: &AppendFault) -> bool 
 }
 
 /// Logs a failed append and returns the reason for the client.
-pub(crate) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) -> ReasonCode {
+pub(crate) fn report(shard: &Rc<Shard>, place: PartitionRef, fault: &AppendFault) -> ReasonCode {
     let catalog = shard.catalog();
     let topic = catalog
-        .topic_by_id(&place.topic_id.0)
+        .topic_by_id(&place.topic_id().0)
         .map_or("", |topic| &topic.name);
     let cause = fault
         .message
@@ -44,7 +44,8 @@ pub(crate) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
         fault.error,
         ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError
     );
-    let is_of_transform = !is_storage && !fault.is_unknown && judges_records(shard, place.topic_id);
+    let is_of_transform =
+        !is_storage && !fault.is_unknown && judges_records(shard, place.topic_id());
     // The partition reports its size limit itself, and a transform its refusals.
     if !is_too_large && !is_of_transform {
         refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));

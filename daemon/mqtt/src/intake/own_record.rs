@@ -8,9 +8,9 @@ use kafka_lite::record_batch::{BatchBuilder, BuildError};
 use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
 use mqtt::record::RecordParts;
-use node::append::Location;
 use node::shard::Shard;
 
+use crate::base::partitions::PartitionRef;
 use crate::intake::faults::is_without_controller;
 use crate::log::topics::{self, Found};
 use crate::log::{device_time, rules};
@@ -29,7 +29,7 @@ pub async fn place_of(
     shard: &Rc<Shard>,
     publisher: Publisher<'_>,
     message: &Message,
-) -> Result<(Location, Target), ErrorCode> {
+) -> Result<(PartitionRef, Target), ErrorCode> {
     let mut target = rules::target(shard, message, publisher).ok_or(RULES_POSTPONED)?;
     let mut refused = ErrorCode::InvalidTopicException;
     for is_last in [false, false, true] {
@@ -38,7 +38,7 @@ pub async fn place_of(
                 if topics::is_limit_too_low(shard, place, &message.payload) {
                     topics::raise_limit(shard, place).await;
                 }
-                device_time::check(shard, place.topic_id.0, &mut target, || {
+                device_time::check(shard, place.topic_id().0, &mut target, || {
                     shard.wall_clock_ms()
                 });
                 return Ok((place, target));
@@ -89,13 +89,13 @@ impl OwnRecord {
     /// The record of a message that goes to this partition.
     pub fn new(
         shard: &Rc<Shard>,
-        place: Location,
+        place: PartitionRef,
         message: &Message,
         target: &Target,
         client_id: &str,
     ) -> Self {
         let deletes = message.payload.is_empty()
-            && topics::is_tombstone(shard, place.topic_id, message.retain);
+            && topics::is_tombstone(shard, place.topic_id(), message.retain);
         Self::of(message, target, client_id, deletes)
     }
 

@@ -7,11 +7,11 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use kafka_lite::error_code::ErrorCode;
-use node::append::Location;
 use node::partition::AppendFault;
 use node::shard::Shard;
 use storage::disk::Clock as _;
 
+use crate::base::partitions::PartitionRef;
 use crate::base::refusals;
 use crate::intake::IntakeState;
 use crate::intake::faults::is_rejected;
@@ -47,11 +47,11 @@ pub(crate) fn report(shard: &Shard, connection: &dyn PublishingClient, why: impl
 pub(crate) fn is_dropped(
     shard: &Rc<Shard>,
     connection: &dyn PublishingClient,
-    place: Location,
+    place: PartitionRef,
     fault: &AppendFault,
 ) -> bool {
     let catalog = shard.catalog();
-    let Some(topic) = catalog.topic_by_id(&place.topic_id.0) else {
+    let Some(topic) = catalog.topic_by_id(&place.topic_id().0) else {
         return false;
     };
     // Raising it has failed, and is tried again.

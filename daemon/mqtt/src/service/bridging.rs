@@ -3,6 +3,7 @@
 
 use mqtt::session::{Cursor, PartitionName};
 
+pub use crate::base::partitions::PartitionRef;
 pub use crate::client::sys::set_bridge_state;
 pub use crate::intake::direct::DirectBatch;
 pub use crate::intake::faults::is_rejected;

@@ -16,7 +16,7 @@ use crate::base::limits::{
     MQTT_RULE_CHANGE_TIMEOUT, MQTT_RULE_ENDS_AT_ONCE, MQTT_RULE_HISTORY_BYTES,
     MQTT_UNREADABLE_PAUSE,
 };
-use crate::base::partitions::locate;
+use crate::base::partitions::{PartitionRef, locate};
 use crate::base::role;
 use crate::client::deliver;
 use crate::log::fetch::{Unreadable, start_offset};
@@ -176,9 +176,9 @@ async fn end_of(shard: &Rc<Shard>, topic: &Topic, index: i32) -> Result<i64, Unr
     let place = locate(shard, topic, index).ok_or(Unreadable)?;
     leader_reads::fence_if_clustered(shard, place).await?;
     let end = start_offset(shard, place).await;
-    if end.is_ok() || shard.is_clustered() {
+    let (Err(Unreadable), PartitionRef::Local(place)) = (end, place) else {
         return end;
-    }
+    };
     // A halted log must not keep a rule from routing around it. A missing one is being created.
     let end = shard.call(place.shard, move |there| {
         let partition = there.state().partitions().get(place.topic_id, place.index);

@@ -40,7 +40,6 @@ use mqtt::outbound::{Outbound, ReceiveLimits};
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
 use mqtt::store::Kept;
 use mqtt::subscriptions::{Match, Subscriptions};
-use node::append::Location;
 use node::losses::{Cause, Certainty};
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
@@ -49,6 +48,7 @@ use runtime::notify::Notify;
 use self::outbox::Outbox;
 use self::window::Window;
 use crate::base::now_ms;
+use crate::base::partitions::PartitionRef;
 use crate::client::connection::MqttConnection;
 use crate::client::member::Memberships;
 use crate::client::owed::Owed;
@@ -112,7 +112,7 @@ pub(crate) struct Deliveries {
 
 /// A partition that is read for the subscriber.
 struct Source {
-    place: Location,
+    place: PartitionRef,
     /// Messages before it were published while the client was away: QoS 0 is not sent. `None` if
     /// the partition was unreadable when it returned.
     live_from: Option<i64>,

@@ -14,7 +14,6 @@ use mqtt::history::History;
 use mqtt::reason::ReasonCode;
 use mqtt::routing::Progress;
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
-use node::append::Location;
 use node::shard::Shard;
 use runtime::task;
 
@@ -22,7 +21,7 @@ use super::{Deliveries, Source, pending, quota};
 use crate::base::limits::{
     MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES, MQTT_SPARSE_READ_BYTES,
 };
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::base::{refusals, role};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
@@ -88,7 +87,7 @@ fn add_gained(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
-    gained: Vec<(Location, i64)>,
+    gained: Vec<(PartitionRef, i64)>,
     since: u64,
 ) {
     let count = deliveries.sources.borrow().count() + gained.len();
@@ -164,7 +163,7 @@ fn places(
     shard: &Rc<Shard>,
     deliveries: &Deliveries,
     topic: &Arc<Topic>,
-) -> Vec<(Location, PartitionName)> {
+) -> Vec<(PartitionRef, PartitionName)> {
     let subscriptions = deliveries.subscriptions.borrow();
     let own = subscriptions.all().filter(|one| !one.is_shared());
     let all = messages::places(shard, topic, own.map(|one| one.filter.as_str()));
@@ -243,7 +242,7 @@ pub(crate) async fn resume_sources(
 }
 
 /// Lowers the first offset to read, and that of the live messages, to the place of a cut.
-async fn start_live_at(cut: Cut, ranges: &mut [(Location, (i64, Option<i64>))]) {
+async fn start_live_at(cut: Cut, ranges: &mut [(PartitionRef, (i64, Option<i64>))]) {
     let ends = ranges
         .iter()
         .filter_map(|(place, (_, end))| Some((name_of(*place), (*end)?)));
@@ -396,7 +395,7 @@ fn add_source(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
-    place: Location,
+    place: PartitionRef,
     (next, live_from): (i64, Option<i64>),
     known: Option<Progress>,
 ) {

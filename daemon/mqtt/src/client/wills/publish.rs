@@ -16,7 +16,6 @@ use mqtt::record::DELIVERY;
 use mqtt::session::{Intent, PartitionName};
 use mqtt::store::{Attempt, Outcome};
 use mqtt::will::{LastWill, LoginKind};
-use node::append::Location;
 use node::partition::{AppendFault, AppendResult, Author};
 use node::peers::Sequence;
 use node::shard::Shard;
@@ -25,7 +24,7 @@ use security::acl::Operation;
 use security::revocation;
 
 use super::OwnerShard;
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::base::{BaseState, refusals, stall};
 use crate::client::ClientState;
 use crate::intake::direct::DirectBatch;
@@ -110,7 +109,7 @@ struct RoutedWill<'a> {
     shard: &'a Rc<Shard>,
     client_id: &'a Arc<str>,
     will: &'a LastWill,
-    place: Location,
+    place: PartitionRef,
     target: Target,
     retained: Option<Retaining>,
     /// Absent if no batch could be built.
@@ -203,7 +202,7 @@ fn batch_of(
     shard: &Rc<Shard>,
     client_id: &str,
     will: &LastWill,
-    (place, target): (Location, &Target),
+    (place, target): (PartitionRef, &Target),
     delivery: [u8; 16],
 ) -> Result<(Author, Vec<u8>), BuildError> {
     let (mut builder, now_ms) = (
@@ -233,7 +232,7 @@ fn batch_of(
 fn failed(
     shard: &Rc<Shard>,
     client_id: &str,
-    place: Location,
+    place: PartitionRef,
     fault: &AppendFault,
 ) -> Appended<Attempt> {
     report(shard, place, fault);

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::StableSort;
-use node::append::Location;
 use node::health::has_space;
 use node::partition::AppendFault;
 use node::shard::Shard;
@@ -22,6 +21,7 @@ use super::{
     Batch, Member, State, handle_result, handle_withdrawn, key_of, release, state, withdraw_or_end,
 };
 use crate::base::limits::MQTT_FULL_DISK_RETRY_INTERVAL;
+use crate::base::partitions::PartitionRef;
 use crate::base::stall::{self, Purpose};
 use crate::base::{BaseState, live_setting};
 use crate::log::rules;
@@ -33,7 +33,12 @@ fn may_keep(shard: &Shard) -> bool {
 }
 
 /// A batch was refused. Returns whether it waits for space.
-pub(super) fn keep(shard: &Rc<Shard>, number: usize, place: Location, fault: &AppendFault) -> bool {
+pub(super) fn keep(
+    shard: &Rc<Shard>,
+    number: usize,
+    place: PartitionRef,
+    fault: &AppendFault,
+) -> bool {
     if fault.is_unknown || !fault.is_temporary() || !may_keep(shard) {
         return false;
     }
@@ -112,7 +117,7 @@ fn waiting(state: &State, is_wanted: impl Fn(&Batch) -> bool) -> Vec<(usize, Byt
 }
 
 /// The waiting batches of a partition, which are to be appended now.
-pub(super) fn take_waiting(state: &mut State, place: Location) -> Vec<(usize, Bytes)> {
+pub(super) fn take_waiting(state: &mut State, place: PartitionRef) -> Vec<(usize, Bytes)> {
     let batches = waiting(state, |batch| batch.place == place);
     for (number, _) in &batches {
         if let Some(batch) = state.batch(*number) {
@@ -167,7 +172,7 @@ async fn wait_for_space(shard: Rc<Shard>) {
     stall::set_disk_full(&shard, false);
 }
 
-fn give_up(shard: &Rc<Shard>, place: Location) {
+fn give_up(shard: &Rc<Shard>, place: PartitionRef) {
     let batches = take_waiting(&mut state(shard).borrow_mut(), place);
     refuse(shard, batches);
 }
@@ -186,7 +191,10 @@ fn refuse(shard: &Rc<Shard>, batches: Vec<(usize, Bytes)>) {
     }
 }
 
-async fn is_full(shard: &Rc<Shard>, place: Location) -> bool {
+async fn is_full(shard: &Rc<Shard>, place: PartitionRef) -> bool {
+    let PartitionRef::Local(place) = place else {
+        return false;
+    };
     let response = shard.call(place.shard, move |there| {
         let partition = there.state().partitions().get(place.topic_id, place.index);
         partition.is_some_and(|partition| partition.stays_full())

@@ -29,7 +29,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
 use mqtt::retained::{Table, Ticket};
 use mqtt::spares::Spares;
-use node::append::{Location, own_request, verdict};
+use node::append::{own_request, verdict};
 use node::cadence::{WriterKind, WriterName};
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
@@ -44,6 +44,7 @@ pub(crate) use self::full_disk::withdraw_closed;
 use crate::base::limits::{
     MQTT_LINGER_BATCHES_MIN, MQTT_LINGER_MAX, MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES,
 };
+use crate::base::partitions::PartitionRef;
 use crate::base::{BaseState, notices, stall};
 use crate::intake::IntakeState;
 use crate::intake::exact::Worker;
@@ -82,7 +83,7 @@ struct State {
     /// The batches that their chain has released, by their number. They precede `open`.
     released: VecDeque<(usize, Bytes)>,
     /// The partitions that refuse messages for lack of space.
-    full_partitions: Vec<Location>,
+    full_partitions: Vec<PartitionRef>,
     /// The committed messages that wait for their write to `__mqtt_retained`.
     retaining: Table<Ticket, Member>,
     spare_builders: Spares<BatchBuilder>,
@@ -100,7 +101,7 @@ struct OpenBatch {
 }
 
 struct Batch {
-    place: Location,
+    place: PartitionRef,
     urgency: Urgency,
     /// Its records, unless live delivery keeps them.
     bytes: Option<Bytes>,
@@ -172,8 +173,8 @@ fn state(shard: &Shard) -> &RefCell<State> {
     &IntakeState::of(shard).batcher.state
 }
 
-const fn key_of(place: Location) -> (TopicId, i32) {
-    (place.topic_id.0, place.index)
+const fn key_of(place: PartitionRef) -> (TopicId, i32) {
+    (place.topic_id().0, place.index())
 }
 
 impl Batcher {
@@ -181,7 +182,7 @@ impl Batcher {
     pub(crate) fn add(
         &self,
         shard: &Rc<Shard>,
-        place: Location,
+        place: PartitionRef,
         record: &RecordParts<'_>,
         member: Member,
     ) -> Result<(), BuildError> {
@@ -210,7 +211,7 @@ impl Batcher {
         } else if let Err(at) = found {
             state.newest.insert(at, (key, state.open.len()));
         }
-        let is_checked = judges_records(shard, place.topic_id);
+        let is_checked = judges_records(shard, place.topic_id());
         let live_id = live::open(shard, place, is_checked);
         let bytes_max = match is_checked {
             true => 0,
@@ -385,7 +386,7 @@ fn forward(shard: &Rc<Shard>, open: OpenBatch) {
 fn append_locally(shard: &Rc<Shard>, number: usize, bytes: Bytes) {
     let mut state = state(shard).borrow_mut();
     let Some(&mut Batch {
-        place,
+        place: place @ PartitionRef::Local(location),
         urgency,
         live_id,
         ..
@@ -403,11 +404,11 @@ fn append_locally(shard: &Rc<Shard>, number: usize, bytes: Bytes) {
         sequence: Some(sequence),
         ..own_request(shard, Author::MqttClient, bytes)
     };
-    if place.shard != shard.id() && live::of(shard).is_awaited(live_id) {
-        return append_observed(shard, place, request, (HANDLER, number));
+    if location.shard != shard.id() && live::of(shard).is_awaited(live_id) {
+        return append_observed(shard, location, request, (HANDLER, number));
     }
     let route = &IntakeState::of(shard).batcher.route;
-    route.append(shard, place, request, (HANDLER, number));
+    route.append(shard, location, request, (HANDLER, number));
 }
 
 /// Returns the number and the bytes of a batch's append; `None` if it has its result already.
@@ -529,7 +530,7 @@ fn handle_local_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
 }
 
 /// Has the batches appended that a chain has held, after those that have waited for space.
-fn release(shard: &Shard, place: Location, released: Released<(usize, Bytes)>) {
+fn release(shard: &Shard, place: PartitionRef, released: Released<(usize, Bytes)>) {
     let mut state = state(shard).borrow_mut();
     let mut batches = released.held;
     if released.resumes {
@@ -591,7 +592,7 @@ fn count_not_stored(shard: &Shard, members: &[Member]) {
 
 fn handle_committed(
     shard: &Rc<Shard>,
-    (place, offset): (Location, i64),
+    (place, offset): (PartitionRef, i64),
     members: &mut Vec<Member>,
 ) {
     let offsets = (offset..).zip(&mut *members);
@@ -602,7 +603,7 @@ fn handle_committed(
         let Some(message) = member.retained.take() else {
             continue;
         };
-        let is_unchanged = offset != DISCARDED_OFFSET && !is_transformed(shard, place.topic_id);
+        let is_unchanged = offset != DISCARDED_OFFSET && !is_transformed(shard, place.topic_id());
         retaining::start(shard, place, message, member, is_unchanged);
     }
     respond(shard, members, ReasonCode::Success);
@@ -610,7 +611,7 @@ fn handle_committed(
 
 fn handle_failed(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     fault: &AppendFault,
     members: &mut Vec<Member>,
 ) {

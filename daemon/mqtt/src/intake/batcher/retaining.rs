@@ -4,18 +4,18 @@ use std::rc::Rc;
 
 use kafka_lite::error_code::ErrorCode;
 use mqtt::reason::ReasonCode;
-use node::append::Location;
 use node::shard::Shard;
 use runtime::task;
 
 use super::{Member, respond, state};
 use crate::base::limits::MQTT_SPARE_BATCHES;
+use crate::base::partitions::PartitionRef;
 use crate::state::retained::{self, Retaining};
 
 /// Retains a committed message. Unless it `is_unchanged`, it is first read back from its partition.
 pub(super) fn start(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     message: Retaining,
     member: Member,
     is_unchanged: bool,

@@ -17,7 +17,6 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
 use mqtt::session::{Intent, PartitionName};
 use mqtt::store::{Intents, Outcome};
-use node::append::Location;
 use node::cadence::{WriterKind, WriterName};
 use node::partition::AppendResult;
 use node::shard::Shard;
@@ -29,7 +28,7 @@ use tracing::warn;
 
 pub(crate) use self::intents::run;
 use crate::base::limits::MQTT_IDLE_WORKERS_MAX;
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::base::stall;
 use crate::intake::IntakeState;
 use crate::intake::batcher::Member;
@@ -51,7 +50,7 @@ pub(crate) struct ExactState {
 
 /// A message that can be appended once it has an intent.
 pub(crate) struct Ready {
-    pub(crate) place: Location,
+    pub(crate) place: PartitionRef,
     pub(crate) message: PackedMessage,
     pub(crate) is_tombstone: bool,
     pub(crate) retained: Option<Retaining>,
@@ -95,7 +94,7 @@ struct Client<'a> {
 
 struct ExactMessage<'a> {
     client: &'a Client<'a>,
-    place: Location,
+    place: PartitionRef,
     ready: &'a mut Option<Ready>,
 }
 

@@ -18,6 +18,7 @@ use runtime::task;
 use super::{Announcement, Receiver, payload_bytes_max, publisher};
 use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
 use crate::base::now_ms;
+use crate::base::partitions::PartitionRef;
 use crate::base::stall::{self, Purpose};
 use crate::log::fetch::for_each_record;
 use crate::log::{messages, topics};
@@ -103,13 +104,13 @@ fn submit(
 /// Passes a QoS 0 message that will not be stored through its transform and its schema.
 pub(super) fn dry_run(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     record: &RecordParts<'_>,
     retaining: Option<Retaining>,
 ) {
-    if !stall::is_watched(shard) {
+    let (PartitionRef::Local(location), true) = (place, stall::is_watched(shard)) else {
         return;
-    }
+    };
     let bytes = record.message.payload.len() + MQTT_DEFERRED_WRITE_BYTES;
     let Some(memory) = stall::try_reserve(shard, Purpose::Transit, bytes) else {
         return;
@@ -127,7 +128,7 @@ pub(super) fn dry_run(
         // The earlier messages reach the transform first.
         flush_batches(&shard);
         let request = own_request(&shard, Author::MqttClient, batch);
-        let _refused: AppendResult = submit(&shard, place, id, request, true).await;
+        let _refused: AppendResult = submit(&shard, location, id, request, true).await;
         flush_batches(&shard);
         publisher::close_unstored(&shard, id);
         drop((memory, retaining));

@@ -7,19 +7,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::BatchHeader;
 use mqtt::filter_set::FilterSet;
 use mqtt::live::{Appended, Batch, BatchId, Candidate, Check, Conditions, Shards, Ticket};
 use mqtt::message::Qos;
 use mqtt::record::{RecordParts, StoredMessage};
-use node::append::Location;
+use mqtt::session::PartitionName;
 use node::ingest::{DISCARDED_OFFSET, judges_records};
 use node::partition::{AppendResult, Author};
 use node::shard::{Shard, ShardId};
 
 use super::{Inbox, Publisher, checked, is_wanted, payload_bytes_max, receive, state};
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::base::{live_setting, notices, now_ms, stall};
 use crate::log::fetch::for_each_record;
 use crate::log::messages::Deliverable;
@@ -28,11 +27,10 @@ use crate::routing::{RoutingState, flush_batches, request_flush};
 use crate::state::retained::{self, Retaining};
 
 /// Stands for the partition of a message whose topic is missing.
-pub(crate) const NO_PARTITION: Location = Location {
-    shard: 0,
-    topic_id: Uuid([0; 16]),
-    index: 0,
-};
+pub(crate) const NO_PARTITION: PartitionRef = PartitionRef::Named(PartitionName {
+    topic_id: [0; 16],
+    partition: 0,
+});
 
 /// The batches of this shard.
 pub(crate) fn of(shard: &Shard) -> RefMut<'_, Publisher> {
@@ -40,7 +38,7 @@ pub(crate) fn of(shard: &Shard) -> RefMut<'_, Publisher> {
 }
 
 /// Begins a batch. `is_checked` if a transform or a schema has to accept it.
-pub(crate) fn open(shard: &Rc<Shard>, place: Location, is_checked: bool) -> BatchId {
+pub(crate) fn open(shard: &Rc<Shard>, place: PartitionRef, is_checked: bool) -> BatchId {
     notices::follow(shard);
     let mut publisher = of(shard);
     if publisher.batches().is_empty() {
@@ -116,7 +114,7 @@ pub(crate) fn add_retained(
 /// Lets a QoS 0 message take effect that will not be appended.
 pub(crate) fn add_unstored(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     record: &RecordParts<'_>,
     retaining: Option<Retaining>,
 ) {
@@ -124,7 +122,7 @@ pub(crate) fn add_unstored(
     if !of(shard).has_listeners() && retaining.is_none() {
         return;
     }
-    if judges_records(shard, place.topic_id) {
+    if judges_records(shard, place.topic_id()) {
         return checked::dry_run(shard, place, record, retaining);
     }
     let id = open(shard, place, false);
@@ -147,13 +145,13 @@ pub(super) fn close_unstored(shard: &Rc<Shard>, id: BatchId) {
 /// Announces a finished batch of a bridge or a will. `None` if subscribers only find it in the log.
 pub(crate) fn announce_batch(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     author: Author,
     bytes: &Bytes,
     retained: &[retained::Ticket],
 ) -> Option<BatchId> {
     let count = BatchHeader::decode(bytes).ok()?.records_count;
-    let is_checked = author != Author::Broker && judges_records(shard, place.topic_id);
+    let is_checked = author != Author::Broker && judges_records(shard, place.topic_id());
     if is_checked && count > 1 {
         return None;
     }

@@ -14,7 +14,6 @@ use std::sync::{Arc, OnceLock};
 
 use mqtt::routing::{FilterChange, Followers, Interests, LiveRead};
 use mqtt::session::PartitionName;
-use node::append::Location;
 use node::partition::DownloadPause;
 use node::shard::{Shard, ShardId};
 use runtime::notify::Step;
@@ -24,7 +23,7 @@ use super::{feed, remote, router};
 use crate::base::limits::{
     MQTT_DISPATCHED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_INTEREST_BYTES,
 };
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::base::refusals;
 use crate::log::fetch::{Unreadable, wait_for_more, wait_until_retry};
 use crate::log::messages::{self, Messages};
@@ -39,7 +38,7 @@ pub(super) struct Dispatchers {
 }
 
 struct Dispatcher {
-    place: Location,
+    place: PartitionRef,
     followers: RefCell<Followers<Arc<Link>>>,
     /// The next offset to read.
     position: Arc<AtomicI64>,
@@ -89,7 +88,7 @@ impl Link {
         Some(self.position.get()?.load(Ordering::Acquire))
     }
 
-    fn send(self: &Arc<Self>, shard: &Rc<Shard>, to: (ShardId, Location), update: Update) {
+    fn send(self: &Arc<Self>, shard: &Rc<Shard>, to: (ShardId, PartitionRef), update: Update) {
         self.sent.fetch_add(1, Ordering::Relaxed);
         let (link, name) = (Arc::clone(self), name_of(to.1));
         shard.send(to.0, move |there| {
@@ -99,20 +98,20 @@ impl Link {
 }
 
 /// The shard that reads a partition for the others.
-pub(super) fn shard_of(shard: &Shard, place: Location) -> ShardId {
+pub(super) fn shard_of(shard: &Shard, place: PartitionRef) -> ShardId {
     super::spread::current(shard).dispatcher(owner_of(shard, place))
 }
 
 /// The shard of this node's replica, or any shard if there is none.
-fn owner_of(shard: &Shard, place: Location) -> ShardId {
-    if !shard.is_clustered() {
-        return place.shard;
+fn owner_of(shard: &Shard, place: PartitionRef) -> ShardId {
+    if let PartitionRef::Local(location) = place {
+        return location.shard;
     }
     let catalog = shard.catalog();
-    let topic = catalog.topic_by_id(&place.topic_id.0);
-    let owner = topic.and_then(|topic| node::controller::place(shard, topic, place.index));
+    let topic = catalog.topic_by_id(&place.topic_id().0);
+    let owner = topic.and_then(|topic| node::controller::place(shard, topic, place.index()));
     owner.unwrap_or_else(|| {
-        let spread = i64::from(place.topic_id.0[0]) + i64::from(place.index);
+        let spread = i64::from(place.topic_id().0[0]) + i64::from(place.index());
         ShardId::try_from(spread.rem_euclid(shard.shard_count().into())).unwrap_or(0)
     })
 }
@@ -130,7 +129,7 @@ pub(super) fn handle_changes(shard: &Shard, from: ShardId, changes: &[FilterChan
 }
 
 /// A feed has new subscribers. A new dispatcher starts at `head`.
-pub(super) fn join(shard: &Rc<Shard>, from: (ShardId, Location), link: &Arc<Link>, head: i64) {
+pub(super) fn join(shard: &Rc<Shard>, from: (ShardId, PartitionRef), link: &Arc<Link>, head: i64) {
     let (follower, place) = from;
     let mut all = router(shard).dispatchers.all.borrow_mut();
     let dispatcher = all.entry(name_of(place)).or_insert_with(|| {
@@ -151,7 +150,7 @@ pub(super) fn join(shard: &Rc<Shard>, from: (ShardId, Location), link: &Arc<Link
 }
 
 /// A feed has given up its link.
-pub(super) fn leave(shard: &Shard, (follower, place): (ShardId, Location), link: &Arc<Link>) {
+pub(super) fn leave(shard: &Shard, (follower, place): (ShardId, PartitionRef), link: &Arc<Link>) {
     let known = router(shard)
         .dispatchers
         .all

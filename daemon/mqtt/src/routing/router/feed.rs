@@ -10,7 +10,6 @@ use kafka_lite::topic_config::is_tiered;
 use mqtt::limits::{OFFLINE_CATCH_UP_RECORDS_MAX, OFFLINE_TIERED_CATCH_UP_RECORDS_MAX};
 use mqtt::routing::ReadKind;
 use mqtt::session::PartitionName;
-use node::append::Location;
 use node::losses::Cause;
 use node::partition::DownloadPause;
 use node::shard::Shard;
@@ -21,12 +20,12 @@ use super::misses::Observed;
 use super::remote::{self, Remote};
 use super::{Router, dispatch, router};
 use crate::base::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_LEADER_POLL_INTERVAL};
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::log::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
 use crate::log::messages::{self, Reserved};
 
 pub(super) struct Feed {
-    pub(super) place: Location,
+    pub(super) place: PartitionRef,
     pub(super) first_head: Cell<Option<i64>>,
     pub(super) observed: Observed,
     is_catching_up: Cell<bool>,
@@ -35,7 +34,7 @@ pub(super) struct Feed {
     pub(super) stopped: Step,
 }
 
-pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
+pub(super) fn start(shard: &Rc<Shard>, place: PartitionRef) -> Rc<Feed> {
     let dispatcher = dispatch::shard_of(shard, place);
     let feed = Rc::new(Feed {
         place,
@@ -71,7 +70,7 @@ pub(super) fn stop(router: &Router, name: PartitionName) {
 async fn find_head(shard: &Rc<Shard>, feed: &Rc<Feed>) {
     let (place, mut opening) = (feed.place, DownloadPause::default());
     while !feed.stopped.is_taken() {
-        let exists = || shard.catalog().topic_by_id(&place.topic_id.0).is_some();
+        let exists = || shard.catalog().topic_by_id(&place.topic_id().0).is_some();
         match end_offset(shard, place).await {
             Ok(_) if feed.stopped.is_taken() => {}
             Ok(end) => {
@@ -149,8 +148,8 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
     });
 }
 
-fn offline_records_max(shard: &Shard, place: Location) -> i64 {
-    match shard.catalog().topic_by_id(&place.topic_id.0) {
+fn offline_records_max(shard: &Shard, place: PartitionRef) -> i64 {
+    match shard.catalog().topic_by_id(&place.topic_id().0) {
         Some(topic) if is_tiered(&topic.configs) => OFFLINE_TIERED_CATCH_UP_RECORDS_MAX,
         Some(_) | None => OFFLINE_CATCH_UP_RECORDS_MAX,
     }

@@ -14,7 +14,6 @@ use kafka_lite::order::CollectByInsert;
 use mqtt::limits::UNDISCOVERED_PARTITIONS_MAX;
 use mqtt::routing::Holder;
 use mqtt::session::{Cursor, PartitionName};
-use node::append::Location;
 use node::peers::{self, Call};
 use node::shard::{Shard, ShardId};
 use runtime::promise::Promise;
@@ -23,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Registration, offline, router, scanner};
 use crate::base::limits::{MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_STATUS_TIMEOUT};
-use crate::base::partitions::{self, name_of};
+use crate::base::partitions::{self, PartitionRef, name_of};
 use crate::log::rules;
 use crate::log::rules::order::{self, Opening};
 use crate::routing::shares;
@@ -104,7 +103,7 @@ pub(crate) enum Joined {
 /// A partition that has a message for a member.
 #[derive(Clone, Copy)]
 pub(crate) struct Found {
-    pub(crate) place: Location,
+    pub(crate) place: PartitionRef,
     /// The offset of its first message.
     pub(crate) offset: i64,
     /// Messages below this offset were published while the member was away; `None` if unknown.
@@ -181,7 +180,7 @@ pub(crate) fn group_name(group: &str) -> Arc<str> {
     format!("{GROUP}{group}").into()
 }
 
-pub(crate) fn locate(shard: &Shard, name: PartitionName) -> Option<Location> {
+pub(crate) fn locate(shard: &Shard, name: PartitionName) -> Option<PartitionRef> {
     let catalog = shard.catalog();
     partitions::locate(shard, catalog.topic_by_id(&name.topic_id)?, name.partition)
 }

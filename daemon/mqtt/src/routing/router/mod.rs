@@ -29,7 +29,6 @@ use mqtt::gaps::{self, Gap};
 use mqtt::record::StoredMessage;
 use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
 use mqtt::session::{Cursor, InFlight, PartitionName};
-use node::append::Location;
 use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
 use runtime::task;
@@ -43,7 +42,7 @@ use self::remote::Announcements;
 use self::scanner::Scanner;
 use self::spread::CachedSpread;
 use crate::base::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::log::fetch::Unreadable;
 use crate::log::messages::{Messages, Wanted, read_wanted};
 use crate::routing::RoutingState;
@@ -253,7 +252,7 @@ impl Registration {
     }
 
     /// Reads a partition from here on.
-    pub(crate) fn attach(&self, shard: &Rc<Shard>, place: Location, progress: Progress) {
+    pub(crate) fn attach(&self, shard: &Rc<Shard>, place: PartitionRef, progress: Progress) {
         let (router, name) = (&self.router, name_of(place));
         if router.core.borrow_mut().attach(self.id, name, progress) {
             let mut feeds = router.feeds.borrow_mut();
@@ -358,7 +357,7 @@ impl Registration {
 /// As [`read_wanted`]. The read counts towards the backpressure on publishers.
 pub(crate) async fn read_pending(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     pending: &Pending,
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
 ) -> Result<Option<Wanted>, Unreadable> {

@@ -18,7 +18,6 @@ use kafka_lite::order::CollectByInsert;
 use mqtt::gaps::Gap;
 use mqtt::routing::{Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
-use node::append::Location;
 use node::losses::Cause;
 use node::shard::Shard;
 use runtime::task;
@@ -29,7 +28,7 @@ use super::{Backlog, Registration, misses, router, scanner};
 use crate::base::limits::{
     MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
 };
-use crate::base::partitions::{locate, name_of};
+use crate::base::partitions::{PartitionRef, locate, name_of};
 use crate::base::{BaseState, role};
 use crate::log::{messages, rules};
 use crate::routing::live::successors;
@@ -91,7 +90,7 @@ impl OfflineSessions {
 }
 
 impl Entry {
-    fn attach(&mut self, shard: &Rc<Shard>, place: Location, offset: i64) {
+    fn attach(&mut self, shard: &Rc<Shard>, place: PartitionRef, offset: i64) {
         let (router, name) = (router(shard), name_of(place));
         let needs_feed = !router.core.borrow().is_read(name);
         let bytes = MQTT_PARTITION_READER_BYTES + u64::from(needs_feed) * MQTT_SOURCE_BYTES;

@@ -172,7 +172,7 @@ pub(super) async fn follow(shard: &Rc<Shard>, feed: &Rc<Feed>, remote: &Remote) 
         });
         if shard
             .catalog()
-            .topic_by_id(&feed.place.topic_id.0)
+            .topic_by_id(&feed.place.topic_id().0)
             .is_none()
         {
             feed::handle_deleted(shard, feed);

@@ -16,7 +16,6 @@ use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
 use mqtt::routing::{Pending, Progress};
 use mqtt::session::PartitionName;
-use node::append::Location;
 use node::losses::{Cause, Certainty};
 use node::partition::DownloadPause;
 use node::shard::Shard;
@@ -25,7 +24,7 @@ use runtime::task;
 
 use super::{Group, kept};
 use crate::base::limits::MQTT_UNREADABLE_PAUSE;
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::log::commands;
 use crate::log::fetch::{high_watermark, wait_until_retry};
 use crate::log::messages::{self, Deliverable, Messages};
@@ -37,7 +36,7 @@ use crate::routing::router::{Registration, Subscriber, lagging, misses, read_pen
 
 /// A partition that is read for a group.
 pub(super) struct Source {
-    place: Location,
+    place: PartitionRef,
     /// Messages before it were published while no member was there: only QoS 1 is given.
     live_from: Cell<i64>,
     /// Its task waits here for a member that asks.
@@ -114,7 +113,7 @@ pub(super) fn open_gained(shard: &Rc<Shard>, group: &Rc<Group>, change: (&Histor
 
 /// Reads the partitions that a group has gained after the catalog's version `since`, each from its
 /// offset. If it then reaches many, the scan finds those that hold its messages instead.
-fn add_gained(shard: &Rc<Shard>, group: &Rc<Group>, gained: Vec<(Location, i64)>, since: u64) {
+fn add_gained(shard: &Rc<Shard>, group: &Rc<Group>, gained: Vec<(PartitionRef, i64)>, since: u64) {
     let registration = (!gained.is_empty()).then(|| group.register(shard));
     let Some(registration) = registration.flatten().filter(|it| !it.is_member()) else {
         return;
@@ -146,7 +145,7 @@ fn add_gained(shard: &Rc<Shard>, group: &Rc<Group>, gained: Vec<(Location, i64)>
 fn add_source(
     shard: &Rc<Shard>,
     group: &Rc<Group>,
-    place: Location,
+    place: PartitionRef,
     (first, live_from): (i64, i64),
 ) {
     let name = name_of(place);
@@ -489,7 +488,7 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
 }
 
 /// Puts aside what came back of a partition that cannot be read, until it is tried again.
-fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location, offset: i64) {
+fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: PartitionRef, offset: i64) {
     group.rules.borrow_mut().set_readable(name_of(place), false);
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
     task::spawn(async move {
@@ -537,7 +536,7 @@ impl Group {
     }
 
     /// Waits before a partition is read again; false when its topic or the group is gone.
-    async fn wait_until_retry(&self, shard: &Rc<Shard>, place: Location) -> bool {
+    async fn wait_until_retry(&self, shard: &Rc<Shard>, place: PartitionRef) -> bool {
         task::select! {
             is_there = wait_until_retry(shard, place) => is_there,
             () = self.wait_for_end() => false,

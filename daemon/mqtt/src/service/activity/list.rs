@@ -46,7 +46,7 @@ pub async fn refresh(shard: &Rc<Shard>) -> Freshness {
     for topic in catalog.topics().filter(|_| shard.is_clustered()) {
         let places = (0..).map_while(|index| locate(shard, topic, index));
         leaderless_partitions += places
-            .filter(|place| route::leader(shard, topic, place.index).is_none())
+            .filter(|place| route::leader(shard, topic, place.index()).is_none())
             .filter(|place| rules::decoder(&history, &topic.name, name_of(*place)).has_messages())
             .count();
     }

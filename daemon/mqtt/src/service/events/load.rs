@@ -9,15 +9,18 @@ use node::append::Location;
 use node::controller;
 use node::shard::Shard;
 
-use crate::base::partitions::locate;
+use crate::base::partitions::{PartitionRef, locate};
 use crate::log::fetch::{Unreadable, scan};
 use crate::log::{leader_reads, topics};
+use crate::state::sessions;
 
 /// The partitions of the events and of their checkpoint.
 #[derive(Clone, Copy)]
 pub(super) struct Places {
-    pub(super) events: Location,
-    pub(super) checkpoint: Location,
+    pub(super) events: PartitionRef,
+    pub(super) checkpoint: PartitionRef,
+    /// The replica of that partition on this node, which leads it as the home.
+    pub(super) checkpoint_replica: Location,
 }
 
 /// Finds both partitions. The error is the cause, for the operator.
@@ -36,6 +39,8 @@ pub(super) async fn create_topics(shard: &Rc<Shard>, topic: &str) -> Result<Plac
     Ok(Places {
         events: first_partition(topic)?,
         checkpoint: first_partition(MQTT_SESSIONS_TOPIC)?,
+        checkpoint_replica: sessions::place(shard)
+            .ok_or_else(|| failed(MQTT_SESSIONS_TOPIC, "not found"))?,
     })
 }
 
@@ -46,7 +51,7 @@ pub(super) async fn read_roster(
     places: Places,
 ) -> Result<Roster, String> {
     let failed = |name: &str| format!("failed to read topic {name}");
-    let mut roster = Roster::new(topic, places.events.topic_id.0);
+    let mut roster = Roster::new(topic, places.events.topic_id().0);
     let load_checkpoint = |record: &Record<'_>| {
         roster.load_checkpoint(record.key.unwrap_or_default(), record.value);
         false

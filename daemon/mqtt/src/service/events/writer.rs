@@ -19,11 +19,12 @@ use node::readers::{Reader, ReaderKind, start};
 use node::shard::Shard;
 use runtime::promise::{Promise, promise};
 use runtime::task;
+use storage::Urgency;
 use storage::disk::Clock as _;
-use storage::{LogKey, Urgency};
 
 use super::load::{self, Places};
 use super::state;
+use crate::base::partitions::PartitionRef;
 use crate::base::{BaseState, refusals, role};
 use crate::log::{LogState, fetch, forward, leader_reads, topics};
 
@@ -92,7 +93,7 @@ impl Writer {
             }
         };
         state(&shard).failure.take();
-        let topic_id = places.events.topic_id.0;
+        let topic_id = places.events.topic_id().0;
         let is_deleted = || shard.catalog().topic_by_id(&topic_id).is_none();
         task::select! {
             () = LogState::of(&shard).rules.changed.until(is_deleted) => {}
@@ -165,7 +166,7 @@ impl Writer {
             self.append_events(places.events, sequence, bytes_max, urgency);
             let left_bytes = bytes_max.saturating_sub(self.in_flight_bytes() - in_flight_bytes);
             if left_bytes > 0 && self.needs_checkpoint() {
-                self.append_checkpoint(places.checkpoint, left_bytes, urgency);
+                self.append_checkpoint(places.checkpoint_replica, left_bytes, urgency);
             }
             state.changed.notify();
         }
@@ -185,7 +186,7 @@ impl Writer {
     /// Their author is a client, so that a redaction on ingest applies to them too.
     fn append_events(
         &mut self,
-        place: Location,
+        place: PartitionRef,
         sequence: &Sequence,
         bytes_max: usize,
         urgency: Urgency,
@@ -204,13 +205,13 @@ impl Writer {
             let (fulfil, result) = promise();
             self.results.push_back(result);
             let then = move |result| fulfil.fulfil(result);
-            match batch.map(Bytes::from) {
-                Err(_too_large) => then(Err(AppendFault::code(ErrorCode::RecordListTooLarge))),
-                Ok(batch) if shard.is_clustered() => {
+            match (batch.map(Bytes::from), place) {
+                (Err(_too_large), _) => then(Err(AppendFault::code(ErrorCode::RecordListTooLarge))),
+                (Ok(batch), PartitionRef::Named(_)) => {
                     let writer = (Author::MqttClient, Order::Sequence(sequence.clone()), None);
                     forward::append(shard, place, writer, batch, urgency, then);
                 }
-                Ok(batch) => {
+                (Ok(batch), PartitionRef::Local(place)) => {
                     let request = AppendRequest {
                         urgency,
                         sequence: Some(sequence.clone()),
@@ -302,7 +303,7 @@ impl Writer {
 
 /// Keeps a record of each connected client in the topic, and within what each mirror forwards. It
 /// never returns.
-async fn repeat_deleted_records(shard: &Rc<Shard>, place: Location) {
+async fn repeat_deleted_records(shard: &Rc<Shard>, place: PartitionRef) {
     let state = state(shard);
     let mut next_repeat = Duration::ZERO;
     let mut known_omitted_end = 0;
@@ -327,16 +328,12 @@ async fn repeat_deleted_records(shard: &Rc<Shard>, place: Location) {
 }
 
 /// The end of the records that a mirror with `start = "latest"` leaves out; 0 if none does.
-fn omitted_end(shard: &Shard, place: Location) -> i64 {
-    let key = LogKey {
-        topic_id: place.topic_id.0,
-        partition: place.index,
-    };
+fn omitted_end(shard: &Shard, place: PartitionRef) -> i64 {
     let catalog = shard.catalog();
     let settings = shard.settings();
     let ends = settings.mirrors.iter().filter_map(|mirror| {
         let reader = Reader::new(ReaderKind::Mirror, &mirror.name);
-        start::omitted_end(&catalog, &reader, key)
+        start::omitted_end(&catalog, &reader, place.key())
     });
     ends.map(|end| end.offset).max().unwrap_or(0)
 }

@@ -1,28 +1,64 @@
-//! The place and the name of a partition.
+//! How MQTT refers to a partition.
 
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::Shard;
+use storage::LogKey;
 
-/// Finds a partition. In a cluster each access finds the leader anew, so the shard is always 0.
-pub fn locate(shard: &Shard, topic: &Topic, index: i32) -> Option<Location> {
-    if !shard.is_clustered() {
-        return Location::find(shard, topic, index);
+/// A partition that is read or written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartitionRef {
+    /// On a single node, it has an address: the shard that owns it.
+    Local(Location),
+    /// In a cluster it has only its name, and each access finds the leader anew.
+    Named(PartitionName),
+}
+
+impl PartitionRef {
+    /// The id of its topic.
+    #[inline]
+    pub const fn topic_id(self) -> Uuid {
+        Uuid(name_of(self).topic_id)
     }
-    topic.partition(index).map(|_| Location {
-        shard: 0,
-        topic_id: Uuid(topic.topic_id),
-        index,
-    })
+
+    /// Its number in its topic.
+    #[inline]
+    pub const fn index(self) -> i32 {
+        name_of(self).partition
+    }
+
+    /// Its name in calls to its leader.
+    #[inline]
+    pub const fn key(self) -> LogKey {
+        LogKey {
+            topic_id: self.topic_id().0,
+            partition: self.index(),
+        }
+    }
+}
+
+/// Finds a partition of a topic.
+pub fn locate(shard: &Shard, topic: &Topic, index: i32) -> Option<PartitionRef> {
+    if !shard.is_clustered() {
+        return Location::find(shard, topic, index).map(PartitionRef::Local);
+    }
+    let name = PartitionName {
+        topic_id: topic.topic_id,
+        partition: index,
+    };
+    topic.partition(index).map(|_| PartitionRef::Named(name))
 }
 
 /// Name of a partition in a session.
 #[inline]
-pub fn name_of(place: Location) -> PartitionName {
-    PartitionName {
-        topic_id: place.topic_id.0,
-        partition: place.index,
+pub const fn name_of(place: PartitionRef) -> PartitionName {
+    match place {
+        PartitionRef::Local(location) => PartitionName {
+            topic_id: location.topic_id.0,
+            partition: location.index,
+        },
+        PartitionRef::Named(name) => name,
     }
 }

@@ -23,6 +23,7 @@ use storage::{LogRead, ReadError, for_each_batch};
 use tracing::{error, warn};
 
 use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
+use crate::base::partitions::PartitionRef;
 use crate::log::leader_reads::{self, Query};
 
 /// The log message for a batch of sessions or retained messages that is left out.
@@ -53,7 +54,7 @@ pub struct Unreadable;
 /// The partition cannot be read now.
 pub async fn fetch(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     offset: i64,
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
@@ -65,15 +66,15 @@ pub async fn fetch(
 
 async fn fetch_with(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     isolation: Isolation,
     offset: i64,
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
-    if shard.is_clustered() {
+    let PartitionRef::Local(place) = place else {
         let query = Query::records(shard, isolation, offset, bytes_max);
         return leader_reads::ask(shard, place, query).await;
-    }
+    };
     if place.shard == shard.id() {
         return fetch_here(shard, place, isolation, offset, bytes_max).await;
     }
@@ -94,7 +95,7 @@ async fn fetch_with(
 /// The partition cannot be read now.
 pub async fn scan(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     mut offset: i64,
     mut visit: impl FnMut(&Record<'_>) -> bool,
 ) -> Result<i64, Unreadable> {
@@ -122,7 +123,7 @@ pub async fn scan(
 ///
 /// # Errors
 /// The partition cannot be read now.
-pub async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+pub async fn end_offset(shard: &Rc<Shard>, place: PartitionRef) -> Result<i64, Unreadable> {
     let fetched = fetch(shard, place, i64::MAX, 0).await?;
     Ok(fetched.high_watermark)
 }
@@ -131,10 +132,10 @@ pub async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unrea
 ///
 /// # Errors
 /// The partition cannot be read now.
-pub async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
-    if shard.is_clustered() {
+pub async fn high_watermark(shard: &Rc<Shard>, place: PartitionRef) -> Result<i64, Unreadable> {
+    let PartitionRef::Local(place) = place else {
         return start_offset(shard, place).await;
-    }
+    };
     let fetched = shard.call_async(place.shard, move |there| async move {
         // Boxed, so that the task is small while it is queued: each subscriber may have one.
         let isolation = Isolation::ReadUncommitted;
@@ -147,11 +148,11 @@ pub async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result<i64, U
 ///
 /// # Errors
 /// The partition cannot be read now.
-pub async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
-    if shard.is_clustered() {
+pub async fn start_offset(shard: &Rc<Shard>, place: PartitionRef) -> Result<i64, Unreadable> {
+    let PartitionRef::Local(place) = place else {
         let start = leader_reads::ask(shard, place, Query::Start).await?;
         return Ok(start.high_watermark);
-    }
+    };
     let start = shard.call_with(place.shard, move |there, answer| {
         let there = Rc::clone(there);
         task::spawn(async move {
@@ -220,16 +221,19 @@ pub(crate) async fn wait_for_commit(partition: &Partition) {
 /// [`MQTT_FETCH_WAIT`]; false when the reader's `end` comes first.
 pub async fn wait_for_more(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     offset: i64,
     end: impl Future<Output = ()>,
 ) -> bool {
-    if shard.is_clustered() || place.shard != shard.id() {
-        return task::select! {
-            () = leader_reads::wait_for_more(shard, place, offset) => true,
-            () = end => false,
-        };
-    }
+    let place = match place {
+        PartitionRef::Local(location) if location.shard == shard.id() => location,
+        PartitionRef::Local(_) | PartitionRef::Named(_) => {
+            return task::select! {
+                () = leader_reads::wait_for_more(shard, place, offset) => true,
+                () = end => false,
+            };
+        }
+    };
     let signal = ReadSignal::new();
     watch(shard, place, offset, &signal);
     task::select! {
@@ -249,8 +253,8 @@ fn watch(shard: &Shard, place: Location, offset: i64, signal: &Rc<ReadSignal>) {
 }
 
 /// Waits before a partition that could not be read is tried again; false when its topic is gone.
-pub async fn wait_until_retry(shard: &Rc<Shard>, place: Location) -> bool {
-    if shard.catalog().topic_by_id(&place.topic_id.0).is_none() {
+pub async fn wait_until_retry(shard: &Rc<Shard>, place: PartitionRef) -> bool {
+    if shard.catalog().topic_by_id(&place.topic_id().0).is_none() {
         return false;
     }
     task::sleep(MQTT_UNREADABLE_PAUSE).await;

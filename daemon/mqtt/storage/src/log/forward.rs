@@ -13,12 +13,13 @@ use node::peers::{FencedWriter, OnAccepted, Order, append_fenced};
 use node::shard::Shard;
 use storage::Urgency;
 
+use crate::base::partitions::PartitionRef;
 use crate::base::role::{is_loaded, term};
 
 /// Appends in a cluster, under the home's fence.
 pub fn append(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     (author, order, on_accepted): (Author, Order, Option<OnAccepted>),
     batch: Bytes,
     urgency: Urgency,
@@ -30,7 +31,11 @@ pub fn append(
     };
     append_fenced(
         shard,
-        place,
+        Location {
+            shard: 0,
+            topic_id: place.topic_id(),
+            index: place.index(),
+        },
         FencedWriter {
             term,
             author,

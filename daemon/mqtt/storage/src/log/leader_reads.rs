@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use node::append::Location;
 use node::leader_call::Answered;
 use node::leader_read::{ReadQuery, read_at_leader, serve_reads};
 use node::partition::{Isolation, Partition, ReadSignal};
@@ -23,6 +22,7 @@ use crate::base::limits::{
     MQTT_CALL_TIMEOUT, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT, MQTT_UNREADABLE_PAUSE,
     MQTT_WATCH_BYTES_MAX, MQTT_WATCH_RECORDS_MAX, MQTT_WATCH_WAIT,
 };
+use crate::base::partitions::PartitionRef;
 use crate::base::role;
 use crate::log::LogState;
 use crate::log::fetch::{self, Fetched, Unreadable};
@@ -126,22 +126,15 @@ struct Watch {
     readers: RefCell<Vec<Weak<ReadSignal>>>,
 }
 
-fn key_of(place: Location) -> LogKey {
-    LogKey {
-        topic_id: place.topic_id.0,
-        partition: place.index,
-    }
-}
-
 /// Serves the reads of other nodes.
 pub fn register(shard: &Shard) {
     serve_reads::<Query>(shard);
 }
 
 /// The records from `offset` on, if they came with the end of a wait.
-pub(crate) fn take_watched(shard: &Shard, place: Location, offset: i64) -> Option<Fetched> {
+pub(crate) fn take_watched(shard: &Shard, place: PartitionRef, offset: i64) -> Option<Fetched> {
     let watches = LogState::of(shard).watches.0.borrow();
-    let mut records = watches.get(&key_of(place))?.records.borrow_mut();
+    let mut records = watches.get(&place.key())?.records.borrow_mut();
     let (_, fetched) = records.take_if(|(from, _)| *from == offset)?;
     Some(fetched)
 }
@@ -149,10 +142,10 @@ pub(crate) fn take_watched(shard: &Shard, place: Location, offset: i64) -> Optio
 /// Asks the leader of a partition, and waits a few seconds for one.
 pub(crate) async fn ask(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     query: Query,
 ) -> Result<Fetched, Unreadable> {
-    let called = read_at_leader(shard, key_of(place), query);
+    let called = read_at_leader(shard, place.key(), query);
     let Ok((Ok((high_watermark, log_start_offset)), pieces)) = called.await else {
         return Err(Unreadable);
     };
@@ -168,7 +161,7 @@ pub(crate) async fn ask(
 /// high watermark.
 pub(crate) async fn fence(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     term: u32,
 ) -> Result<i64, Unreadable> {
     let query = Query::Fence(peers::current_fence(shard, term));
@@ -224,7 +217,7 @@ async fn read_few(shard: &Rc<Shard>, partition: &Rc<Partition>, offset: i64) -> 
 }
 
 /// Waits until a partition has a committed record at `offset` or above, or is deleted.
-pub async fn wait_for_more(shard: &Rc<Shard>, place: Location, offset: i64) {
+pub async fn wait_for_more(shard: &Rc<Shard>, place: PartitionRef, offset: i64) {
     let watch = watch_of(shard, place);
     while offset >= watch.high_watermark.get() && !watch.is_deleted.get() {
         let signal = ReadSignal::new();
@@ -233,9 +226,9 @@ pub async fn wait_for_more(shard: &Rc<Shard>, place: Location, offset: i64) {
     }
 }
 
-fn watch_of(shard: &Rc<Shard>, place: Location) -> Rc<Watch> {
+fn watch_of(shard: &Rc<Shard>, place: PartitionRef) -> Rc<Watch> {
     let mut watches = LogState::of(shard).watches.0.borrow_mut();
-    let watch = watches.entry(key_of(place)).or_insert_with(|| {
+    let watch = watches.entry(place.key()).or_insert_with(|| {
         let watch = Rc::new(Watch::default());
         let following = follow(Rc::clone(shard), place, Rc::clone(&watch));
         task::spawn(following);
@@ -245,7 +238,7 @@ fn watch_of(shard: &Rc<Shard>, place: Location) -> Rc<Watch> {
 }
 
 /// Follows the last stable offset of a partition for as long as readers wait for it.
-async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
+async fn follow(shard: Rc<Shard>, place: PartitionRef, watch: Rc<Watch>) {
     loop {
         let known = watch.high_watermark.get();
         match ask(&shard, place, Query::Above(known)).await {
@@ -256,7 +249,7 @@ async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
                     .records
                     .replace(has_records.then_some((known, fetched)));
             }
-            Err(Unreadable) if shard.catalog().topic_by_id(&place.topic_id.0).is_none() => {
+            Err(Unreadable) if shard.catalog().topic_by_id(&place.topic_id().0).is_none() => {
                 watch.is_deleted.set(true);
             }
             Err(Unreadable) if shard.is_stopping() => {
@@ -270,7 +263,7 @@ async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
         // The map and this task hold it; any other holder is a reader.
         if Rc::strong_count(&watch) <= 2 || watch.is_deleted.get() {
             let watches = &LogState::of(&shard).watches;
-            watches.0.borrow_mut().remove(&key_of(place));
+            watches.0.borrow_mut().remove(&place.key());
             return;
         }
     }
@@ -290,7 +283,7 @@ impl Watch {
 ///
 /// # Errors
 /// The partition has not confirmed the fence.
-pub async fn fence_if_clustered(shard: &Rc<Shard>, place: Location) -> Result<(), Unreadable> {
+pub async fn fence_if_clustered(shard: &Rc<Shard>, place: PartitionRef) -> Result<(), Unreadable> {
     match role::term(shard) {
         Some(term) => fence(shard, place, term).await.map(drop),
         None if shard.is_clustered() => Err(Unreadable),

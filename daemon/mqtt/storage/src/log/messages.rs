@@ -23,7 +23,6 @@ use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::record::StoredMessage;
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
-use node::append::Location;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
 use node::partition::DownloadPause;
 use node::shard::Shard;
@@ -35,7 +34,7 @@ use crate::base::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
     MQTT_SELECTIONS_BYTES_MAX, MQTT_SELECTIONS_MAX, MQTT_SPARSE_READ_BYTES,
 };
-use crate::base::partitions::{locate, name_of};
+use crate::base::partitions::{PartitionRef, locate, name_of};
 use crate::base::refusals;
 use crate::log::fetch::{DOWNLOADING, Fetched, Unreadable, fetch, for_each_record_of};
 use crate::log::{LogState, rules};
@@ -77,7 +76,7 @@ impl From<StoredMessage> for Deliverable {
 /// A payload in the log.
 #[derive(Clone, Copy)]
 pub struct Tail {
-    pub(crate) place: Location,
+    pub(crate) place: PartitionRef,
     pub(crate) offset: i64,
     /// Its size.
     pub bytes: usize,
@@ -118,7 +117,7 @@ pub struct SharedReads {
 
 /// One read; others wait for it while it is under way.
 struct SharedRead {
-    place: Location,
+    place: PartitionRef,
     from: i64,
     found: OnceCell<Result<Rc<Reserved>, Unreadable>>,
     done: Notify,
@@ -260,7 +259,7 @@ impl SharedReads {
     }
 
     /// A read at this offset, or one that is there and holds it.
-    fn find(&self, place: Location, from: i64) -> Option<Rc<SharedRead>> {
+    fn find(&self, place: PartitionRef, from: i64) -> Option<Rc<SharedRead>> {
         let reads = self.reads.borrow();
         let mut found = reads
             .iter()
@@ -302,7 +301,7 @@ impl SharedReads {
 /// The partition cannot be read now.
 pub async fn read_wanted(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     pending: &Pending,
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
 ) -> Result<Option<Wanted>, Unreadable> {
@@ -355,7 +354,7 @@ pub async fn read_wanted(
 /// The partition cannot be read now.
 pub async fn read_all(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     from: i64,
     bytes_max: usize,
 ) -> Result<Rc<Reserved>, Unreadable> {
@@ -415,7 +414,7 @@ impl SharedRead {
 
 /// What one read is for.
 struct Request {
-    place: Location,
+    place: PartitionRef,
     from: i64,
     bytes_max: usize,
     /// If set, only the records at these rising offsets are made into messages.
@@ -524,7 +523,7 @@ fn share_names(stored: &mut StoredMessage, previous: Option<&Read>) {
 /// The partition cannot be read now.
 pub async fn read_one(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     offset: i64,
 ) -> Result<Option<Arc<Deliverable>>, Unreadable> {
     let found = read_all(shard, place, offset, MQTT_RETAINED_BATCH_BYTES).await?;
@@ -538,7 +537,7 @@ pub async fn read_one(
 /// The next messages at these rising offsets, from the offset `from` on. The read is not shared.
 pub(crate) async fn read_selected(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     offsets: &Arc<[i64]>,
     from: i64,
 ) -> Result<Rc<Reserved>, Unreadable> {
@@ -565,7 +564,7 @@ pub(crate) async fn read_selected(
 /// The partition cannot be read now.
 pub async fn read_downloaded(
     shard: &Rc<Shard>,
-    place: Location,
+    place: PartitionRef,
     from: i64,
 ) -> Result<Rc<Reserved>, Unreadable> {
     let mut pause = DownloadPause::default();
@@ -590,8 +589,8 @@ pub async fn read_tail(shard: &Rc<Shard>, tail: Tail) -> Option<Bytes> {
     (payload.len() == tail.bytes).then(|| payload.clone())
 }
 
-fn topic_of(shard: &Rc<Shard>, place: Location) -> Option<Arc<Topic>> {
-    shard.catalog().topic_by_id(&place.topic_id.0).cloned()
+fn topic_of(shard: &Rc<Shard>, place: PartitionRef) -> Option<Arc<Topic>> {
+    shard.catalog().topic_by_id(&place.topic_id().0).cloned()
 }
 
 /// The partitions of a topic, if new records may be messages that one of the filters matches.
@@ -599,7 +598,7 @@ pub fn places<'a>(
     shard: &Rc<Shard>,
     topic: &Arc<Topic>,
     mut filters: impl Iterator<Item = &'a str>,
-) -> Vec<(Location, PartitionName)> {
+) -> Vec<(PartitionRef, PartitionName)> {
     let history = rules::history(shard);
     let may_feed = |filter: &str| history.rules().may_deliver(&topic.name, filter);
     if topic.is_internal() || !filters.any(may_feed) {

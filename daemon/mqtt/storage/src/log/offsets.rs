@@ -9,13 +9,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use mqtt::session::PartitionName;
-use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
 use storage::disk::Clock;
 
 use crate::base::limits::MQTT_INTENT_OFFSET_AGE_MAX;
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::log::LogState;
 use crate::log::fetch::end_offset;
 
@@ -60,7 +59,7 @@ impl RecentOffsets {
 }
 
 /// An offset at or below that of any later append; `None` if the partition cannot be read.
-pub(crate) async fn recent_offset(shard: &Rc<Shard>, place: Location) -> Option<i64> {
+pub(crate) async fn recent_offset(shard: &Rc<Shard>, place: PartitionRef) -> Option<i64> {
     let recent = LogState::of(shard).offsets.of(shard, name_of(place));
     if recent.is_reading.get() {
         recent.read.after(recent.read.seen()).await;
@@ -75,7 +74,7 @@ pub(crate) async fn recent_offset(shard: &Rc<Shard>, place: Location) -> Option<
 }
 
 /// A batch is committed at this offset, which is negative if a transform has dropped it.
-pub fn handle_committed(shard: &Shard, place: Location, offset: i64) {
+pub fn handle_committed(shard: &Shard, place: PartitionRef, offset: i64) {
     if offset >= 0 {
         let recent = LogState::of(shard).offsets.of(shard, name_of(place));
         recent.offset.set(Some((offset, shard.clock().now())));

@@ -11,7 +11,6 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
 use mqtt::limits::PROPERTY_BYTES_MAX;
 use mqtt::mapping::{CATCH_ALL_TOPIC, Target};
-use node::append::Location;
 use node::controller;
 use node::shard::Shard;
 use node::shard_state::partitions_max;
@@ -20,7 +19,7 @@ use tracing::{info, warn};
 use crate::base::limits::{
     MQTT_ORDINARY_PAYLOAD_BYTES, MQTT_RECORD_OVERHEAD_BYTES, MQTT_SHARED_BATCH_BYTES,
 };
-use crate::base::partitions::locate;
+use crate::base::partitions::{PartitionRef, locate};
 use crate::base::{refusals, stall};
 use crate::log::LogState;
 
@@ -34,7 +33,7 @@ const DEFAULT_PARTITIONS: i32 = -1;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found {
     /// It is there.
-    Place(Location),
+    Place(PartitionRef),
     /// It can be made, or is being made.
     Missing,
     /// It may not be made or written: the message goes to the catch-all.
@@ -171,9 +170,9 @@ fn size_limit(shard: &Shard) -> Option<String> {
 }
 
 /// The size up to which messages share a batch, so that the topic refuses none for the others.
-pub fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
+pub fn batch_bytes_max(shard: &Shard, place: PartitionRef) -> usize {
     // Half, which leaves space for the batch's header and for a codec that expands it.
-    MQTT_SHARED_BATCH_BYTES.min(accepted_bytes_max(shard, place.topic_id.0) >> 1)
+    MQTT_SHARED_BATCH_BYTES.min(accepted_bytes_max(shard, place.topic_id().0) >> 1)
 }
 
 /// The size of the largest batch that a topic takes.
@@ -191,12 +190,12 @@ pub fn accepted_bytes_max(shard: &Shard, topic_id: TopicId) -> usize {
 
 /// Whether a message may be too large for a topic whose limit nobody has chosen.
 #[inline]
-pub fn is_limit_too_low(shard: &Shard, place: Location, payload: &[u8]) -> bool {
+pub fn is_limit_too_low(shard: &Shard, place: PartitionRef, payload: &[u8]) -> bool {
     if payload.len() <= MQTT_ORDINARY_PAYLOAD_BYTES {
         return false;
     }
     let catalog = shard.catalog();
-    let Some(topic) = catalog.topic_by_id(&place.topic_id.0) else {
+    let Some(topic) = catalog.topic_by_id(&place.topic_id().0) else {
         return false;
     };
     let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
@@ -212,10 +211,10 @@ pub fn may_raise_limit(shard: &Shard, topic: &Topic) -> bool {
 
 /// Lets an existing topic take the largest packet. It is a config of the topic, and no exception
 /// for MQTT, so that operators and mirrors see how large its records are.
-pub async fn raise_limit(shard: &Rc<Shard>, place: Location) {
+pub async fn raise_limit(shard: &Rc<Shard>, place: PartitionRef) {
     let catalog = shard.catalog();
     let name = catalog
-        .topic_by_id(&place.topic_id.0)
+        .topic_by_id(&place.topic_id().0)
         .map(|topic| topic.name.to_string());
     let (Some(name), Some(bytes)) = (name, size_limit(shard)) else {
         return;

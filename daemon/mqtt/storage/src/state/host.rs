@@ -9,10 +9,9 @@ use mqtt::ordering::{Host, Searched};
 use mqtt::record::{DELIVERY, StoredMessage};
 use mqtt::session::{Intent, PartitionName};
 use mqtt::store::{Change, SessionStore};
-use node::append::Location;
 use node::shard::Shard;
 
-use crate::base::partitions::locate;
+use crate::base::partitions::{PartitionRef, locate};
 use crate::base::role;
 use crate::log::fetch::{Unreadable, scan};
 use crate::log::{leader_reads, offsets};
@@ -27,7 +26,7 @@ impl ShardHost {
         Self(Rc::clone(shard), storage::Urgency::Prompt)
     }
 
-    fn locate(&self, name: PartitionName) -> Option<Location> {
+    fn locate(&self, name: PartitionName) -> Option<PartitionRef> {
         locate(
             &self.0,
             self.0.catalog().topic_by_id(&name.topic_id)?,
@@ -37,7 +36,7 @@ impl ShardHost {
 }
 
 impl Host for ShardHost {
-    type Found = (Location, i64, Option<StoredMessage>);
+    type Found = (PartitionRef, i64, Option<StoredMessage>);
 
     fn role(&self) -> Role {
         role::current(&self.0)

@@ -9,7 +9,6 @@ use kafka_lite::catalog::Topic;
 use mqtt::history::{History, Order};
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
-use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
@@ -18,13 +17,13 @@ use tracing::warn;
 use super::commit::commit;
 use super::{history, state};
 use crate::base::limits::MQTT_UNREADABLE_PAUSE;
-use crate::base::partitions::{locate, name_of};
+use crate::base::partitions::{PartitionRef, locate, name_of};
 use crate::log::fetch::start_offset;
 
 /// A partition that a subscriber is to read.
 pub struct Opening {
     /// The partition.
-    pub place: Location,
+    pub place: PartitionRef,
     /// `None` is its end.
     pub start: Option<i64>,
     /// It matters only for the messages of earlier rules.
@@ -66,7 +65,7 @@ pub fn gained(
     shard: &Shard,
     (previous, topic): (&History, &Topic),
     (filters, since): (&[&str], u64),
-) -> Vec<(Location, i64)> {
+) -> Vec<(PartitionRef, i64)> {
     if topic.is_internal() || is_fed(previous, topic, filters) {
         return Vec::new();
     }
@@ -87,7 +86,7 @@ fn is_fed(history: &History, topic: &Topic, filters: &[&str]) -> bool {
         .any(|one| history.rules().may_deliver(&topic.name, one))
 }
 
-fn places(shard: &Shard, topic: &Topic) -> impl Iterator<Item = Location> {
+fn places(shard: &Shard, topic: &Topic) -> impl Iterator<Item = PartitionRef> {
     let indexes = (0..).take(topic.partitions.len());
     indexes.filter_map(move |index| locate(shard, topic, index))
 }

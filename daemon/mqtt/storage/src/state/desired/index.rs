@@ -8,12 +8,11 @@ use std::sync::Arc;
 use kafka_lite::catalog::{Topic, TopicId};
 use mqtt::retained::{Desired, DesiredCache, DesiredValue};
 use mqtt::session::PartitionName;
-use node::append::Location;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::MemoryBudget;
 
 use super::topics;
-use crate::base::partitions::{locate, name_of};
+use crate::base::partitions::{PartitionRef, locate, name_of};
 use crate::base::refusals;
 use crate::log::fetch::{Unreadable, end_offset};
 use crate::log::messages::{self, Deliverable};
@@ -129,7 +128,7 @@ impl DesiredIndex {
     async fn read_partition(
         &self,
         shard: &Rc<Shard>,
-        place: Location,
+        place: PartitionRef,
         end: i64,
     ) -> Result<(), Unreadable> {
         let partition = name_of(place);

@@ -27,9 +27,8 @@ use mqtt::record::{RETAIN, StoredMessage};
 pub use mqtt::retained::Ticket;
 use mqtt::retained::{IndexFull, Retained, RetainedLimits, Tickets};
 use mqtt::view::MessageView;
-use node::append::Location;
 use node::controller;
-use node::shard::Shard;
+use node::shard::{Shard, ShardId};
 use node::state::StateLog;
 use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
@@ -47,7 +46,7 @@ pub use self::writer::write_before_stop;
 use crate::base::limits::{
     MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP,
 };
-use crate::base::partitions::locate;
+use crate::base::partitions::{PartitionRef, locate};
 use crate::base::{refusals, role, stall};
 use crate::log::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use crate::log::leader_reads;
@@ -160,8 +159,16 @@ fn index(shard: &Shard) -> &RetainedIndex {
     &StoredState::of(shard).retained
 }
 
-fn place(shard: &Shard) -> Option<Location> {
+fn place(shard: &Shard) -> Option<PartitionRef> {
     locate(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
+}
+
+/// The shard that has the index. The home of a cluster keeps it on shard 0, wherever the log is.
+const fn index_shard(place: PartitionRef) -> ShardId {
+    match place {
+        PartitionRef::Local(location) => location.shard,
+        PartitionRef::Named(_) => 0,
+    }
 }
 
 /// Builds the index of a single node, on the partition's shard. If the log is corrupt the index
@@ -215,7 +222,7 @@ pub async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
     let Some(place) = place(shard).filter(|_| tickets.get().is_none()) else {
         return true;
     };
-    let loaded = shard.call_async(place.shard, |there| async move {
+    let loaded = shard.call_async(index_shard(place), |there| async move {
         // The catalog lists a new topic before its partition is open.
         let index = index(&there);
         let loaded = task::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
@@ -252,7 +259,7 @@ pub fn try_admit(shard: &Rc<Shard>, message: &MessageView<'_>) -> Option<Admissi
     }
     let tickets = index(shard).tickets.get()?;
     let topic = copy_topic(shard, message.topic);
-    if place.shard == shard.id() {
+    if index_shard(place) == shard.id() {
         let admitted = Admitted::new(shard, place, tickets.draw());
         return Some(match decide(shard, admitted.ticket, &topic, clears) {
             true => Admission::Admitted(admitted),
@@ -304,7 +311,7 @@ pub async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
     let admitted = Admitted::new(shard, place, tickets.draw());
     let (ticket, topic) = (admitted.ticket, copy_topic(shard, &message.topic));
     let clears = message.payload.is_empty();
-    let decided = shard.call(place.shard, move |there| {
+    let decided = shard.call(index_shard(place), move |there| {
         decide(there, ticket, &topic, clears)
     });
     match decided.await {
@@ -332,7 +339,7 @@ pub fn exists(shard: &Shard) -> bool {
 /// Errors: a log cannot be read or written.
 pub(crate) async fn restore(
     shard: &Rc<Shard>,
-    partition: Location,
+    partition: PartitionRef,
     (mut offset, mut message): (i64, StoredMessage),
 ) -> Result<(), ErrorCode> {
     if !wait_until_loaded(shard).await {

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use kafka_lite::order::StableSort as _;
 use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::retained::{Located, Page, PageLimits, Snapshot};
-use node::append::Location;
 use node::limits::MQTT_FETCH_BYTES;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 
-use super::{index, place, read, reader};
+use super::{index, index_shard, place, read, reader};
 use crate::base::limits::{
     MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_PAGE_BYTES,
     MQTT_RETAINED_PER_STEP, MQTT_RETAINED_REMOTE_PAGES,
 };
+use crate::base::partitions::PartitionRef;
 use crate::log::messages::{self, Deliverable, Tail};
 
 /// A [`Page`] with the content of its messages.
@@ -38,7 +38,7 @@ pub async fn load_page(
     snapshot: Option<Arc<Snapshot>>,
     count: usize,
 ) -> LoadedPage {
-    let owner = place(shard).map_or_else(|| shard.id(), |place| place.shard);
+    let owner = place(shard).map_or_else(|| shard.id(), index_shard);
     let page_count = if owner == shard.id() {
         1
     } else {
@@ -92,7 +92,7 @@ pub async fn load_page(
 }
 
 /// Leaves streamed payloads, replaced values and failures to [`read`] on the subscriber's shard.
-async fn read_contents(shard: &Rc<Shard>, place: Location, page: &mut Page) {
+async fn read_contents(shard: &Rc<Shard>, place: PartitionRef, page: &mut Page) {
     let mut unread = Vec::from_iter(page.messages.iter_mut().filter(|located| {
         located.cached.is_none() && located.size_bytes <= STREAMED_PAYLOAD_BYTES
     }));

@@ -19,7 +19,6 @@ use mqtt::live::CutId;
 use mqtt::packed::PackedMessage;
 use mqtt::record::StoredMessage;
 use mqtt::retained::{AcceptedValue, Table, Ticket};
-use node::append::Location;
 use node::health;
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
 use node::shard::{Shard, ShardId};
@@ -28,12 +27,12 @@ use storage::Urgency;
 use storage::disk::Clock;
 
 use super::writer::{self, Commit, Report};
-use super::{index, pack};
+use super::{index, index_shard, pack};
 use crate::base::limits::{
     MQTT_ADMISSION_DELAY, MQTT_RETAINED_AHEAD_BYTES_MAX, MQTT_RETAINED_AHEAD_SPACE_BYTES,
     MQTT_SPARE_BATCHES,
 };
-use crate::base::partitions::name_of;
+use crate::base::partitions::{PartitionRef, name_of};
 use crate::base::{notices, role};
 use crate::log::fetch::{Unreadable, for_each_record, scan};
 
@@ -85,8 +84,8 @@ fn publishes(shard: &Shard) -> &Publishes {
 }
 
 impl Admitted {
-    pub(super) fn new(shard: &Rc<Shard>, place: Location, ticket: Ticket) -> Self {
-        publishes(shard).owner.set(place.shard);
+    pub(super) fn new(shard: &Rc<Shard>, place: PartitionRef, ticket: Ticket) -> Self {
+        publishes(shard).owner.set(index_shard(place));
         Self {
             shard: Some(Rc::clone(shard)),
             ticket,
@@ -215,7 +214,7 @@ pub fn accept_checked(shard: &Rc<Shard>, ticket: Ticket, stored: &StoredMessage)
 /// they are written beside it, so that both share a flush.
 pub fn write_ahead<'a>(
     shard: &Rc<Shard>,
-    partition: Location,
+    partition: PartitionRef,
     urgency: Urgency,
     messages: impl Iterator<Item = &'a mut Retaining>,
 ) {
@@ -223,7 +222,7 @@ pub fn write_ahead<'a>(
     if tickets.peek().is_none() {
         return;
     }
-    let is_early = may_write_ahead(shard) && !judges_records(shard, partition.topic_id);
+    let is_early = may_write_ahead(shard) && !judges_records(shard, partition.topic_id());
     for ticket in tickets {
         if let Some(publish) = publishes(shard).messages.borrow_mut().get_mut(&ticket) {
             publish.urgency = urgency;
@@ -235,14 +234,14 @@ pub fn write_ahead<'a>(
 }
 
 /// The same for a message that had to pass a transform or a schema first, and is now `batch`.
-pub fn write_accepted(shard: &Rc<Shard>, partition: Location, one: &Retaining, batch: &Bytes) {
+pub fn write_accepted(shard: &Rc<Shard>, partition: PartitionRef, one: &Retaining, batch: &Bytes) {
     let (mut messages, ticket) = (publishes(shard).messages.borrow_mut(), one.admitted.ticket);
     let publish = messages.get_mut(&ticket);
     let Some(publish) = publish.filter(|one| !one.is_written_ahead && may_write_ahead(shard))
     else {
         return;
     };
-    if is_transformed(shard, partition.topic_id) {
+    if is_transformed(shard, partition.topic_id()) {
         let mut first = None;
         for_each_record(vec![batch.clone()], 0, |record| {
             first.get_or_insert_with(|| StoredMessage::read(record));
@@ -273,7 +272,7 @@ fn report_ahead(shard: &Rc<Shard>, ticket: Ticket, publish: &mut Publish) {
 }
 
 /// Retains a committed message of a topic without a transform. [`poll_result`] gives the result.
-pub fn start_retaining(shard: &Rc<Shard>, partition: Location, message: Retaining) {
+pub fn start_retaining(shard: &Rc<Shard>, partition: PartitionRef, message: Retaining) {
     commit(shard, partition, message, None);
 }
 
@@ -283,13 +282,13 @@ pub fn start_retaining(shard: &Rc<Shard>, partition: Location, message: Retainin
 /// Why `__mqtt_retained` did not take them.
 pub async fn retain(
     shard: &Rc<Shard>,
-    partition: Location,
+    partition: PartitionRef,
     messages: Vec<(i64, Retaining)>,
 ) -> Written {
     for (offset, mut message) in messages.into_iter().filter(|one| one.0 != DISCARDED_OFFSET) {
         message.offset = offset;
         let mut transformed = None;
-        if is_transformed(shard, partition.topic_id) {
+        if is_transformed(shard, partition.topic_id()) {
             transformed = as_stored(shard, partition, &message).await?;
             if transformed.is_none() {
                 continue;
@@ -312,7 +311,7 @@ pub async fn retain(
 /// The message as a transform on ingest stored it; `None` if it was dropped or lost its topic.
 async fn as_stored(
     shard: &Rc<Shard>,
-    partition: Location,
+    partition: PartitionRef,
     published: &Retaining,
 ) -> Result<Option<PackedMessage>, ErrorCode> {
     let mut stored = None;
@@ -333,7 +332,7 @@ async fn as_stored(
 
 fn commit(
     shard: &Rc<Shard>,
-    partition: Location,
+    partition: PartitionRef,
     mut retaining: Retaining,
     transformed: Option<PackedMessage>,
 ) {

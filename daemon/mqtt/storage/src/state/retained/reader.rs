@@ -8,7 +8,7 @@ use mqtt::live::CutId;
 use mqtt::retained::{Located, Page, PageLimits, Retained, Snapshot};
 use node::shard::Shard;
 
-use super::{index, place};
+use super::{index, index_shard, place};
 use crate::base::limits::{
     MQTT_FILTERS_PER_TURN, MQTT_RETAINED_FIRST_STEP, MQTT_RETAINED_PAGE_BYTES,
     MQTT_RETAINED_PER_STEP,
@@ -18,7 +18,7 @@ use crate::log::messages::{self, Deliverable};
 
 /// This shard has learned of a cut whose subscriber wants the retained messages of these filters.
 pub fn open_cut(shard: &Shard, cut: CutId, filters: &Arc<FilterSet>) {
-    if place(shard).is_some_and(|place| place.shard == shard.id()) {
+    if place(shard).is_some_and(|place| index_shard(place) == shard.id()) {
         index(shard).core().open_cut(cut, Arc::clone(filters));
     }
 }
@@ -36,31 +36,31 @@ impl StateAtCut {
     /// retained. All shards must have confirmed their reports since the cut.
     pub async fn take(self, filters: Vec<Arc<str>>) -> Option<(Snapshot, Vec<bool>)> {
         let cut = self.cut;
-        let taken = self
-            .shard
-            .call_async(place(&self.shard)?.shard, move |there| async move {
-                let index = index(&there);
-                let complete = |is_stalled| {
-                    index
-                        .finished
-                        .until(move || index.core().is_complete(cut, is_stalled))
-                };
-                stall::unless_stalled(&there, complete(false)).await;
-                complete(true).await;
-                let snapshot = index.core().close_cut(cut)?;
-                let mut candidates = Vec::new();
-                for chunk in filters.chunks(MQTT_FILTERS_PER_TURN) {
-                    if !candidates.is_empty() {
-                        there.yield_if_due().await;
-                    }
-                    let may_match = |filter: &Arc<str>| {
-                        snapshot.has_unindexed()
-                            || index.core().may_match(filter, MQTT_RETAINED_FIRST_STEP)
+        let taken =
+            self.shard
+                .call_async(index_shard(place(&self.shard)?), move |there| async move {
+                    let index = index(&there);
+                    let complete = |is_stalled| {
+                        index
+                            .finished
+                            .until(move || index.core().is_complete(cut, is_stalled))
                     };
-                    candidates.extend(chunk.iter().map(may_match));
-                }
-                Some((snapshot, candidates))
-            });
+                    stall::unless_stalled(&there, complete(false)).await;
+                    complete(true).await;
+                    let snapshot = index.core().close_cut(cut)?;
+                    let mut candidates = Vec::new();
+                    for chunk in filters.chunks(MQTT_FILTERS_PER_TURN) {
+                        if !candidates.is_empty() {
+                            there.yield_if_due().await;
+                        }
+                        let may_match = |filter: &Arc<str>| {
+                            snapshot.has_unindexed()
+                                || index.core().may_match(filter, MQTT_RETAINED_FIRST_STEP)
+                        };
+                        candidates.extend(chunk.iter().map(may_match));
+                    }
+                    Some((snapshot, candidates))
+                });
         taken.await
     }
 }
@@ -69,7 +69,7 @@ impl Drop for StateAtCut {
     fn drop(&mut self) {
         let cut = self.cut;
         if let Some(place) = place(&self.shard) {
-            self.shard.send(place.shard, move |there| {
+            self.shard.send(index_shard(place), move |there| {
                 notices::follow(there);
                 index(there).core().close_cut(cut);
             });
@@ -148,7 +148,7 @@ async fn ask<T: Default + Send + 'static>(
     let Some(place) = place(shard) else {
         return T::default();
     };
-    let answer = shard.call_async(place.shard, move |there| async move {
+    let answer = shard.call_async(index_shard(place), move |there| async move {
         there.yield_if_due().await;
         let index = index(&there);
         index.is_loaded.get().then(|| query(&index.core()))

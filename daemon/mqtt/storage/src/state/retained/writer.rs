@@ -34,6 +34,7 @@ use crate::base::limits::{
     MQTT_FULL_DISK_RETRY_INTERVAL, MQTT_RETAINED_BATCH_BYTES, MQTT_SPARE_BATCHES,
     MQTT_SPARE_LISTS_MAX, MQTT_UNSTORED_WRITE_BYTES,
 };
+use crate::base::partitions::PartitionRef;
 use crate::base::{refusals, role, stall};
 use crate::log::appender::{Appender, Handler};
 use crate::log::fetch::scan;
@@ -185,7 +186,11 @@ pub fn write_before_stop(shard: &Rc<Shard>) {
     let Some(place) = place(shard).filter(|_| index(shard).core().has_unstored()) else {
         return;
     };
-    if let Some(partition) = shard.state().partitions().get(place.topic_id, place.index) {
+    if let Some(partition) = shard
+        .state()
+        .partitions()
+        .get(place.topic_id(), place.index())
+    {
         partition.open_reserve_for_stop();
     }
     let bytes_max = match health::has_space(shard, 0) {
@@ -268,7 +273,7 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
     let number = appender.begin(batch);
     let refuse = |code| handle_result(shard, number, Err(AppendFault::code(code)));
     match (place, encoded) {
-        (Some(place), Ok(bytes)) if shard.is_clustered() => {
+        (Some(place @ PartitionRef::Named(_)), Ok(bytes)) => {
             let own = Rc::clone(shard);
             let then = move |result| handle_result(&own, number, result);
             let order = Order::Sequence(Sequence::default());
@@ -281,7 +286,7 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
                 then,
             );
         }
-        (Some(place), Ok(bytes)) => {
+        (Some(PartitionRef::Local(place)), Ok(bytes)) => {
             let request = AppendRequest {
                 urgency,
                 ..own_request(shard, author, bytes)
