@@ -41,6 +41,15 @@ impl ReceiveLimits {
         }
     }
 
+    /// The first size of its send window: as with Mosquitto, its Receive Maximum if it states one.
+    #[must_use]
+    pub fn first_window(self, default: usize) -> usize {
+        match self.total {
+            u16::MAX => default,
+            stated => stated.into(),
+        }
+    }
+
     /// Up to two places are left for messages that go ahead of the resends after a reconnect.
     fn qos2_window(self) -> usize {
         self.qos2 - self.qos2.div_euclid(10).min(2)

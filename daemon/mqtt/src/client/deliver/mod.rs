@@ -133,7 +133,7 @@ impl Deliveries {
         let is_new = session.subscriptions.is_empty();
         Rc::new(Self {
             subscriptions: RefCell::new(Subscriptions::resume(session)),
-            outbound: Window::new(shard, Outbound::resume(limits, session)),
+            outbound: Window::new(shard, limits, session),
             opening_turns: Turns::default(),
             lookup_turns: Turns::default(),
             change_count: Cell::new(0),

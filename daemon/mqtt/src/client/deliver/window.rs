@@ -4,8 +4,8 @@ use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 
 use mqtt::message::Qos;
-use mqtt::outbound::Outbound;
-use mqtt::session::PartitionName;
+use mqtt::outbound::{Outbound, ReceiveLimits};
+use mqtt::session::{PartitionName, Session};
 use mqtt::window_size::WindowSize;
 use node::shard::Shard;
 
@@ -49,14 +49,15 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(shard: &Shard, outbound: Outbound) -> Self {
+    pub(super) fn new(shard: &Shard, limits: ReceiveLimits, session: &Session) -> Self {
+        let first_size = limits.first_window(shard.config().mqtt_send_window);
         let window = Self {
             outbound: RefCell::default(),
-            size: RefCell::new(WindowSize::new(shard.config().mqtt_send_window)),
+            size: RefCell::new(WindowSize::new(first_size)),
             clients: Rc::clone(ClientState::of(shard)),
             stored: Rc::clone(StoredState::of(shard)),
         };
-        window.update(|empty| *empty = outbound);
+        window.update(|empty| *empty = Outbound::resume(limits, session));
         window
     }
 
