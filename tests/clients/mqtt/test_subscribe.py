@@ -65,16 +65,16 @@ def test_order_and_window(port):
         publisher.expect(PUBACK, number)
     # Without acknowledgements the window ends what is sent.
     identifiers = []
-    for number in range(1, 2049):
+    for number in range(1, 21):
         _, payload, _, _, identifier = subscriber.message(acknowledge=False)
         assert payload == str(number).encode()
         identifiers.append(identifier)
     subscriber.is_quiet()
-    assert len(set(identifiers)) == 2048
+    assert len(set(identifiers)) == 20
     for identifier in identifiers:
         subscriber.send(packet(0x40, struct.pack(">H", identifier)))
-    assert [subscriber.message()[1] for _ in range(2049, 2201)] == \
-        [str(number).encode() for number in range(2049, 2201)]
+    assert [subscriber.message()[1] for _ in range(21, 2201)] == \
+        [str(number).encode() for number in range(21, 2201)]
     subscriber.disconnect()
     publisher.disconnect()
 

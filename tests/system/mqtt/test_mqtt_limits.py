@@ -21,7 +21,7 @@ def readings(count):
     "topic_filter", [pytest.param("plant/#", marks=pytest.mark.default), "$share/g/plant/#"]
 )
 def test_a_collector_gets_a_whole_batch_before_it_acknowledges(tmp_path, topic_filter):
-    with Broker(tmp_path) as broker:
+    with Broker(tmp_path, {"mqtt.send.window": 1000}) as broker:
         collector = Client(broker.mqtt_port, "telegraf", clean=False)
         collector.subscribe(1, (topic_filter, 1))
         publish(broker.mqtt_port, readings(1000))
@@ -36,7 +36,8 @@ def test_a_collector_gets_a_whole_batch_before_it_acknowledges(tmp_path, topic_f
 
 def connect_collector(broker):
     """With MQTT 3, a subscriber would get only 18 incomplete deliveries."""
-    return Client5(broker.mqtt_port, "collector", clean=False, session_expiry=3600)
+    options = {"clean": False, "session_expiry": 3600, "receive_maximum": 1000}
+    return Client5(broker.mqtt_port, "collector", **options)
 
 
 def test_a_burst_with_qos_2_arrives_once_at_a_late_collector_over_a_crash(tmp_path):

@@ -179,7 +179,7 @@ def test_subscribers_that_take_nothing_do_not_hold_what_is_retained(start_broker
     for number in range(SILENT):
         silent.append(Client(broker.mqtt_port, f"silent-{number}", timeout=60))
         silent[-1].subscribe(1, ("#", 1))
-    held = [[client.message(60, acknowledge=False) for _ in range(32)] for client in silent]
+    held = [[client.message(60, acknowledge=False) for _ in range(20)] for client in silent]
     most = high_water_bytes(broker)
     print(f"high-water mark: {most} bytes with {SILENT} silent subscribers of {RETAINED} messages")
     assert most <= MEMORY_BYTES
@@ -187,7 +187,7 @@ def test_subscribers_that_take_nothing_do_not_hold_what_is_retained(start_broker
     for message in held[0]:
         silent[0].send(packet(0x40, struct.pack(">H", message[4])))
     topics = [message[0] for message in held[0]]
-    topics += [silent[0].message(60)[0] for _ in range(RETAINED - 32)]
+    topics += [silent[0].message(60)[0] for _ in range(RETAINED - 20)]
     assert topics == [f"state/{number:04}" for number in range(1, RETAINED + 1)]
     for client in silent:
         client.close()

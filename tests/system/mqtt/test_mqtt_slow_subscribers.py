@@ -15,7 +15,6 @@ import time
 import pytest
 
 from support import Broker, live, memory_cgroup
-from support.mqtt5_client import Client5
 from support.mqtt_client import (
     CONNACK,
     PUBACK,
@@ -24,7 +23,6 @@ from support.mqtt_client import (
     Client,
     connect_packet,
     packet,
-    publish_packet,
     string,
 )
 from support.producers import publish
@@ -163,7 +161,7 @@ def test_subscribers_that_stop_reading_stay_within_the_memory(
 def test_persistent_subscribers_with_full_windows_stay_within_the_memory(
     tmp_path, many_files, cgroup
 ):
-    broker = Broker(tmp_path, {"memory": "130M", "shards": 1})
+    broker = Broker(tmp_path, {"memory": "130M", "shards": 1, "mqtt.send.window": 2048})
     broker.prefix = cgroup.prefix()
     with broker:
         live.publisher(broker, "first")
@@ -213,17 +211,6 @@ def test_a_response_does_not_wait_behind_the_backlog(tmp_path, seconds_each):
                 device.send(packet(PUBACK << 4, found[2][end - 2 : end]))
                 time.sleep(seconds_each)
                 assert time.monotonic() - start < 6
-
-
-def test_a_client_that_acknowledges_nothing_gets_the_whole_window(tmp_path):
-    with Broker(tmp_path) as broker:
-        collector = Client5(broker.mqtt_port, keep_alive=0)
-        collector.subscribe(1, ("meter", 1))
-        server = Client(broker.mqtt_port)
-        server.send(b"".join(publish_packet("meter", str(n), 1, n) for n in range(1, 2100)))
-        got = [int(collector.message(acknowledge=False).payload) for _ in range(2048)]
-        assert got == list(range(1, 2049))
-        assert collector.is_quiet(2)
 
 
 def test_subscribers_that_change_to_the_log_during_a_commit_miss_nothing(tmp_path):
