@@ -39,6 +39,21 @@ def test_a_failover_ends_the_connections_of_the_old_home(tmp_path, end):
         assert (b"the broker stopped" in read()[2].value) == (end == "stop")
 
 
+@pytest.mark.default
+def test_the_checkpoint_is_stored_with_two_shards(tmp_path):
+    with Cluster(tmp_path, 3, SETTINGS | {"shards": 2, "memory": "400M"}) as cluster:
+        pump = connect(cluster.nodes[0], "pump", keep_alive=0)
+        wait_for_topic(cluster)
+
+        def is_saved():
+            assert not any("failed to append" in node.log() for node in cluster.nodes)
+            keys = [record.key for record in cluster.read("__mqtt_sessions")]
+            return f"O{TOPIC}\0pump".encode() in keys
+
+        wait_until(is_saved, "the checkpoint")
+        assert pump.is_quiet()
+
+
 def test_the_list_is_true_after_each_node_was_cut_off_during_reconnects(tmp_path):
     with Cluster(tmp_path, 3, SETTINGS) as cluster:
         clients = {"first": connect(cluster.nodes[0], "first")}

@@ -33,7 +33,7 @@ CLOCK_WARNING_SECONDS = 7 * 24 * HOUR
 class OrdinaryPlant(Plant):
     """It has a mirror with a downlink, and no other uplink."""
 
-    def __init__(self, directory, layout, *, has_ntp, sends_status):
+    def __init__(self, directory, layout, *, has_ntp, sends_status, shards=1):
         super().__init__(directory, layout)
         self.has_ntp = has_ntp
         # Of the centre's topics of commands.
@@ -44,6 +44,8 @@ class OrdinaryPlant(Plant):
             "mqtt.rules": f"plant/{ALARMS} -> {ALARMS}",
             "mqtt.publish.rules": "; ".join(rules),
         }
+        if shards > 1:
+            self.settings |= {"shards": shards, "mqtt.events.topic": "presence"}
         topics = [topic for topic in EXPIRY_SECONDS if topic != VENTS]
         mirror = self.tables["mirror", MIRROR] | {"downlink.topics": topics}
         if sends_status:

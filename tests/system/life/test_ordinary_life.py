@@ -34,11 +34,14 @@ def test_a_short_ordinary_life(tmp_path):
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("has_ntp", [False, True], ids=["no NTP", "NTP"])
-@pytest.mark.parametrize("layout", LAYOUTS)
-def test_an_ordinary_life_after_an_upgrade(tmp_path, layout, has_ntp):
+@pytest.mark.parametrize(("layout", "shards"), [*((layout, 1) for layout in LAYOUTS), (THREE, 2)])
+def test_an_ordinary_life_after_an_upgrade(tmp_path, layout, shards, has_ntp):
     print(f"TEST_SEED={SEED}")
     chance = random.Random(f"{SEED} {layout} {has_ntp}")
-    plant = OrdinaryPlant(tmp_path, layout, has_ntp=has_ntp, sends_status=chance.random() < 0.5)
+    sends_status = chance.random() < 0.5
+    plant = OrdinaryPlant(
+        tmp_path, layout, has_ntp=has_ntp, sends_status=sends_status, shards=shards
+    )
     for node in plant.nodes:
         node.program = old_binary()
     drawn = events.EVENTS + chance.choices(events.EVENTS, k=3)
