@@ -57,7 +57,8 @@ pub use mirror::{
 };
 pub use mirror_client::creation::{STATUS_CONFIGS, TopicSettings};
 pub use mirror_client::{
-    Address, CloseCause, ConnectionId, LinkOutput, LinkState, Login, configs_request, fetched,
+    Address, CloseCause, ConnectionId, KnownBrokers, LinkOutput, LinkState, Login, configs_request,
+    fetched,
 };
 pub use mirror_downlink::{
     self as downlink, Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics,

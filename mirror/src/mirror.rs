@@ -53,6 +53,7 @@ use crate::tail::ScanBudget;
 mod answers;
 mod build;
 mod centre_clock;
+mod centre_limits;
 mod copy_search;
 mod deleted;
 mod destination;
@@ -132,8 +133,7 @@ pub struct Mirror {
     pace: Pace,
     heartbeat: Heartbeat,
     schemas: translate::Schemas,
-    /// The centre has asked that no batch leaves before this time.
-    throttled_until: Duration,
+    centre_limits: centre_limits::CentreLimits,
     was_month_spent: bool,
     /// Bytes sent and received that the month has.
     counted_bytes: u64,
@@ -192,7 +192,7 @@ impl Mirror {
             ),
             schedule: Schedule::new(&options, usage),
             pace: Pace::new(options.rate_bytes_per_second),
-            throttled_until: Duration::ZERO,
+            centre_limits: centre_limits::CentreLimits::default(),
             heartbeat: Heartbeat::default(),
             schemas: translate::Schemas::default(),
             was_month_spent: false,
@@ -489,7 +489,7 @@ impl Mirror {
         let handled = match answer {
             Ok(Some(answer)) => {
                 self.targets.connection = Some(connection);
-                self.handle_answer(now, &answer)
+                self.handle_answer(now, connection, &answer)
             }
             Ok(None) => {
                 // A login or metadata, whose request is about as large.
@@ -509,6 +509,10 @@ impl Mirror {
         }
         if let Err(reason) = handled {
             let lost = self.link.close(now, &mut self.random, connection, &reason);
+            self.handle_lost(lost);
+        }
+        if let Some(deposed) = self.link.take_deposed() {
+            let lost = self.link.abandon(now, &mut self.random, deposed);
             self.handle_lost(lost);
         }
         self.drive(now);
@@ -600,15 +604,15 @@ impl Mirror {
         if is_retry_due || link.is_some_and(|at| at <= now.monotonic) {
             self.wake_all();
         }
+        if self.schedule.shut_until(now).is_some() || self.link.is_muted() {
+            // Nothing may move.
+            self.progressed_at = now.monotonic;
+        }
         for id in self.link.overdue(now) {
             let lost = self
                 .link
                 .close(now, &mut self.random, id, "request timeout");
             self.handle_lost(lost);
-        }
-        if self.schedule.shut_until(now).is_some() || self.throttled_until > self.last_timeout {
-            // Nothing may move.
-            self.progressed_at = now.monotonic;
         }
         if self.is_stalled(now) {
             self.counters.watchdog_resets += 1;
@@ -651,6 +655,7 @@ impl Mirror {
                 self.group.poll_timeout(),
                 self.expiry.poll_timeout(),
                 self.evidence_timeout(),
+                self.quota_timeout(),
                 self.unplaced_retry_at,
             ])
             .flatten()

@@ -29,7 +29,9 @@ fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
         // A mirror that has had nothing to forward. A pause is a client's change.
         MIRROR_TOPIC => matches!(
             record.key.map(StateKey::decode),
-            Some(Ok(StateKey::Usage(..) | StateKey::Spelling(..)))
+            Some(Ok(StateKey::Usage(..)
+                | StateKey::Spelling(..)
+                | StateKey::Brokers(_)))
         ),
         _ => false,
     }

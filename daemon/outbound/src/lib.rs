@@ -12,6 +12,7 @@ pub mod http;
 pub mod kafka;
 pub mod kafka_client;
 pub mod kafka_problem;
+pub mod known_brokers;
 mod limits;
 pub mod metadata;
 mod meter;

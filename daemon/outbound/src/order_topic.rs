@@ -29,10 +29,11 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchReadError, BatchView, Compression, DecompressError,
     DecompressLimits,
 };
+use mirror::{Address, KnownBrokers};
 
-use crate::Meter;
 use crate::kafka::{Connection, Frame, Problem, ProblemKind};
 use crate::metadata::{self, topic_of};
+use crate::{Meter, known_brokers};
 
 const CLIENT_ID: &str = "sluice-orders";
 
@@ -122,12 +123,20 @@ fn creation_request(name: &str, timeout_ms: i32, config_count: usize) -> CreateT
     }
 }
 
+fn host_port(address: &Address) -> HostPort {
+    let (host, port) = (address.host.clone(), address.port);
+    HostPort { host, port }
+}
+
 /// A position in the topic, and the connection to its leader.
 pub struct OrderTopic {
     name: String,
     mirror: MirrorConfig,
     meter: Meter,
     connection: Option<Connection>,
+    /// The address of that connection, and what the mirror knew at the last read.
+    address: Option<HostPort>,
+    known: Option<KnownBrokers>,
     /// `None` while the topic does not exist. It is zero if the centre has no topic ids.
     topic_id: Option<Uuid>,
     /// The cluster that the position belongs to.
@@ -145,6 +154,8 @@ impl OrderTopic {
             mirror,
             meter,
             connection: None,
+            address: None,
+            known: None,
             topic_id: None,
             cluster_id: None,
             next_offset: 0,
@@ -215,6 +226,7 @@ impl OrderTopic {
     /// # Errors
     /// The centre cannot be reached, or refuses.
     pub fn read(&mut self, inbox: &mut Inbox) -> Result<(), Problem> {
+        self.follow_known_brokers();
         // A kept connection may have been closed, or its broker may no longer lead the topic.
         if let Some(connection) = self.connection.take()
             && self.read_to_end(connection, inbox).is_ok()
@@ -310,27 +322,7 @@ impl OrderTopic {
         let security = security.map_err(|line| Problem::new(line, "correct the file"))?;
         let meter = self.meter.clone();
         let open = |address: &HostPort| Connection::open_as(CLIENT_ID, address, &security, &meter);
-        let mut opened = Err(self.incomplete());
-        for seed in &self.mirror.bootstrap {
-            let (host, port) = (seed.host.clone(), seed.port);
-            let address = HostPort { host, port };
-            let attempt = open(&address).map(|connection| (address, connection));
-            // A refused login says more than another address that is down.
-            let was_refused = opened
-                .as_ref()
-                .is_err_and(|problem: &Problem| problem.kind == ProblemKind::LoginRefused);
-            if attempt.is_ok() || !was_refused {
-                opened = attempt;
-            }
-            if opened.is_ok() {
-                break;
-            }
-        }
-        let (address, mut connection) = opened?;
-        let frame = connection.call(&metadata::request(
-            Some(std::slice::from_ref(&self.name)),
-            false,
-        ))?;
+        let (address, connection, frame) = self.ask_any_broker(&open)?;
         let response: MetadataResponse<'_> = frame.decode()?;
         let (topic_id, node) = self.find_leader(&response)?;
         let cluster_id = response.cluster_id.as_deref().map(str::to_owned);
@@ -344,15 +336,91 @@ impl OrderTopic {
             host: broker.host.to_string(),
             port: u16::try_from(broker.port).unwrap_or(0),
         });
-        match wanted {
-            // Any broker can say that the topic is still missing.
-            Some(wanted) if wanted != address && topic_id.is_none() => {
-                Ok(open(&wanted).unwrap_or(connection))
+        let (address, connection) = match wanted {
+            Some(wanted) if wanted != address => match open(&wanted) {
+                Ok(opened) => (wanted, opened),
+                // Any broker can say that the topic is still missing.
+                Err(_) if topic_id.is_none() => (address, connection),
+                Err(problem) => return Err(problem),
+            },
+            None if topic_id.is_some() => return Err(self.problem("it has no leader")),
+            Some(_) | None => (address, connection),
+        };
+        self.address = Some(address);
+        Ok(connection)
+    }
+
+    /// A broker that is cut off from its cluster returns no records and no error. The others stop
+    /// listing it, which the mirror sees at no cost to this client.
+    fn follow_known_brokers(&mut self) {
+        let known = known_brokers::get(&self.mirror);
+        if known != self.known {
+            self.known = known;
+            if self.has_unlisted_broker() {
+                self.disconnect();
             }
-            Some(wanted) if wanted != address => open(&wanted),
-            None if topic_id.is_some() => Err(self.problem("it has no leader")),
-            Some(_) | None => Ok(connection),
         }
+    }
+
+    fn has_unlisted_broker(&self) -> bool {
+        let pair = self.known.as_ref().zip(self.address.as_ref());
+        pair.is_some_and(|(known, address)| {
+            !(known.addresses.iter()).any(|listed| host_port(listed) == *address)
+        })
+    }
+
+    /// The addresses to ask: `bootstrap` before the known brokers, unless it may lead to the broker
+    /// that is no longer listed.
+    fn seeds(&self) -> Vec<&Address> {
+        let known = self.known.iter().flat_map(|known| &known.addresses);
+        let first = known.clone().filter(|_| self.has_unlisted_broker());
+        let mut seeds = Vec::new();
+        for address in first.chain(&self.mirror.bootstrap).chain(known) {
+            if !seeds.contains(&address) {
+                seeds.push(address);
+            }
+        }
+        seeds
+    }
+
+    /// Requests the topic's metadata from the first broker of the centre that responds.
+    fn ask_any_broker(
+        &self,
+        open: &dyn Fn(&HostPort) -> Result<Connection, Problem>,
+    ) -> Result<(HostPort, Connection, Frame), Problem> {
+        let ask = |seed: &Address| {
+            let address = host_port(seed);
+            let mut connection = open(&address)?;
+            let names = std::slice::from_ref(&self.name);
+            let frame = connection.call(&metadata::request(Some(names), false))?;
+            let response: MetadataResponse<'_> = frame.decode()?;
+            let cluster_id = response.cluster_id.as_deref().unwrap_or_default();
+            let is_centre = self.mirror.bootstrap.contains(seed)
+                || (self.known.as_ref()).is_some_and(|known| known.cluster_id == cluster_id);
+            if !is_centre || response.brokers.is_empty() {
+                return Err(self.problem(&format!("{seed} lists no brokers of the centre")));
+            }
+            drop(response);
+            Ok((address, connection, frame))
+        };
+        let mut reported = None;
+        for seed in self.seeds() {
+            match ask(seed) {
+                Ok(answered) => return Ok(answered),
+                // A refused login says more than another address that is down.
+                Err(problem) if problem.kind == ProblemKind::LoginRefused => {
+                    reported = Some(problem)
+                }
+                Err(problem) => reported = reported.or(Some(problem)),
+            }
+            // The other brokers would refuse it too, and each attempt costs a handshake.
+            let is_refused = (reported.as_ref())
+                .is_some_and(|problem| problem.kind == ProblemKind::LoginRefused);
+            if is_refused && self.mirror.bootstrap.last() == Some(seed) {
+                break;
+            }
+        }
+        Err(reported.unwrap_or_else(|| self.incomplete()))
     }
 
     /// The id of the topic and its leader, or else the node that can create it.

@@ -3,8 +3,9 @@
 //! What it is        dialling with back-off, versions, requests and their answers in order,
 //!                   metadata and creation of topics.
 //! What it is not    a decision what to send: lanes ask for the leader of their target partition.
-//! Invariants        1. answers of a connection come in the order of its requests. 2. one
-//!                   connection per address. 3. nothing is asked while nobody wants anything.
+//! Invariants        1. answers of a connection come in the order of its requests. 2. the owner
+//!                   has one connection per address. 3. nothing is asked while nobody wants
+//!                   anything.
 //! Source            KIP-35, KIP-511 (ApiVersions); Metadata 1–12; CreateTopics 2–7.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,15 +31,18 @@ use crate::{Address, CloseCause, ConnectionId, LinkOutput};
 
 mod abandon;
 mod authentication;
+mod brokers;
 pub mod creation;
 mod identity;
 pub mod metadata;
 mod refused;
 mod request;
 mod silence;
+mod throttle;
 
 pub use authentication::Login;
 use authentication::{Logins, Session};
+use brokers::Brokers;
 use identity::Clusters;
 use metadata::{Metadata, Selection};
 pub use request::{Answer, RequestKind};
@@ -51,17 +55,29 @@ const CLIENT_ID: &str = kafka_lite::wall_clock::MIRROR_CLIENT_ID;
 /// Version of ApiVersions that is asked first.
 const API_VERSIONS_VERSION: i16 = 3;
 
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about one connection"
+)]
 #[derive(Debug)]
 struct Connection<P> {
     address: Address,
     dialled_at: Duration,
     is_ready: bool,
+    /// The owner has asked for it, by its address.
+    is_leader: bool,
+    /// It was opened beside others, for requests that any broker can answer.
+    is_spare: bool,
+    /// When it was last asked for metadata.
+    asked_at: Option<Duration>,
     versions: BTreeMap<i16, (i16, i16)>,
     pending: VecDeque<Pending<P>>,
     next_correlation_id: i32,
     deadline: Option<Duration>,
     /// Until then a large request may still be on its way, whatever the deadline says.
     sending_until: Duration,
+    /// Until then the broker reads nothing from it.
+    muted_until: Option<Duration>,
     /// Bytes of the next answer that have come and are counted.
     arrived_bytes: u64,
     /// The last Fetch response had few records or none.
@@ -76,6 +92,8 @@ struct Dial {
     connection: Option<ConnectionId>,
     backoff: Backoff,
     not_before: Duration,
+    /// When it last failed, unless it has accepted a connection or answered a batch since.
+    failed_at: Option<Duration>,
     /// Why it cannot be reached.
     fault: Option<String>,
     /// How often the bytes that a fetch asks for are halved: once more each time that only a part
@@ -100,7 +118,7 @@ pub enum SendFault {
 #[derive(Debug)]
 pub struct Link<P> {
     bootstrap: Vec<Address>,
-    next_bootstrap: usize,
+    brokers: Brokers,
     connections: BTreeMap<ConnectionId, Connection<P>>,
     dials: BTreeMap<Address, Dial>,
     next_connection: u64,
@@ -136,7 +154,7 @@ impl<P> Link<P> {
     ) -> Self {
         Self {
             bootstrap,
-            next_bootstrap: 0,
+            brokers: Brokers::default(),
             connections: BTreeMap::new(),
             dials: BTreeMap::new(),
             next_connection: 0,
@@ -194,12 +212,42 @@ impl<P> Link<P> {
         let Some(connection) = self.connections.remove(&id) else {
             return Vec::new();
         };
-        self.silence.handle_closed(now, &connection);
+        let was_idle = connection.is_idle() || connection.is_forgotten(now);
+        if let Some(dial) = self
+            .dials
+            .get_mut(&connection.address)
+            .filter(|_| !was_idle)
+        {
+            dial.failed_at = Some(now.monotonic);
+        }
+        if !connection.is_spare {
+            self.handle_lost(now, random, &connection, cause, reason);
+        }
+        self.metadata.handle_closed(id);
+        if !self.is_up() {
+            self.metadata.mark_all_stale();
+        } else if !connection.is_spare {
+            (self.metadata).handle_lost_broker(&connection.address, !was_idle);
+        }
+        let pending = connection.pending.into_iter();
+        pending.filter_map(Pending::into_owner_purpose).collect()
+    }
+
+    /// Notes the fault, and the pause before the next attempt, of a connection that was needed.
+    fn handle_lost(
+        &mut self,
+        now: &Now,
+        random: &mut Random,
+        connection: &Connection<P>,
+        cause: CloseCause,
+        reason: &str,
+    ) {
+        self.silence.handle_closed(now, connection);
         let was_idle = connection.is_idle() || connection.is_forgotten(now);
         let fault = (!was_idle).then(|| format!("{}: {reason}", connection.address));
         let failed_step = if connection.session.is_refused {
             Some(FailedStep::Login)
-        } else if cause == CloseCause::Other && self.lacks_login(now, &connection) {
+        } else if cause == CloseCause::Other && self.lacks_login(now, connection) {
             Some(FailedStep::MissingLogin)
         } else {
             (cause == CloseCause::Tls).then_some(FailedStep::Tls)
@@ -224,14 +272,11 @@ impl<P> Link<P> {
         }
         if let Some(fault) = &fault {
             self.failed_step = failed_step;
-            self.pause_refused(now, &connection, cause);
+            self.pause_refused(now, connection, cause);
             let text = format!("connection to the centre failed: {fault}");
             self.warnings.warn(now, Kind::Connection, &text);
         }
         self.last_fault = fault.or_else(|| self.last_fault.take());
-        self.metadata.handle_lost_connection(now);
-        let pending = connection.pending.into_iter();
-        pending.filter_map(Pending::into_owner_purpose).collect()
     }
 
     /// A listener with SASL answers ApiVersions, and closes at the next request. A timeout is no
@@ -304,8 +349,13 @@ impl<P> Link<P> {
             Purpose::Identity => self.handle_identity(now, id, &answer.read()?)?,
             Purpose::Metadata => {
                 let response = answer.read()?;
-                self.metadata.count_response(now, answer.frame.len());
-                self.metadata.handle_metadata(now, random, &response);
+                self.check_rebootstrap(id, &response)?;
+                let bytes = answer.frame.len() as u64;
+                self.metadata.handle_metadata(now, random, &response, bytes);
+                self.repeat_after_timeout();
+                if !response.brokers.is_empty() {
+                    self.note_brokers();
+                }
                 for text in self.metadata.unmatched(&response) {
                     self.warnings.warn(now, Kind::Pattern, &text);
                 }
@@ -421,57 +471,70 @@ impl<P> Link<P> {
             self.connects += 1;
             if let Some(dial) = self.dials.get_mut(&connection.address) {
                 dial.backoff.reset();
-                dial.fault = None;
+                (dial.fault, dial.failed_at) = (None, None);
             }
             let address = connection.address.clone();
             self.handle_admitted(&address);
+            self.release_attempts();
         }
     }
 
     /// Asks for metadata and missing topics as far as they are wanted.
     pub fn drive(&mut self, now: &Now, random: &mut Random) {
+        self.close_expired_spares(now, random);
         self.renew_sessions(now);
-        if !self.metadata.is_due(now) {
+        if (self.metadata.poll_timeout()).is_none_or(|at| at > now.monotonic) {
             return;
         }
-        let Some(id) = self.any_ready() else {
-            self.dial_bootstrap(now);
+        if !self.is_up() {
+            return self.dial_any(now);
+        }
+        let Some(id) = self.choose_broker(now, self.metadata.need_of_request(now)) else {
             return;
         };
-        let sent = if let Some(request) = self.metadata.next_creation() {
-            self.try_put(now, id, &request, Purpose::CreateTopics)
-        } else {
-            let request = self.metadata.next_question(now);
-            self.try_put(now, id, &request, Purpose::Metadata)
-        };
-        match sent {
-            Ok(()) => self.metadata.handle_asked(),
-            Err(SendFault::Busy) => {}
-            Err(SendFault::Unsupported) => {
-                // Every ready connection supports Metadata.
-                self.metadata.handle_creation_unsupported();
-                self.metadata.handle_failed(now, random);
+        self.handle_asked(now, id);
+        // The chosen connection has room, and every ready one supports Metadata.
+        if let Some(request) = self.metadata.begin_creation(now, id) {
+            if (self.try_put(now, id, &request, Purpose::CreateTopics)).is_err() {
+                self.metadata.handle_creation_unsupported(now, random);
             }
+        } else {
+            let request = self.metadata.begin_request(now, id);
+            let sent = self.try_put(now, id, &request, Purpose::Metadata);
+            debug_assert!(sent.is_ok(), "a ready connection takes a Metadata request");
         }
     }
 
     /// The ready connection to an address; starts to dial if there is none.
     pub fn connection_to(&mut self, now: &Now, address: &Address) -> Option<ConnectionId> {
         let dial = self.dials.entry(address.clone()).or_default();
-        if let Some(id) = dial.connection {
-            let connection = self.connections.get(&id)?;
-            return connection.is_ready.then_some(id);
-        }
-        if dial.not_before > now.monotonic {
-            return None;
-        }
+        let mut connections = self.connections.iter();
+        let mut spare = || connections.find(|(_, spare)| spare.address == *address);
+        dial.connection = dial.connection.or_else(|| spare().map(|(id, _)| *id));
+        let id = match dial.connection {
+            Some(id) => id,
+            None if dial.not_before > now.monotonic => return None,
+            None => self.dial(now, address.clone(), false),
+        };
+        let connection = self.connections.get_mut(&id)?;
+        (connection.is_leader, connection.is_spare) = (true, false);
+        connection.is_ready.then_some(id)
+    }
+
+    fn dial(&mut self, now: &Now, address: Address, is_spare: bool) -> ConnectionId {
         let id = ConnectionId(self.next_connection);
         self.next_connection += 1;
-        dial.connection = Some(id);
+        let dial = self.dials.entry(address.clone()).or_default();
+        if !is_spare {
+            dial.connection = Some(id);
+        }
         let connection = Connection {
             address: address.clone(),
             dialled_at: now.monotonic,
             is_ready: false,
+            is_leader: false,
+            is_spare,
+            asked_at: None,
             versions: BTreeMap::new(),
             pending: VecDeque::new(),
             next_correlation_id: 0,
@@ -479,15 +542,16 @@ impl<P> Link<P> {
             are_fetches_small: false,
             deadline: Some(now.monotonic + CONNECT_TIMEOUT),
             sending_until: Duration::ZERO,
+            muted_until: None,
             session: Session::default(),
             activity: Activity::default(),
         };
         self.connections.insert(id, connection);
         self.outputs.push_back(LinkOutput::Connect {
             connection: id,
-            address: address.clone(),
+            address,
         });
-        None
+        id
     }
 
     /// The ready connection to an address, without dialling.
@@ -499,48 +563,6 @@ impl<P> Link<P> {
     /// Why an address cannot be reached, if it cannot.
     pub fn fault_of(&self, address: &Address) -> Option<&str> {
         self.dials.get(address)?.fault.as_deref()
-    }
-
-    /// Any connection that requests may go to, if possible one without a fetch ahead of them.
-    pub fn any_ready(&self) -> Option<ConnectionId> {
-        self.connections
-            .iter()
-            .filter(|(_, connection)| connection.is_ready && connection.room() > 0)
-            .min_by_key(|(_, connection)| connection.is_fetching())
-            .map(|(id, _)| *id)
-    }
-
-    /// As [`Link::any_ready`]; dials when there is none.
-    pub fn any_connection(&mut self, now: &Now) -> Option<ConnectionId> {
-        let ready = self.any_ready();
-        if ready.is_none() {
-            self.dial_bootstrap(now);
-        }
-        ready
-    }
-
-    fn dial_bootstrap(&mut self, now: &Now) {
-        let is_dialling = self.connections.values().any(|one| !one.is_ready);
-        if is_dialling || !self.connections.is_empty() {
-            return;
-        }
-        let known = self.metadata.addresses();
-        let mut all: Vec<Address> = self.bootstrap.clone();
-        all.extend(known.filter(|address| !self.bootstrap.contains(address)));
-        for step in 0..all.len() {
-            let place = (self.next_bootstrap + step)
-                .checked_rem(all.len())
-                .unwrap_or(0);
-            let Some(address) = all.get(place) else {
-                continue;
-            };
-            let waits = self.dials.get(address).map(|dial| dial.not_before);
-            if waits.is_none_or(|not_before| not_before <= now.monotonic) {
-                self.next_bootstrap = place + 1;
-                let _not_ready = self.connection_to(now, address);
-                return;
-            }
-        }
     }
 
     /// Whether a request on this connection has no response yet.
@@ -680,15 +702,19 @@ impl<P> Link<P> {
 
     /// Whether nobody could be reached the last time.
     pub fn is_failing(&self) -> bool {
-        !self.is_up() && self.dials.values().any(|dial| dial.backoff.failures() > 0)
+        // A retired address has failures for ever.
+        let mut dials = self.dials.values();
+        !self.is_up() && self.last_fault.is_some() && dials.any(|dial| dial.backoff.failures() > 0)
     }
 
     /// When something behind `after` is due without an input.
     pub fn poll_timeout(&self, is_wanted: bool, after: Duration) -> Option<Duration> {
         let deadlines = self.connections.values().filter_map(Connection::deadline);
+        let deadlines = deadlines.chain(self.mute_ends());
         let dials = self.dials.values().filter(|dial| dial.connection.is_none());
         let dials = dials.map(|dial| dial.not_before).filter(|_| is_wanted);
-        let metadata = self.metadata.poll_timeout().filter(|_| is_wanted);
+        let metadata = self.spare_deadlines().chain(self.metadata.poll_timeout());
+        let metadata = metadata.filter(|_| is_wanted);
         let renewals = self.connections.values();
         let renewals = renewals.filter_map(|one| one.session.renew_at());
         let renewals = renewals.filter(|_| is_wanted);
@@ -699,7 +725,8 @@ impl<P> Link<P> {
 
 impl<P> Connection<P> {
     fn deadline(&self) -> Option<Duration> {
-        self.deadline.map(|at| at.max(self.sending_until))
+        let deadline = self.deadline.filter(|_| self.muted_until.is_none());
+        deadline.map(|at| at.max(self.sending_until))
     }
 
     /// How many more requests it takes.
@@ -707,7 +734,7 @@ impl<P> Connection<P> {
         let count = |api| self.pending.iter().filter(|one| one.api == api).count();
         let fetches = count(ApiKey::Fetch) >> (2 * usize::from(self.are_fetches_small));
         let large = REQUESTS_PER_CONNECTION_MAX.saturating_sub(count(ApiKey::Produce) + fetches);
-        match self.session.is_closing {
+        match self.session.is_closing || self.muted_until.is_some() {
             true => 0,
             false => {
                 large.min(SMALL_REQUESTS_PER_CONNECTION_MAX.saturating_sub(self.pending.len()))

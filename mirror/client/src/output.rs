@@ -1,17 +1,7 @@
 //! What a [`crate::Link`] asks of the sockets, and the names of its connections.
 
-use std::fmt;
-
 use kafka_lite::primitive::EncodedFrame;
-
-/// Where a broker listens.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Address {
-    /// Name or IP address, without brackets.
-    pub host: String,
-    /// TCP port.
-    pub port: u16,
-}
+use mirror_policy::brokers::Address;
 
 /// Number of a connection; never used twice by one mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,13 +44,4 @@ pub enum LinkOutput {
         /// Why, for the log.
         reason: String,
     },
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            return write!(formatter, "[{}]:{}", self.host, self.port);
-        }
-        write!(formatter, "{}:{}", self.host, self.port)
-    }
 }

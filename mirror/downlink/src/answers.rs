@@ -69,7 +69,7 @@ impl Downlink {
         let code = found.map_or(ErrorCode::UnknownServerError, |found| found.error_code);
         let offset = found.and_then(|found| found.offset);
         let Some(offset) = offset.filter(|_| code.is_none()) else {
-            self.link.metadata.mark_stale();
+            self.link.metadata.mark_stale(&inlet.topic);
             let text = format!("ListOffsets failed: {}", code.name());
             let fault = Fault::of_response(text, code, Right::Read);
             return self.pause_refused(now, inlet, fault);
@@ -206,7 +206,7 @@ impl Downlink {
         // The next leader may have another log.
         inlet.doubt_centre();
         self.counters.retries += 1;
-        self.link.metadata.mark_stale();
+        self.link.metadata.mark_stale(&inlet.topic);
         let text = format!("Fetch failed: {}", code.name());
         let fault = Fault::of_response(text, code, Right::Read);
         self.pause_refused(now, inlet, fault);
@@ -215,7 +215,7 @@ impl Downlink {
     /// Pauses a partition that the centre has refused. Such partitions soon share their attempts.
     fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, fault: Fault) {
         inlet.retry_later(now, &mut self.random, fault);
-        let bytes = 2 * EXCHANGE_BYTES + self.link.metadata.exchange_bytes;
+        let bytes = 2 * EXCHANGE_BYTES + self.link.metadata.exchange_bytes(&inlet.topic);
         self.refresh();
         let count = self.refused_count() + 1;
         let alone = now.monotonic + inlet.refused.fail(now.monotonic, bytes * count);

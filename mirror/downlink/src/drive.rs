@@ -68,7 +68,7 @@ impl Downlink {
         if self.must_create {
             self.request_policies(now);
         }
-        if !self.link.metadata.is_current() || !std::mem::take(&mut self.must_create) {
+        if !std::mem::take(&mut self.must_create) {
             return;
         }
         let mut wanted = Vec::new();
@@ -82,6 +82,7 @@ impl Downlink {
                 None => false,
             };
             if partitions > has
+                && self.link.metadata.is_current(topic)
                 && !is_waiting
                 && let Some(policy) = self.policies.get(topic)
             {
@@ -124,7 +125,10 @@ impl Downlink {
 
     /// Places a partition once the centre is known, and anew when the topic there is another one.
     fn follow_centre(&mut self, now: &Now, inlet: &mut Inlet) {
-        if !self.link.metadata.is_current() || inlet.is_asking || inlet.appending.is_some() {
+        if !self.link.metadata.is_current(&inlet.topic)
+            || inlet.is_asking
+            || inlet.appending.is_some()
+        {
             return;
         }
         let Some(identity) = self.identity(inlet) else {
@@ -297,7 +301,7 @@ impl Downlink {
         }
         let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
         let Some(address) = leader else {
-            self.link.metadata.mark_stale_later(now, &mut self.random);
+            self.link.metadata.mark_stale_later(now, &inlet.topic);
             return inlet.retry_later(now, &mut self.random, "no leader at the centre".to_owned());
         };
         let Some(id) = self.link.connection_to(now, &address) else {
@@ -318,7 +322,10 @@ impl Downlink {
                 name: inlet.topic.clone().into(),
                 partitions: vec![ListOffsetsPartition {
                     partition_index: inlet.key.partition,
-                    current_leader_epoch: None,
+                    current_leader_epoch: self
+                        .link
+                        .metadata
+                        .leader_epoch(&inlet.topic, inlet.key.partition),
                     timestamp,
                 }],
             }],

@@ -62,12 +62,9 @@ impl Downlink {
     /// A connection whose long fetch delays a partition that it does not include, as after a change
     /// of leaders on either side. A broker responds in order, and Kafka cannot cancel a fetch.
     pub(super) fn blocking_fetch(&self, now: &Now) -> Option<ConnectionId> {
-        let needs_leaders = !self.link.metadata.is_current();
         let is_needed = |id| {
             let mut leaders = self.ready.0.keys().chain(self.busy.0.keys());
             leaders.any(|address| self.link.ready_connection(address) == Some(id))
-                || needs_leaders && self.link.is_metadata_queued(id)
-                || self.policies.blocked_by == Some(id)
         };
         let long_fetches = self.fetching.iter();
         long_fetches
@@ -80,8 +77,8 @@ impl Downlink {
     pub(super) fn classify(&mut self, now: &Now, inlet: &Inlet) {
         let is_ready = inlet.may_fetch(now) && self.is_placed(inlet);
         let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
-        if is_ready && leader.is_none() && self.link.metadata.is_current() {
-            self.link.metadata.mark_stale_later(now, &mut self.random);
+        if is_ready && leader.is_none() && self.link.metadata.is_current(&inlet.topic) {
+            self.link.metadata.mark_stale_later(now, &inlet.topic);
         }
         self.busy
             .set(inlet.key, leader.clone().filter(|_| inlet.is_busy(now)));
@@ -93,31 +90,17 @@ impl Downlink {
         self.identity(inlet).as_ref() == Some(&inlet.cursor.identity)
     }
 
-    /// How long the centre may wait: until a partition of this leader has paused, or a missing
-    /// leader or topic is looked up again.
+    /// How long the centre may wait: until a partition of this leader has paused.
     fn wait_for(&self, now: &Now, address: &Address) -> Duration {
         let is_led = |inlet: &&Inlet| {
             let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
             leader.as_ref() == Some(address)
         };
         let paused = self.inlets.values().filter(is_led);
-        let paused = paused.filter_map(|inlet| inlet.retry_at);
-        let ends = paused.chain(self.next_leader_lookup(now));
+        let ends = paused.filter_map(|inlet| inlet.retry_at);
         let left = ends.map(|at| at.saturating_sub(now.monotonic)).min();
         let wait = left.unwrap_or(self.options.fetch_wait);
         wait.clamp(WAIT_MIN, self.link.fetch_wait(address).max(WAIT_MIN))
-    }
-
-    fn next_leader_lookup(&self, now: &Now) -> Option<Duration> {
-        let metadata = &self.link.metadata;
-        let lacks_leader = |inlet: &Inlet| {
-            metadata.leader(&inlet.topic, inlet.key.partition).is_none() && self.is_placed(inlet)
-        };
-        let soon = now.monotonic + WAIT_TOLERATED;
-        let lookup_at = metadata.poll_timeout().map_or(soon, |at| at.max(soon));
-        let is_needed =
-            metadata.absent_names().next().is_some() || self.inlets.values().any(lacks_leader);
-        is_needed.then_some(lookup_at)
     }
 
     fn send_fetch(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_lite::api::describe_configs::DescribeConfigsResponse;
-use mirror_client::{ConnectionId, SendFault, configs_request, is_elsewhere};
+use mirror_client::{SendFault, configs_request, is_elsewhere};
 use mirror_policy::cleanup::{COMPACTION_CONFIGS, CleanupPolicy};
 use mirror_policy::time::Now;
 
@@ -29,8 +29,6 @@ pub(super) struct Policies {
     entries: BTreeMap<String, Entry>,
     /// The topics of the request in flight.
     requested: Vec<String>,
-    /// The connection whose fetch delays the request for a new topic.
-    pub(super) blocked_by: Option<ConnectionId>,
 }
 
 impl Policies {
@@ -92,7 +90,6 @@ impl Downlink {
     pub(super) fn request_policies(&mut self, now: &Now) {
         let metadata = &self.link.metadata;
         let policies = &mut self.policies;
-        policies.blocked_by = None;
         policies
             .entries
             .retain(|topic, _| metadata.topic(topic).is_some());
@@ -105,14 +102,14 @@ impl Downlink {
         if topics.is_empty() || policies.is_requesting() {
             return;
         }
-        let Some(id) = self.link.any_connection(now) else {
+        // Only a new topic is worth another connection.
+        let connection = match topics.iter().any(|topic| policies.get(topic).is_none()) {
+            true => self.link.any_connection(now),
+            false => self.link.any_ready(),
+        };
+        let Some(id) = connection else {
             return;
         };
-        if self.fetching.contains_key(&id) {
-            let has_new_topic = topics.iter().any(|topic| policies.get(topic).is_none());
-            policies.blocked_by = has_new_topic.then_some(id);
-            return;
-        }
         let request = configs_request(&topics, &COMPACTION_CONFIGS);
         match self.link.send(now, id, &request, Question::Policies) {
             Ok(()) => policies.requested = topics,

@@ -61,8 +61,7 @@ impl Downlink {
     /// The cluster id of the centre, while the downlink has its metadata.
     #[must_use]
     pub fn centre_id(&self) -> Option<&str> {
-        let metadata = &self.link.metadata;
-        metadata.is_current().then(|| metadata.cluster_id())
+        self.link.metadata.centre_id()
     }
 
     /// Whether a partition is storing its first cursor at a new centre. It fetches only after that.

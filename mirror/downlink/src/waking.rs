@@ -1,5 +1,6 @@
 //! Which partitions an input drives, and the stop.
 
+use mirror_client::KnownBrokers;
 use mirror_client::indexed::{Queues, Summary};
 use mirror_policy::limits::DOWNLINK_APPENDS_MAX;
 use mirror_policy::time::Now;
@@ -39,6 +40,16 @@ impl Downlink {
             .for_each(|inlet| inlet.retry_at = None);
         self.wake_all();
         self.drive(now);
+    }
+
+    /// The centre's brokers, if they have changed since the last call. The caller stores them.
+    pub fn poll_brokers(&mut self) -> Option<KnownBrokers> {
+        self.link.poll_brokers()
+    }
+
+    /// Takes the stored brokers, which are tried after `bootstrap`.
+    pub fn restore_brokers(&mut self, stored: KnownBrokers) {
+        self.link.restore_brokers(stored);
     }
 
     /// An urgent downlink notices an outage sooner, and tries more often to reach the centre.

@@ -22,6 +22,7 @@ macro_rules! planted {
     };
 }
 
+pub mod brokers;
 pub mod cleanup;
 pub mod expiry;
 pub mod fault;
@@ -33,10 +34,12 @@ pub mod pace;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 pub mod private_topics;
+pub mod quota;
 pub mod rate;
 pub mod refusal;
 pub mod refused_times;
 pub mod sequence;
+pub mod size_limit;
 pub mod target_codec;
 pub mod time;
 pub mod topic_names;

@@ -243,6 +243,32 @@ pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Durat
 pub const METADATA_PAUSE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(30));
 
+/// Responses in a row with an older leader epoch, of which the last is believed: the centre was
+/// restored. Each goes to another broker than the one before, if one can be reached.
+pub const OLDER_EPOCH_RESPONSES: u32 = 5;
+
+/// A request for metadata that is repeated after a longer pause may also wait for a fetch to end.
+pub const URGENT_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Time for which a request waits for a spare connection. Then another broker is tried.
+pub const SPARE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Time after its failure in which a broker gets no spare connection.
+pub const SPARE_PAUSE: Duration = Duration::from_secs(25);
+
+/// Mean time between the spare connections of an idle downlink: 250 kB a month. At the bound: it
+/// asks the brokers that it fetches from.
+pub const IDLE_SPARE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// The same for requests that records wait for, by the budget of a standing refusal.
+pub const URGENT_SPARE_INTERVAL: Duration = Duration::from_secs(24 * 60);
+
+/// Spare connections that may be opened ahead of either budget.
+pub const SPARE_BURST: u32 = 8;
+
+/// Brokers whose addresses are stored. At the bound: those with higher node ids are left out.
+pub const KNOWN_BROKERS_MAX: usize = 16;
+
 /// Bytes a day that each kind of standing refusal may cost: of logins, of metadata and of batches.
 /// The listing of all topics for a downlink gets the same. At the bound: pauses get longer.
 pub const REFUSAL_DAY_BYTES: u32 = 500_000;
@@ -381,6 +407,13 @@ pub const REPLICATION_TIME: Duration = Duration::from_secs(45);
 /// Time for which a partition keeps a fallback codec. Then the configured one is tried again, which
 /// costs one refused batch.
 pub const CODEC_FALLBACK_TIME: Duration = Duration::from_secs(6 * 3600);
+
+/// A target must accept this many times the bytes of a batch that was too large before larger ones
+/// are tried again. With all batches in flight refused, those attempts cost 4 % of the traffic.
+pub const SIZE_PROBE_SHARE: usize = 128;
+
+/// Time over which Kafka measures a client's rate, by default.
+pub const QUOTA_WINDOW: Duration = Duration::from_secs(10);
 
 /// Longest `throttle_time_ms` that is honoured; a larger value must not stop the mirror for days.
 pub const THROTTLE_MAX: Duration = Duration::from_secs(300);

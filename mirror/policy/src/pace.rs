@@ -39,7 +39,8 @@ pub struct Pace {
 /// A request on the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Passage {
-    bytes: u64,
+    /// Of its batches.
+    pub bytes: u64,
     /// What had to pass until it was answered, with itself.
     until_answered: u64,
     sent_at: Duration,

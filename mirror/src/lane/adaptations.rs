@@ -21,8 +21,6 @@ struct BatchLimit {
 #[derive(Debug, Default)]
 pub(crate) struct Adaptations {
     batch_limit: Option<BatchLimit>,
-    /// Batches that had to be split since the lane last caught up.
-    pub(super) splits: u32,
     pub(crate) target_codec: TargetCodec,
     pub(crate) refused_times: RefusedTimes,
     /// The codec that replaces the configured one, and until when.
@@ -58,13 +56,12 @@ impl Adaptations {
         self.refused_times.handle_acknowledged();
     }
 
-    /// By which factor a batch's records may exceed its compressed size limit. Each split halves
-    /// it, because the centre may have a lower limit, or apply its limit after recompression.
+    /// By which factor a batch's records may exceed its compressed size limit.
     pub(crate) fn expansion_max(&self) -> usize {
-        if !self.target_codec.allows_large_batches() {
-            return 1;
+        match self.target_codec.allows_large_batches() {
+            true => BATCH_EXPANSION_MAX,
+            false => 1,
         }
-        BATCH_EXPANSION_MAX >> self.splits.min(BATCH_EXPANSION_MAX.ilog2())
     }
 
     /// The most records that a new batch may have, if there is a limit.

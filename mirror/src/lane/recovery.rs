@@ -138,16 +138,21 @@ impl Lane {
         self.write_soon(now);
     }
 
-    /// The refused batch is cut in halves, or its only record is to be put aside: returns the last
+    /// Halves the batches up to the end of the first one, which holds an invalid record.
+    pub(crate) fn halve_first(&mut self) {
+        if let Some(first) = self.progress.in_flight.front() {
+            let count = usize::try_from(first.records).unwrap_or(1);
+            self.adaptations
+                .limit_batches((count >> 1).max(1), first.end_offset);
+        }
+    }
+
+    /// The refused batch is to be cut anew, or its only record is to be put aside: returns the last
     /// offset of its range, in which the others need no sending.
-    pub(crate) fn narrow_first(&mut self) -> Option<i64> {
+    pub(crate) fn give_up_first(&mut self) -> Option<i64> {
         let first = self.progress.in_flight.front_mut()?;
         self.must_recut = true;
-        let count = usize::try_from(first.records).unwrap_or(1);
-        self.adaptations
-            .limit_batches((count >> 1).max(1), first.end_offset);
-        if count > 1 {
-            self.adaptations.splits = self.adaptations.splits.saturating_add(1);
+        if first.records > 1 {
             return None;
         }
         // The record takes the gap that it announces along: that stays counted.

@@ -287,9 +287,6 @@ impl Lane {
         self.last_fault = None;
         self.acknowledged_at = Some(*now);
         self.adaptations.handle_cursor(self.progress.cursor);
-        if self.batches.is_empty() && !self.has_unread() {
-            self.adaptations.splits = 0;
-        }
         if self.batches.is_empty() && self.read_offset > self.progress.cursor {
             // Behind the last batch only records were seen that need no sending.
             self.progress.cursor = self.read_offset;

@@ -9,12 +9,13 @@ use kafka_lite::api::init_producer_id::InitProducerIdResponse;
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
-use mirror_client::fetched::{WITHHELD, throttle_time};
+use mirror_client::ConnectionId;
+use mirror_client::fetched::WITHHELD;
 use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::EXCHANGE_BYTES;
 use mirror_policy::planted;
 use mirror_policy::time::Now;
-use mirror_policy::warnings::{Kind, Limit};
+use mirror_policy::warnings::Kind;
 use mirror_state::progress::{LaneKey, Producer};
 
 use super::Mirror;
@@ -25,14 +26,21 @@ use crate::tail::{Landed, TailFault, is_forbidden};
 
 impl Mirror {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
-    pub(super) fn handle_answer(&mut self, now: &Now, answer: &Answer) -> Result<(), String> {
+    pub(super) fn handle_answer(
+        &mut self,
+        now: &Now,
+        connection: ConnectionId,
+        answer: &Answer,
+    ) -> Result<(), String> {
         self.count_cost(answer);
         match &answer.purpose {
             Purpose::Produce(batches, load) => {
                 self.pace.handle_answered(now, *load);
-                self.handle_produced(now, batches, &answer.read()?);
+                let response = answer.read()?;
+                self.handle_produced(now, connection, batches, &response);
+                self.review_quota(now, connection, load.bytes, response.throttle_time_ms);
             }
-            Purpose::Status => self.handle_status_response(now, &answer.read()?),
+            Purpose::Status => self.handle_status_response(now, connection, &answer.read()?),
             Purpose::Clock => self.handle_quorum(now, answer.read().ok()),
             Purpose::TargetSettings => self.handle_target_settings(now, answer),
             Purpose::Codec(key) => self.handle_codec(now, *key, &answer.read()?),
@@ -81,7 +89,7 @@ impl Mirror {
             }
             Purpose::CopySearch => self.handle_copy_response(now, answer),
             Purpose::Group => self.handle_group_response(now, answer),
-            Purpose::Verify(id) => self.handle_verify_response(now, *id, answer)?,
+            Purpose::Verify(id) => self.handle_verify_response(now, connection, *id, answer)?,
         }
         Ok(())
     }
@@ -129,12 +137,16 @@ impl Mirror {
     fn handle_produced(
         &mut self,
         now: &Now,
+        connection: ConnectionId,
         batches: &[(LaneKey, i64)],
         response: &ProduceResponse<'_>,
     ) {
         for (key, first_offset) in batches {
             self.check_base_offset(now, (*key, *first_offset), response);
             let stored = (self.lanes.get(key)).and_then(|lane| partition_response(lane, response));
+            if let Some(topic) = self.lanes.get(key).map(|lane| lane.target_topic.clone()) {
+                self.review_leader(now, connection, &topic, stored);
+            }
             if let Some(stored) = stored.filter(|stored| stored.error_code.is_none()) {
                 let offsets = (stored.base_offset, stored.log_start_offset);
                 self.watch_arrival(now, (*key, *first_offset), offsets);
@@ -169,6 +181,14 @@ impl Mirror {
                 .and_then(|batch| batch.bytes.as_ref())
                 .map_or(0, bytes::Bytes::len);
             lane.refused.spent_bytes += EXCHANGE_BYTES + bytes as u64;
+            if let Some(size) = self
+                .centre_limits
+                .sizes
+                .get_mut(&lane.target_topic)
+                .filter(|_| result.is_ok())
+            {
+                size.handle_accepted(bytes);
+            }
             let records = lane.handle_answer(now, *first_offset, result);
             self.due.insert(*key);
             if records > 0 {
@@ -184,15 +204,21 @@ impl Mirror {
                 self.progressed_at = now.monotonic;
             }
         }
-        self.handle_throttle(now, response.throttle_time_ms);
     }
 
-    /// The broker responds at once to a request above its quota, and expects a pause (KIP-219).
-    pub(super) fn handle_throttle(&mut self, now: &Now, throttle_time_ms: i32) {
-        if throttle_time_ms > 0 {
-            let until = now.monotonic + throttle_time(throttle_time_ms);
-            self.throttled_until = self.throttled_until.max(until);
-            self.link.warnings.reach(now, Limit::CentreQuota);
+    /// A leader that times out a batch may have been replaced without knowing it.
+    pub(super) fn review_leader(
+        &mut self,
+        now: &Now,
+        connection: ConnectionId,
+        topic: &str,
+        result: Option<&PartitionProduceResponse<'_>>,
+    ) {
+        if let Some(result) =
+            result.filter(|result| result.error_code == ErrorCode::RequestTimedOut)
+        {
+            self.link
+                .handle_leader_timeout(now, connection, topic, result.index);
         }
     }
 
@@ -218,7 +244,7 @@ impl Mirror {
             && lane.is_overwritten(first_offset, base_offset)
         {
             let lost = Truncation::at(&lane.receipts, base_offset, true);
-            self.link.metadata.mark_stale();
+            self.link.metadata.mark_stale(&lane.target_topic);
             self.with_lane(key, |mirror, lane| {
                 mirror.handle_truncation(now, lane, lost)
             });
@@ -274,7 +300,7 @@ impl Mirror {
                 let code = partition.map_or(ErrorCode::UnknownServerError, |one| one.error_code);
                 let text = format!("ListOffsets failed: {}", code.name());
                 lane.last_fault = Some(Fault::of_response(text, code, Right::Describe));
-                self.link.metadata.mark_stale();
+                self.link.metadata.mark_stale(&lane.target_topic);
                 lane.retry_later(now, &mut self.random);
             }
         }
@@ -310,7 +336,7 @@ impl Mirror {
                 );
                 lane.last_fault = Some(Fault::of_response(text, code, Right::Read));
                 lane.retry_later(now, &mut self.random);
-                self.link.metadata.mark_stale();
+                self.link.metadata.mark_stale(&lane.target_topic);
                 return lane.enter_placing();
             }
         };
@@ -403,7 +429,7 @@ impl Mirror {
         if undeliverable.is_some() {
             let reason = "the connection is lost whenever this record is sent; it may exceed the \
                           request size limit of the centre";
-            self.narrow(lane, reason);
+            self.handle_too_large(lane, reason);
         }
         let is_in_doubt = lane.is_in_doubt() && !planted!(ReusesDoubtfulSequences);
         let must_renew = must_renew || (lane.must_recut && is_in_doubt);

@@ -95,7 +95,6 @@ impl Mirror {
     pub(super) fn pump_copy_search(&mut self, now: &Now) {
         while self.copy_search.wants_link()
             && !self.copy_search.is_sent
-            && self.link.metadata.is_current()
             && self.gate(now) == Gate::Open
         {
             match self.send_copy_request(now) {
@@ -114,6 +113,9 @@ impl Mirror {
         let search = search.filter(|search| search.fetch_count < FETCHES_MAX)?;
         let offset = search.offset;
         let lane = self.lanes.get(&search.key)?;
+        if !self.link.metadata.is_current(&lane.target_topic) {
+            return Some(Err(SendFault::Busy));
+        }
         let placed = lane.progress.target.as_ref();
         let partition = placed.map_or(lane.key.source.partition, |target| target.partition);
         let target = self.find_target(&lane.target_topic, partition)?;

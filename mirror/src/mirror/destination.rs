@@ -23,11 +23,10 @@ impl Mirror {
 
     /// Follows a change of the centre; returns whether the lane must wait before that.
     pub(super) fn follow_centre(&mut self, now: &Now, lane: &mut Lane) -> bool {
-        if !self.link.metadata.is_current() {
+        let Some(cluster_id) = self.link.metadata.centre_id() else {
             return false;
-        }
+        };
         lane.must_identify_centre = false;
-        let cluster_id = self.link.metadata.cluster_id();
         if !lane.has_left(cluster_id) {
             return false;
         }
@@ -50,7 +49,7 @@ impl Mirror {
         let Some(left) = &lane.progress.target else {
             return;
         };
-        let is_missing = metadata.is_current()
+        let is_missing = metadata.is_current(&left.topic)
             && metadata.lacks_partition(&left.topic, left.partition)
             && left.topic == lane.target_topic
             && !self.is_replaced(left);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kafka_lite::error_code::ErrorCode;
 use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::READS_MAX;
 use mirror_policy::planted;
@@ -58,6 +59,10 @@ impl Mirror {
             self.lanes.insert(key, lane);
             self.finish_rekey(now, key);
             self.refresh();
+        }
+        if is_wanted {
+            // The lanes may have found their metadata stale.
+            self.link.drive(now, &mut self.random);
         }
         self.pump_group(now);
         self.pump_copy_search(now);
@@ -131,7 +136,7 @@ impl Mirror {
 
     /// Makes the lanes of sources whose target has become known.
     fn place_waiting(&mut self, now: &Now, keys: &BTreeSet<SourceKey>) {
-        if keys.is_empty() || !self.link.metadata.is_current() {
+        if keys.is_empty() {
             return;
         }
         let target_of = |start: &SourceStart| self.options.target_of(&start.topic);
@@ -141,7 +146,8 @@ impl Mirror {
         };
         let changed = keys
             .iter()
-            .filter_map(|key| self.unplaced.get_key_value(key));
+            .filter_map(|key| self.unplaced.get_key_value(key))
+            .filter(|(_, unplaced)| self.link.metadata.is_current(&target_of(&unplaced.start)));
         let placed: Vec<(SourceKey, i32)> = changed
             .clone()
             .filter(|(_, unplaced)| !unplaced.is_writing)
@@ -216,6 +222,9 @@ impl Mirror {
         if lane.settle_producer() {
             self.place(now, lane);
         }
+        if !lane.is_in_doubt() && self.is_oversized(now, lane) {
+            lane.recut(now);
+        }
         self.add_prepared(now, lane);
         if matches!(lane.phase, Phase::Flowing) {
             self.request_codec(now, lane);
@@ -257,7 +266,7 @@ impl Mirror {
             }
             Verdict::Relocate => {
                 lane.retry_later(now, &mut self.random);
-                self.link.metadata.mark_stale();
+                self.link.metadata.mark_stale(&lane.target_topic);
                 lane.forgive();
                 lane.enter_placing();
                 self.counters.retries += 1;
@@ -281,7 +290,11 @@ impl Mirror {
                 lane.recut(now);
             }
             Verdict::Narrow => {
-                self.narrow(lane, &format!("{} {sentence}", code.name()));
+                let reason = format!("{} {sentence}", code.name());
+                match code == ErrorCode::InvalidRecord {
+                    true => self.narrow(lane, &reason),
+                    false => self.handle_too_large(lane, &reason),
+                }
                 lane.recut(now);
             }
         }
@@ -317,10 +330,16 @@ impl Mirror {
         self.link.warnings.warn(now, Kind::Compression, &text);
     }
 
-    /// The first batch cannot be delivered: it is split, or its only record becomes a dead letter.
+    /// The first batch holds a record that the centre refuses, which is found by halving.
     pub(super) fn narrow(&self, lane: &mut Lane, reason: &str) {
+        lane.halve_first();
+        self.give_up_batch(lane, reason);
+    }
+
+    /// The first batch cannot be delivered: it is split, or its only record becomes a dead letter.
+    pub(super) fn give_up_batch(&self, lane: &mut Lane, reason: &str) {
         let bytes = lane.batches.front().and_then(|batch| batch.bytes.clone());
-        let poison = lane.narrow_first();
+        let poison = lane.give_up_first();
         if let (Some(offset), Some(bytes)) = (poison, bytes) {
             let partition = lane.progress.target.as_ref().map(|target| target.partition);
             let target = partition.map(|partition| (self.options.stored_name.as_str(), partition));

@@ -12,7 +12,7 @@ use kafka_lite::api::produce::{PartitionProduceData, ProduceResponse, TopicProdu
 use kafka_lite::backoff::Backoff;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
-use mirror_client::{LinkState, RequestKind};
+use mirror_client::{ConnectionId, LinkState, RequestKind};
 use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE};
 use mirror_policy::time::Now;
@@ -128,7 +128,7 @@ impl Mirror {
     /// Sends the waiting record if the leader of its partition is known and connected.
     pub(super) fn pump_status(&mut self, now: &Now) {
         let is_free = self.heartbeat.wants_link() && self.heartbeat.sent.is_none();
-        if !is_free || self.gate(now) != Gate::Open || !self.link.metadata.is_current() {
+        if !is_free || self.gate(now) != Gate::Open {
             return;
         }
         let Some(record) = self.heartbeat.waiting.clone() else {
@@ -146,6 +146,9 @@ impl Mirror {
 
     fn try_send_status(&mut self, now: &Now, record: &StatusRecord) -> Result<bool, Fault> {
         let (metadata, topic) = (&self.link.metadata, record.topic.as_str());
+        if !metadata.is_current(topic) {
+            return Ok(false);
+        }
         if let Some(fault) = metadata.fault(topic) {
             return Err(fault.clone());
         }
@@ -178,7 +181,12 @@ impl Mirror {
         Ok(sent.is_ok())
     }
 
-    pub(super) fn handle_status_response(&mut self, now: &Now, response: &ProduceResponse<'_>) {
+    pub(super) fn handle_status_response(
+        &mut self,
+        now: &Now,
+        connection: ConnectionId,
+        response: &ProduceResponse<'_>,
+    ) {
         let topics = response.responses.iter();
         let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
         let partition = partitions.next();
@@ -199,6 +207,7 @@ impl Mirror {
         };
         if let Some(topic) = self.heartbeat.sent.as_ref().map(|one| one.topic.clone()) {
             self.heartbeat.handle_lost();
+            self.review_leader(now, connection, &topic, partition);
             self.fail_status(now, &topic, fault);
         }
     }
@@ -217,7 +226,7 @@ impl Mirror {
         let is_target = self.lanes.values().any(|lane| lane.target_topic == topic)
             || unplaced.any(|one| self.options.target_of(&one.start.topic) == topic);
         match is_target {
-            true => self.link.metadata.mark_stale_later(now, &mut self.random),
+            true => self.link.metadata.mark_stale_later(now, topic),
             false => self.link.metadata.forget(topic),
         }
     }

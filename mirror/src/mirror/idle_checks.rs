@@ -109,7 +109,7 @@ impl Mirror {
         }
         if self.lanes.values().any(Lane::is_unconfirmed) {
             checks.open(now);
-            self.link.metadata.mark_stale();
+            self.link.metadata.mark_all_stale();
             self.wake_all();
         }
     }

@@ -98,9 +98,8 @@ impl Mirror {
 
     /// A batch was acknowledged, so the link is in use anyway.
     pub(super) fn review_partition_counts(&mut self, now: &Now) {
-        let is_old = self.link.metadata.answered_at + KEY_METADATA_AGE <= now.monotonic;
-        if is_old && self.options.mapping == PartitionMapping::Key {
-            self.link.metadata.refresh_by(now.monotonic);
+        if self.options.mapping == PartitionMapping::Key {
+            self.link.metadata.refresh_if_older(now, KEY_METADATA_AGE);
         }
     }
 

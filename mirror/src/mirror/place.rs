@@ -30,7 +30,8 @@ impl Mirror {
     /// Finds the target, the producer id, and what comes next.
     pub(super) fn place(&mut self, now: &Now, lane: &mut Lane) {
         let has_work = lane.is_lagging() || lane.needs_check();
-        if !has_work || !lane.has_paused(now) || !self.link.metadata.is_current() {
+        if !has_work || !lane.has_paused(now) || !self.link.metadata.is_current(&lane.target_topic)
+        {
             return;
         }
         let Some(info) = self.link.metadata.topic(&lane.target_topic) else {
@@ -41,7 +42,7 @@ impl Mirror {
         if let Err(fault) = self.settle_target(now, lane, info) {
             lane.last_fault = Some(fault.into());
             // Partitions may be added; the next answer wakes the lane.
-            return self.link.metadata.mark_stale_later(now, &mut self.random);
+            return self.link.metadata.mark_stale_later(now, &lane.target_topic);
         }
         if lane.progress.producer.is_none() {
             return match lane.begin_search() {
@@ -219,13 +220,19 @@ impl Mirror {
                 name: target.topic.clone().into(),
                 partitions: vec![ListOffsetsPartition {
                     partition_index: target.partition,
-                    current_leader_epoch: None,
+                    current_leader_epoch: self.leader_epoch(target),
                     timestamp,
                 }],
             }],
             timeout_ms: QUESTION_TIMEOUT_MS,
         };
         self.link.send(now, id, &request, purpose)
+    }
+
+    fn leader_epoch(&self, target: &Target) -> Option<i32> {
+        self.link
+            .metadata
+            .leader_epoch(&target.topic, target.partition)
     }
 
     /// The connection to the leader of the target, once it is there; dials if not.
@@ -237,7 +244,7 @@ impl Mirror {
             let fault = format!("partition {partition} of {topic} has no leader at the centre");
             lane.last_fault = Some(fault.into());
             // What is known stays good for the other lanes.
-            self.link.metadata.mark_stale_later(now, &mut self.random);
+            self.link.metadata.mark_stale_later(now, &target.topic);
             return None;
         };
         let connection = self.link.connection_to(now, &leader);
@@ -354,6 +361,7 @@ impl Mirror {
                 topic_id: target.topic_id,
                 partitions: vec![FetchPartition {
                     partition: target.partition,
+                    current_leader_epoch: self.leader_epoch(target),
                     fetch_offset: offset,
                     partition_max_bytes: bytes,
                     ..FetchPartition::default()

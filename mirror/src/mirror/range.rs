@@ -60,7 +60,7 @@ impl Mirror {
         };
         SizeLimits {
             record_bytes,
-            batch_bytes: self.batch_bytes_max(),
+            batch_bytes: self.batch_bytes_max().min(self.centre_bytes_max(lane)),
             enough_bytes,
             // The rest of a read could leave that cache, and would be transformed twice.
             takes_whole_reads: lane.is_transformed,

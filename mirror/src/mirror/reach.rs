@@ -1,10 +1,22 @@
-//! Whether this node reaches the centre: the inputs of [`crate::handover`].
+//! Where this node finds the centre, and whether it reaches it: the inputs of [`crate::handover`].
 
+use mirror_client::KnownBrokers;
 use mirror_policy::time::Now;
 
 use super::Mirror;
 
 impl Mirror {
+    /// The centre's brokers, if they have changed since the last call. The caller stores them.
+    pub fn poll_brokers(&mut self) -> Option<KnownBrokers> {
+        self.link.poll_brokers()
+    }
+
+    /// Takes the stored brokers, which are tried after `bootstrap`.
+    pub fn restore_brokers(&mut self, now: &Now, stored: KnownBrokers) {
+        self.link.restore_brokers(stored);
+        self.drive(now);
+    }
+
     /// Whether there is something to send, and no connection although one is allowed.
     #[must_use]
     pub fn is_cut_off(&self, now: &Now) -> bool {

@@ -74,9 +74,9 @@ impl Mirror {
             || (lane.receipt_state.check.as_ref()).is_some_and(|check| check.is_sent);
         let is_sending = lane.is_lagging() && !is_resting(now, &self.options, lane);
         let is_wanted = is_sending || self.idle_checks.is_open();
-        // New metadata may be slow to come because of another topic. The first request needs none.
-        let is_located = self.link.metadata.is_current()
-            || (lane.receipt_state.check.is_none() && self.present_target(lane).is_some());
+        // The known leader is dialled at once, but is asked only with a current leader epoch.
+        let is_current = self.link.metadata.is_current(&lane.target_topic);
+        let is_located = is_current || self.present_target(lane).is_some();
         if is_busy || !is_wanted || !is_located || !lane.has_paused(now) {
             return true;
         }
@@ -85,7 +85,7 @@ impl Mirror {
             // The lane may have to create it.
             return false;
         };
-        if let Some(connection) = self.leader(now, lane) {
+        if let Some(connection) = self.leader(now, lane).filter(|_| is_current) {
             self.prepare_check(lane, connection, target);
             self.send_check(now, lane, connection);
         }
@@ -142,11 +142,13 @@ impl Mirror {
     /// Notes that the metadata lacks the lane's target, and returns whether to believe that. A
     /// broker that has just started may not know a topic or its new partitions yet.
     pub(super) fn has_absence_lasted(&mut self, lane: &mut Lane) -> bool {
-        let answered_at = self.link.metadata.answered_at;
+        let answered_at = self.link.metadata.answered_at(&lane.target_topic);
         let since = *lane.receipt_state.absent_since.get_or_insert(answered_at);
         let has_lasted = answered_at >= since + TARGET_ABSENCE_TIME;
         if !has_lasted {
-            self.link.metadata.refresh_by(since + TARGET_ABSENCE_TIME);
+            self.link
+                .metadata
+                .refresh_by(&lane.target_topic, since + TARGET_ABSENCE_TIME);
         }
         has_lasted
     }
@@ -275,7 +277,7 @@ impl Mirror {
             let text = format!("failed to check what the centre has: {}", code.name());
             lane.last_fault = Some(Fault::of_response(text, code, Right::Read));
             lane.retry_later(now, &mut self.random);
-            self.link.metadata.mark_stale();
+            self.link.metadata.mark_stale(&lane.target_topic);
             None
         });
         lane.receipt_state.check = Some(check);

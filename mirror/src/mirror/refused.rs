@@ -49,8 +49,8 @@ impl Mirror {
             return;
         }
         let mut bytes = std::mem::take(&mut lane.refused.spent_bytes);
-        if !self.link.metadata.is_current() {
-            bytes += self.link.metadata.exchange_bytes;
+        if !self.link.metadata.is_current(&lane.target_topic) {
+            bytes += self.link.metadata.exchange_bytes(&lane.target_topic);
         }
         if std::mem::replace(&mut self.refusals.connects, self.link.connects) != self.link.connects
         {
@@ -84,7 +84,7 @@ impl Mirror {
         if code.is_some() && code == lane.refused.code {
             // Another broker may lead the partition by now.
             if code.is_some_and(is_elsewhere) {
-                self.link.metadata.mark_stale();
+                self.link.metadata.mark_stale(&lane.target_topic);
                 lane.enter_placing();
             }
             lane.refused.probe_misses = 0;

@@ -10,7 +10,7 @@ use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
 use mirror_client::fetched::{WITHHELD, first_offset, listed_offset, visit_records};
-use mirror_client::{SendFault, is_elsewhere};
+use mirror_client::{ConnectionId, SendFault, is_elsewhere};
 use mirror_policy::cleanup::CleanupPolicy;
 use mirror_policy::limits::{
     FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT,
@@ -161,7 +161,7 @@ impl Mirror {
             lane.receipt_state.confirmed_on = None;
             self.due.insert(*key);
         }
-        self.link.metadata.mark_stale();
+        self.link.metadata.mark_all_stale();
         self.idle_checks.open(now);
         self.retry_now(now);
     }
@@ -238,15 +238,13 @@ impl Mirror {
     }
 
     pub(super) fn pump_verification(&mut self, now: &Now) {
-        if !self.queries.wants_link()
-            || !self.link.metadata.is_current()
-            || self.gate(now) != Gate::Open
-        {
+        if !self.queries.wants_link() || self.gate(now) != Gate::Open {
             return;
         }
         let mut entries = std::mem::take(&mut self.queries.entries);
         for (id, entry) in &mut entries {
-            if !entry.is_sent && entry.response.is_none() {
+            let is_located = self.link.metadata.is_current(&entry.topic);
+            if is_located && !entry.is_sent && entry.response.is_none() {
                 entry.response = self.send_query(now, *id, entry);
             }
         }
@@ -308,6 +306,7 @@ impl Mirror {
     pub(super) fn handle_verify_response(
         &mut self,
         now: &Now,
+        connection: ConnectionId,
         id: u64,
         answer: &Answer,
     ) -> Result<(), String> {
@@ -334,7 +333,9 @@ impl Mirror {
                     offset,
                     bytes,
                 };
-                self.accept_download(now, id, &answer.read()?, download)
+                let fetched: FetchResponse<'_> = answer.read()?;
+                self.handle_throttle(now, connection, fetched.throttle_time_ms);
+                self.accept_download(id, &fetched, download)
             }
         };
         let response = result.unwrap_or_else(|code| {
@@ -345,7 +346,7 @@ impl Mirror {
             if code == ErrorCode::OffsetOutOfRange {
                 Response::OutOfRange
             } else if is_elsewhere(code) {
-                self.link.metadata.mark_stale();
+                self.link.metadata.mark_stale(&topic);
                 Response::Unavailable(reason)
             } else {
                 Response::Refused(reason)
@@ -358,12 +359,10 @@ impl Mirror {
     /// Keeps a response for its query if it has records.
     fn accept_download(
         &mut self,
-        now: &Now,
         id: u64,
         fetched: &FetchResponse<'_>,
         download: Download,
     ) -> Result<Response, ErrorCode> {
-        self.handle_throttle(now, fetched.throttle_time_ms);
         match FetchOutcome::of_single(fetched, download.offset) {
             FetchOutcome::Withheld if fetched.throttle_time_ms > 0 => Ok(Response::Pending),
             FetchOutcome::Withheld => Ok(Response::Unavailable(WITHHELD.to_owned())),

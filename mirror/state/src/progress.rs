@@ -15,6 +15,7 @@ use kafka_lite::record_batch::Compression;
 use mirror_policy::limits::{IN_FLIGHT_MAX, TOPIC_BYTES_MAX};
 use thiserror::Error;
 
+mod brokers;
 mod cursor;
 mod destination;
 mod found;
@@ -26,6 +27,7 @@ mod receipts;
 mod replay;
 mod usage;
 
+pub use brokers::{decode_brokers, encode_brokers};
 pub use cursor::{Anchor, Cursor, Identity};
 pub use destination::Destination;
 pub use found::Found;

@@ -174,6 +174,10 @@ impl Centre {
             Request::Metadata(request) => {
                 self.listed += 1;
                 let mut response = self.metadata();
+                if self.is_deleted {
+                    response.topics[0].error_code = ErrorCode::UnknownTopicOrPartition;
+                    response.topics.retain(|_| request.topics.is_some());
+                }
                 match request.topics {
                     Some(names) => response
                         .topics
@@ -250,10 +254,7 @@ impl Centre {
         MetadataResponse {
             brokers: [1].iter().chain(others).map(|id| broker(*id)).collect(),
             cluster_id: Some("cluster".into()),
-            topics: Some(topic)
-                .filter(|_| !self.is_deleted)
-                .into_iter()
-                .collect(),
+            topics: vec![topic],
             ..MetadataResponse::default()
         }
     }

@@ -32,6 +32,7 @@ use mirror::Origin;
 
 use super::random::Random;
 
+pub(crate) mod brokers;
 mod clock;
 mod configs;
 mod fetching;
@@ -90,6 +91,8 @@ pub(crate) struct Faults {
 pub(crate) struct Centre {
     pub(crate) cluster_id: String,
     pub(crate) advertised_host: String,
+    /// Among several brokers, that of the one which gets the request.
+    pub(crate) view: Option<brokers::View>,
     topics: BTreeMap<String, Topic>,
     /// The last producer id that was handed out. It goes back in a restore.
     pub(crate) next_producer: i64,
@@ -110,6 +113,8 @@ pub(crate) struct Centre {
     pub(crate) refusal: Option<ErrorCode>,
     /// Codecs that are refused, and with which error.
     pub(crate) refused_codecs: BTreeMap<Compression, ErrorCode>,
+    /// `max.message.bytes`.
+    pub(crate) batch_bytes_max: usize,
     /// A larger request closes the connection.
     pub(crate) request_bytes_max: usize,
     /// Every Produce request closes the connection.
@@ -144,6 +149,7 @@ impl Centre {
         Self {
             cluster_id: "centre".to_owned(),
             advertised_host: "centre".to_owned(),
+            view: None,
             topics: BTreeMap::new(),
             next_producer: 1000,
             requires_given_epoch: false,
@@ -157,6 +163,7 @@ impl Centre {
             missing_apis: Vec::new(),
             refusal: None,
             refused_codecs: BTreeMap::new(),
+            batch_bytes_max: usize::MAX,
             request_bytes_max: usize::MAX,
             drops_produce: false,
             throttle_ms: 0,
@@ -202,7 +209,11 @@ impl Centre {
                     .iter()
                     .map(|topic| topic.name.clone().expect("by name"));
                 let names: Vec<String> = names.map(|name| name.to_string()).collect();
-                encode_response(id, version, &self.metadata(&names))
+                let mut response = self.metadata(&names);
+                if let Some(view) = &self.view {
+                    view.describe(&mut response);
+                }
+                encode_response(id, version, &response)
             }
             Request::CreateTopics(request) => {
                 let topics = request.topics.iter();
@@ -238,7 +249,9 @@ impl Centre {
                     _ => 0,
                 };
                 let error_code = match is_there {
-                    true => ErrorCode::None,
+                    true => self
+                        .refuse_read(wanted.partition_index, wanted.current_leader_epoch)
+                        .unwrap_or(ErrorCode::None),
                     false => ErrorCode::UnknownTopicOrPartition,
                 };
                 let response = ListOffsetsResponse {
@@ -269,6 +282,11 @@ impl Centre {
                 let mut response =
                     self.fetch(&name, topic.topic_id, wanted.partition, wanted.fetch_offset);
                 self.alter_fetched(&request, &mut response);
+                if let Some(code) = self.refuse_read(wanted.partition, wanted.current_leader_epoch)
+                {
+                    let partition = &mut response.responses[0].partitions[0];
+                    (partition.error_code, partition.records) = (code, None);
+                }
                 encode_response(id, version, &response)
             }
             Request::DescribeQuorum(_) => encode_response(id, version, &self.describe_quorum()),
@@ -278,6 +296,10 @@ impl Centre {
             other => panic!("the mirror sent {:?}", other.key()),
         };
         Some(frame.expect("an answer").to_vec().split_off(4))
+    }
+
+    fn refuse_read(&self, index: i32, epoch: Option<i32>) -> Option<ErrorCode> {
+        self.view.as_ref()?.refuse_read(index, epoch)
     }
 
     fn name_of(&self, name: &str, id: Uuid) -> String {
@@ -444,6 +466,10 @@ impl Centre {
             return answer;
         }
         let records = records.expect("records");
+        if records.len() > self.batch_bytes_max {
+            answer.error_code = ErrorCode::MessageTooLarge;
+            return answer;
+        }
         if let Some(code) = self.refuse(&name, index, records) {
             answer.error_code = code;
             return answer;

@@ -46,10 +46,13 @@ fn one_wrong_bootstrap_address_does_not_replace_the_centre() {
         let host = "other".to_owned();
         options.bootstrap.insert(0, Address { host, port: 9092 });
     });
-    // The link is down for a moment after a restart, and the first address must be reached.
+    // The address that has worked is preferred, so it fails until the other has been reached.
     world.run_until(21_000);
+    world.centre.request_bytes_max = 0;
     world.cut_at_once();
     world.append(0, 10);
+    world.run_until(25_000);
+    world.centre.request_bytes_max = usize::MAX;
     world.finish(60_000);
     assert_eq!(world.judge(&BTreeSet::new()), 20);
     assert!(world.has_warned("correct mirror.bootstrap"));

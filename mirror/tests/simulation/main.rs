@@ -14,7 +14,9 @@
 
 mod append_time;
 mod backlog;
+mod brokers;
 mod centre;
+mod centre_limits;
 mod changes;
 mod copy_search;
 mod cost;

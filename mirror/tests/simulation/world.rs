@@ -17,6 +17,7 @@ use crate::centre::Centre;
 use crate::random::Random;
 
 mod clock;
+pub(crate) mod cluster;
 mod image;
 mod judge;
 mod log;
@@ -116,6 +117,9 @@ pub(crate) struct World {
     random: Random,
     pub(crate) weather: Weather,
     pub(crate) centre: Centre,
+    pub(crate) cluster: cluster::Cluster,
+    /// What the mirror has stored of the centre's brokers.
+    known_brokers: mirror::KnownBrokers,
     pub(crate) registries: registry::Registries,
     /// Other clusters, by the host that leads to them.
     pub(crate) strangers: BTreeMap<String, Centre>,
@@ -186,7 +190,6 @@ impl World {
         let mut options = default_options();
         change(&mut options);
         let read_bytes_max = options.batch_bytes;
-        let centre = Centre::new(Random::new(seed, 1), partitions);
         let now = Now {
             monotonic: Duration::ZERO,
             wall_ms: WALL_START_MS,
@@ -199,7 +202,9 @@ impl World {
             next_event: 0,
             random: Random::new(seed, 2),
             weather,
-            centre,
+            centre: Centre::new(Random::new(seed, 1), partitions),
+            cluster: cluster::Cluster::new(),
+            known_brokers: mirror::KnownBrokers::default(),
             registries: registry::Registries::default(),
             strangers: BTreeMap::new(),
             hosts: BTreeMap::new(),
@@ -294,6 +299,8 @@ impl World {
         let now = self.now();
         self.mirror = Mirror::new(&now, self.options.clone(), Usage::default(), self.life);
         self.follow_clock();
+        self.mirror
+            .restore_brokers(&now, self.known_brokers.clone());
         let mut keeper = StateKeeper::default();
         for (key, value) in &self.journal {
             keeper.load(key, Some(value));
@@ -361,6 +368,9 @@ impl World {
             self.carry_out_one(output);
         }
         self.carry_out_schemas();
+        if let Some(found) = self.mirror.poll_brokers() {
+            self.known_brokers = found;
+        }
         self.warnings
             .extend(std::iter::from_fn(|| self.mirror.poll_warning()));
         self.follow_clock();
@@ -373,8 +383,11 @@ impl World {
                 connection,
                 address,
             }) => {
+                let Some(is_accepted) = self.accepts(&address.host) else {
+                    return;
+                };
                 self.hosts.insert((life, connection), address.host);
-                let is_open = self.link_down_until <= self.now_ms;
+                let is_open = is_accepted && self.link_down_until <= self.now_ms;
                 if is_open {
                     self.open.insert(connection);
                     self.wire_bytes += 5_000;
@@ -500,6 +513,9 @@ impl World {
         let is_cut = life != self.life || !self.open.contains(&connection);
         if is_cut && self.random.below(2) == 0 {
             return self.drop_rest(life, connection);
+        }
+        if !self.enter_broker((life, connection), frame) {
+            return;
         }
         let stranger = self.strangers.get_mut(&self.hosts[&(life, connection)]);
         match stranger.unwrap_or(&mut self.centre).answer(frame) {

@@ -127,3 +127,6 @@ pub(crate) const UNTIMED_WARNING_TIME: Duration = Duration::from_secs(3600);
 /// Changes of the writer that are remembered for one dead-letter topic, about 60 bytes each. Later
 /// letters count for every mirror of that topic.
 pub(crate) const LETTER_RUNS_MAX: usize = 4096;
+
+/// Pause before the addresses of the centre's brokers are written again, as on a full disk.
+pub(crate) const BROKERS_WRITE_RETRY: Duration = Duration::from_secs(300);

@@ -146,6 +146,8 @@ impl DownlinkRunner {
         while let Some(warning) = self.downlink.borrow_mut().poll_warning() {
             warn!(mirror = %self.config().name, "downlink: {warning}");
         }
+        let found = self.downlink.borrow_mut().poll_brokers();
+        self.uplink.store_brokers(found);
         self.is_draining.set(false);
         if self.kept_bytes() == 0 {
             self.reserved.borrow_mut().clear();

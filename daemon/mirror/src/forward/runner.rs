@@ -13,8 +13,8 @@ use config::mirror::MirrorConfig;
 use kafka_lite::primitive::Uuid;
 use mirror::handover::Handover;
 use mirror::{
-    Claimed, CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, LinkOutput, Mirror, Now,
-    Output, SourceKey, StateResponse,
+    Claimed, CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, KnownBrokers, LaneKey, LinkOutput,
+    Mirror, Now, Output, SourceKey, StateResponse,
 };
 use node::dead_letter::append_to;
 use node::partition::Partition;
@@ -37,6 +37,7 @@ use crate::forward::Forwarders;
 use crate::forward::MirrorReport;
 use crate::forward::held_back::HeldBack;
 use crate::forward::retry::Retries;
+use crate::link::brokers;
 use crate::link::connection::{Host, Links};
 use crate::link::inbox::Inbox;
 use crate::link::lookup::Lookups;
@@ -143,6 +144,21 @@ impl Runner {
                 return self.mirror.borrow_mut().handle_deleted_loaded(&claimed);
             }
             task::sleep(MIRROR_STATE_RETRY).await;
+        }
+    }
+
+    /// Gives the mirror the stored addresses of the centre's brokers.
+    pub(crate) async fn load_brokers(self: Rc<Self>) {
+        if let Some(stored) = brokers::load(&self.shard, &self.config).await {
+            self.input(|mirror, now| mirror.restore_brokers(now, stored));
+        }
+    }
+
+    /// Stores the brokers that the mirror or its downlink has found, if they have changed.
+    pub(crate) fn store_brokers(&self, found: Option<KnownBrokers>) {
+        if let Some(found) = found {
+            let (shard, config) = (Rc::clone(&self.shard), self.config.clone());
+            self.spawn(brokers::store(shard, config, found));
         }
     }
 
@@ -266,6 +282,8 @@ impl Runner {
                 topic,
             ));
         }
+        let found = self.mirror.borrow_mut().poll_brokers();
+        self.store_brokers(found);
         self.list_unrecoverable();
         self.is_draining.set(false);
         self.inbox.timer_changed.notify();
@@ -453,6 +471,10 @@ impl Host for Runner {
     fn handle_closed(self: &Rc<Self>, id: ConnectionId, cause: CloseCause, reason: &str) {
         self.registry.mappings.count_link_event();
         self.input(|mirror, now| mirror.handle_closed(now, id, cause, reason));
+        if !self.mirror.borrow().is_connected() {
+            // Another shard or node may have found brokers since this mirror was started.
+            self.spawn(Rc::clone(self).load_brokers());
+        }
     }
 
     fn handle_frame(

@@ -244,6 +244,7 @@ impl MirrorService {
         runner.is_reloaded.set(is_reloaded);
         runner.load_deleted().await;
         runner.load_continued_topics().await;
+        Rc::clone(&runner).load_brokers().await;
         // Last, because a pause command reaches the mirror only from now on.
         let (_, is_paused, _) = open(shard, config).await;
         runner.input(|mirror, now| mirror.handle_paused(now, is_paused));
@@ -383,6 +384,7 @@ impl MirrorService {
         let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
         let runner = DownlinkRunner::new(uplink, Downlink::new(options, seed), configured_at);
         runner.input(|downlink, now| {
+            downlink.restore_brokers(outbound::known_brokers::get(config).unwrap_or_default());
             downlink.handle_paused(now, is_paused);
             downlink.handle_timeout(now);
         });

@@ -673,6 +673,13 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["bridge-desired-rules.tar.xz"],
     },
     Feature {
+        version: "1.62",
+        change: "[Mirror state](mirror-state.md) kind 18",
+        compatibility: Compatibility::Ignorable,
+        rollback: "After a restart, only `bootstrap` leads to the centre",
+        fixtures: &["mirror-brokers.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",

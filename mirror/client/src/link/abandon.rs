@@ -1,4 +1,4 @@
-//! Giving up a connection on which the centre holds a fetch that is no longer wanted.
+//! Giving up a connection on which the centre holds requests that are no longer wanted.
 
 use kafka_lite::api::ApiKey;
 use kafka_lite::random::Random;
@@ -15,15 +15,6 @@ impl<P> Connection<P> {
 }
 
 impl<P> Link<P> {
-    /// Whether a Metadata request waits for the response to a fetch.
-    pub fn is_metadata_queued(&self, id: ConnectionId) -> bool {
-        self.connections.get(&id).is_some_and(|connection| {
-            let apis = connection.pending.iter().map(|request| request.api);
-            apis.skip_while(|api| *api != ApiKey::Fetch)
-                .any(|api| api == ApiKey::Metadata)
-        })
-    }
-
     /// Whether a response has begun to arrive.
     pub fn is_receiving(&self, id: ConnectionId) -> bool {
         let connection = self.connections.get(&id);
@@ -34,7 +25,7 @@ impl<P> Link<P> {
     pub fn abandon(&mut self, now: &Now, random: &mut Random, id: ConnectionId) -> Vec<P> {
         let connection = self.connections.get_mut(&id);
         let pending = connection.map(|connection| std::mem::take(&mut connection.pending));
-        self.close(now, random, id, "its fetch delays another partition");
+        self.close(now, random, id, "its requests delay a partition");
         let pending = pending.into_iter().flatten();
         pending.filter_map(Pending::into_owner_purpose).collect()
     }

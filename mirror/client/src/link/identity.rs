@@ -69,6 +69,7 @@ impl<P> Link<P> {
         let Some(address) = self.connections.get(&id).map(|one| one.address.clone()) else {
             return Ok(());
         };
+        self.check_rebootstrap(id, response)?;
         let found = response.cluster_id.as_deref().unwrap_or_default();
         let remedy = match self.bootstrap.contains(&address) {
             true => "correct mirror.bootstrap",
@@ -81,12 +82,12 @@ impl<P> Link<P> {
         }
         let dial = self.dials.entry(address.clone()).or_default();
         let before = dial.cluster_id.replace(found.to_owned());
-        if let Some(centre) = self
-            .clusters
-            .centre
-            .clone()
-            .filter(|centre| centre != found)
-        {
+        // A stored address may have passed to another cluster before anything was forwarded.
+        let known = &self.brokers.known;
+        let is_stored = !self.bootstrap.contains(&address) && known.addresses.contains(&address);
+        let stored_id = is_stored.then(|| known.cluster_id.clone());
+        let centre = self.clusters.centre.clone().or(stored_id);
+        if let Some(centre) = centre.filter(|centre| centre != found) {
             if !self.is_replacement(&address, before.as_ref() == Some(&centre), found) {
                 return Err(format!(
                     "the broker belongs to cluster {found}, not to the centre's {centre}: {remedy}"
@@ -99,7 +100,7 @@ impl<P> Link<P> {
             );
             self.warnings.warn(now, Kind::Cluster, &text);
             self.clusters.has_changed = true;
-            self.metadata.mark_stale();
+            self.metadata.mark_all_stale();
         }
         self.clusters.centre = Some(found.to_owned());
         self.handle_ready(now, id);

@@ -76,7 +76,7 @@ impl<P> Link<P> {
         };
         let is_search = answered == RequestKind::Probe && !dial.refused.has_given_up;
         if is_search || matches!(answered, RequestKind::Records(_)) {
-            dial.refused = Refused::default();
+            (dial.refused, dial.failed_at) = (Refused::default(), None);
         }
     }
 

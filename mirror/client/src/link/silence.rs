@@ -71,6 +71,11 @@ impl Silence {
         }
     }
 
+    /// Whether the owner lets brokers hold its fetches while there are no records.
+    pub(super) fn has_long_polls(&self) -> bool {
+        !self.patience.is_zero()
+    }
+
     /// Sets when a connection is given up, unless something arrives.
     pub(super) fn set_deadline<P>(&self, now: &Now, connection: &mut Connection<P>) {
         let activity = &mut connection.activity;
@@ -179,9 +184,10 @@ impl<P> Link<P> {
     /// Connections whose time is over; the caller closes them. If a NAT has forgotten one, it has
     /// probably forgotten all idle ones.
     pub fn overdue(&mut self, now: &Now) -> Vec<ConnectionId> {
+        self.unmute(now);
         let mut late = self.connections.values().filter(|one| one.is_overdue(now));
         let is_any_forgotten = late.clone().any(|one| one.activity.is_suspect);
-        if late.any(|one| !one.pending.is_empty() && !one.activity.is_suspect) {
+        if late.any(|one| !one.pending.is_empty() && !one.activity.is_suspect && !one.is_spare) {
             self.silence.handle_timeout();
         }
         let overdue = self.connections.iter().filter(|(_, one)| {

@@ -23,6 +23,7 @@ const KIND_SCHEMA: u8 = 12;
 pub(super) const KIND_REGISTRATION: u8 = 14;
 const KIND_RECEIPTS: u8 = 13;
 pub(super) const KIND_EARLIER_CURSOR: u8 = 17;
+const KIND_BROKERS: u8 = 18;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +67,8 @@ pub enum StateKey {
     Receipts(String, LaneKey),
     /// The last cursor of a local partition that the downlink of this mirror no longer fills.
     EarlierCursor(String, SourceKey),
+    /// The brokers of this mirror's centre.
+    Brokers(String),
 }
 
 impl SourceKey {
@@ -148,6 +151,10 @@ impl StateKey {
                 out.number(&[KIND_CONTROL]);
                 out.text(mirror);
             }
+            Self::Brokers(mirror) => {
+                out.number(&[KIND_BROKERS]);
+                out.text(mirror);
+            }
             Self::Usage(mirror, shard) => {
                 out.number(&[KIND_USAGE]);
                 out.text(mirror);
@@ -217,6 +224,7 @@ impl StateKey {
                 )
             }
             KIND_CONTROL => Self::Control(mirror),
+            KIND_BROKERS => Self::Brokers(mirror),
             KIND_USAGE => Self::Usage(mirror, u16::from_be_bytes(reader.take("shard")?)),
             KIND_DOWNLINK => {
                 let topic = reader.text("topic")?;
@@ -262,6 +270,7 @@ mod tests {
             StateKey::Receipts("m".to_owned(), lane),
             StateKey::Schema("m".to_owned(), "r".to_owned(), "s".to_owned(), 7),
             StateKey::Control("m".to_owned()),
+            StateKey::Brokers("m".to_owned()),
             StateKey::Retry("m".to_owned(), Uuid([2; 16])),
             StateKey::Registration("m".to_owned(), Uuid([2; 16])),
             StateKey::Usage("m".to_owned(), 3),

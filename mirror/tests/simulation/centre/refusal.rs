@@ -32,6 +32,9 @@ pub(crate) fn link_errors() -> Vec<ErrorCode> {
 impl Centre {
     /// The error for this batch, if there is one. The batch may be appended all the same.
     pub(super) fn refuse(&mut self, topic: &str, index: i32, batch: &[u8]) -> Option<ErrorCode> {
+        if let Some(code) = self.view.as_ref().and_then(|view| view.refuse_batch(index)) {
+            return Some(code);
+        }
         let header = *BatchView::new(batch).expect("a batch").header();
         if let Some(code) = self
             .refused_codecs

@@ -1,0 +1,44 @@
+//! Connections from which a broker reads nothing for a while, because of a quota (KIP-219).
+//!
+//! Such a connection takes no request, and its silence is no fault. Other brokers are not affected.
+
+use std::time::Duration;
+
+use mirror_policy::time::Now;
+
+use super::Link;
+use crate::{Address, ConnectionId};
+
+impl<P> Link<P> {
+    /// A response has asked for a pause until this time.
+    pub fn mute(&mut self, id: ConnectionId, until: Duration) {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.muted_until = connection.muted_until.max(Some(until));
+        }
+    }
+
+    /// Whether some connection is in such a pause.
+    pub fn is_muted(&self) -> bool {
+        self.mute_ends().next().is_some()
+    }
+
+    pub(super) fn mute_ends(&self) -> impl Iterator<Item = Duration> {
+        let connections = self.connections.values();
+        connections.filter_map(|connection| connection.muted_until)
+    }
+
+    /// Ends the pauses that are over. The time for a pending response begins only then.
+    pub(super) fn unmute(&mut self, now: &Now) {
+        for connection in self.connections.values_mut() {
+            let ended = connection.muted_until.take_if(|end| *end <= now.monotonic);
+            if ended.is_some() {
+                self.silence.set_deadline(now, connection);
+            }
+        }
+    }
+
+    /// Where a connection leads.
+    pub fn address(&self, id: ConnectionId) -> Option<&Address> {
+        Some(&self.connections.get(&id)?.address)
+    }
+}
