@@ -102,8 +102,6 @@ pub enum Bug {
     JournalHeadIgnored,
     /// A directory that is known to be an older copy takes part like any other.
     OlderCopyTrusted,
-    /// A node with a pinned protocol version counts as unable to report its logs.
-    PinnedNodeNotAsked,
     /// A corrupt replica reports its failure only to the members that its old log names.
     FailureReportedToOldMembers,
     /// A restored primary leads although its standby has more.

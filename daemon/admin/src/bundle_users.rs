@@ -106,12 +106,10 @@ async fn commit(
     serial: u64,
     random: [u8; 32],
 ) -> Result<(), String> {
-    let is_clustered = shard.is_clustered();
     let memory_bytes = shard.process().memory_bytes;
     let changed = controller::change(&shard, move |catalog, context| {
         let node = Node {
             random: &random,
-            is_clustered,
             memory_bytes,
         };
         let view = catalog.view();

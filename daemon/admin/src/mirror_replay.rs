@@ -7,7 +7,7 @@ use admin_api::mirrors::{Replayed, ReplayedPartition};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use mirror_service::replay::{self, PROTOCOL_VERSION, Queued, Replay, ReplayStart};
+use mirror_service::replay::{self, Queued, Replay, ReplayStart};
 use mirror_service::selection::select;
 use node::shard::Shard;
 use serde_json::json;
@@ -91,10 +91,6 @@ fn plan(
     if !mirrors.any(|one| one.name == mirror && select(shard, one, name).priority().is_some()) {
         let line = format!("mirror {mirror} does not forward topic {name}\n");
         return Err((StatusCode::CONFLICT, line));
-    }
-    if shard.is_clustered() && catalog.protocol_version() < PROTOCOL_VERSION {
-        let line = "a replay needs this release on all nodes; finish the upgrade\n";
-        return Err((StatusCode::CONFLICT, line.to_owned()));
     }
     if let Some(index) = (parameters.partition).filter(|one| topic.partition(*one).is_none()) {
         return Err(missing(format!("partition {index} of topic {name}")));

@@ -36,9 +36,6 @@ use super::BridgeTask;
 use super::history::{RULES_VERSION, current_rules};
 use crate::limits::{MQTT_FORWARD_STATE_BYTES, MQTT_STATUS_TIMEOUT};
 
-/// The first protocol version whose nodes all serve a bridge's reads and respect its holds.
-const PROTOCOL_VERSION: u16 = 3;
-
 /// The stored values of one bridge.
 pub(super) type Stored = BTreeMap<SourceKey, Vec<u8>>;
 
@@ -251,9 +248,6 @@ async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredP
 
 /// The cursors of a bridge as this home has loaded them.
 pub(super) async fn load(shard: Rc<Shard>, bridge: String) -> Result<Stored, String> {
-    if shard.is_clustered() && shard.catalog().protocol_version() < PROTOCOL_VERSION {
-        return Err("forwarding needs this release on all nodes; finish the upgrade".to_owned());
-    }
     let created = controller::ensure_internal_topic(&shard, MQTT_SESSIONS_TOPIC).await;
     created.map_err(|code| format!("failed to create {MQTT_SESSIONS_TOPIC}: {}", code.name()))?;
     let loaded = shard.call_async(owner_of(&shard, &bridge), |owner| async move {

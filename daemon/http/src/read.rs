@@ -26,7 +26,7 @@ use crate::connection::Connection;
 use crate::leader_reads::{AwaitRecords, DOWNLOADING, ReadRecords};
 use crate::limits::{HEARTBEAT_INTERVAL, MEMORY_TIMEOUT, READ_FAILED, WAIT_STEP};
 use crate::response::{self, Chunk, Content};
-use crate::{topics, write};
+use crate::topics;
 
 /// A client's position in a partition.
 struct Reader {
@@ -65,7 +65,6 @@ impl Reader {
         read: Read,
     ) -> Result<Self, Refusal> {
         let shard = &connection.shard;
-        write::require_upgraded(shard)?;
         topics::authorize(shard, &session, Operation::Read, &read.topic)?;
         let topic = topics::find(shard, &read.topic).await?;
         let topic = topic.ok_or_else(|| Refusal::unknown_topic(&read.topic))?;

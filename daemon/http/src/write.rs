@@ -40,20 +40,6 @@ use crate::response::Content;
 use crate::upload::{Memory, Upload};
 use crate::{dispatch, idempotent, response, topics};
 
-/// The protocol version from which all nodes know [`Author::HttpClient`] and this crate's calls.
-const PROTOCOL_VERSION: u16 = 3;
-
-/// Refuses what the other nodes of a cluster may not understand yet.
-pub(crate) fn require_upgraded(shard: &Shard) -> Result<(), Refusal> {
-    match !shard.is_clustered() || shard.catalog().protocol_version() >= PROTOCOL_VERSION {
-        true => Ok(()),
-        false => Err(Refusal::new(
-            503,
-            "HTTP ingest needs all nodes of the cluster upgraded",
-        )),
-    }
-}
-
 pub(crate) async fn handle(
     connection: &Connection,
     session: &Session,
@@ -61,7 +47,6 @@ pub(crate) async fn handle(
     upload: &mut Upload,
 ) -> Result<Response<Content>, Refusal> {
     let shard = &connection.shard;
-    require_upgraded(shard)?;
     topics::authorize(shard, session, Operation::Write, &write.topic)?;
     let known = topics::find_for_write(shard, session, &write.topic).await?;
     // Resolving a topic's settings takes time, and a partition checks a single record itself.

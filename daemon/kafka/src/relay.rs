@@ -109,8 +109,7 @@ fn local_address(shard: &Shard, node_id: i32) -> Option<HostPort> {
     let needs_relay = node_id != shard.node_id()
         && advertised.is_loopback()
         && cluster.is_some_and(|cluster| !cluster.is_local())
-        && !shard.catalog().is_witness(node_id)
-        && peers::accepts_kafka_tunnels(shard, node_id);
+        && !shard.catalog().is_witness(node_id);
     if !needs_relay {
         return Some(advertised);
     }

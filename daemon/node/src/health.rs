@@ -175,7 +175,6 @@ fn cluster_facts(shard: &Shard, report: ClusterReport) -> Cluster {
             && clock.is_confirmed
             && clock.ahead_of_centre_ms.is_some(),
         clocks_skewed: health.clocks_skewed,
-        clocks_unreported: health.clocks_unreported,
     }
 }
 

@@ -14,14 +14,6 @@ use crate::shard::Shard;
 /// The catalog's entries: the key is a topic's name, the value its id and a big-endian count.
 const SPACE: &str = "mqtt.partitions";
 
-/// The protocol version from which every node that can be the MQTT home knows format 1.6.
-const MQTT_STATE_VERSION: u16 = 3;
-
-/// Whether stored wills and partition counts may be written.
-pub fn may_store_mqtt_state(shard: &Shard) -> bool {
-    !shard.is_clustered() || shard.catalog().protocol_version() >= MQTT_STATE_VERSION
-}
-
 /// The number of partitions, from the first on, over which MQTT messages are spread.
 pub fn count(shard: &Shard, catalog: &CatalogSnapshot, topic: &Topic) -> i32 {
     let all = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
@@ -40,9 +32,7 @@ fn stored(catalog: &CatalogSnapshot, topic: &Topic) -> Option<i32> {
 /// Whether [`keep_count`] has to precede an addition of partitions to this topic.
 pub fn is_affected(shard: &Shard, topic: &str) -> bool {
     let settings = shard.settings();
-    settings.mqtt_rules.may_make(topic)
-        && !settings.mqtt_uses_added_partitions
-        && may_store_mqtt_state(shard)
+    settings.mqtt_rules.may_make(topic) && !settings.mqtt_uses_added_partitions
 }
 
 /// The command that stores a topic's present count, unless an earlier one is stored.

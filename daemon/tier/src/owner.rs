@@ -113,8 +113,7 @@ impl Owner {
                 (seen, self.backoff) = (stored, Backoff::default());
             }
             let as_member = self.ask_peers().await;
-            if controller::leader(&shard) != Some(shard.node_id()) || !site::is_known_to_all(&shard)
-            {
+            if controller::leader(&shard) != Some(shard.node_id()) {
                 (self.token, self.backoff) = (random(), Backoff::default());
                 service.site.purge_error.take();
                 site::set_state(&shard, as_member);

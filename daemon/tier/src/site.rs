@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use kafka_lite::catalog::{Command, TIER_BOUNDS_KEY, TIER_CLAIM_KEY, TIER_SPACE, TIER_VERSION};
+use kafka_lite::catalog::{Command, TIER_BOUNDS_KEY, TIER_CLAIM_KEY, TIER_SPACE};
 use node::controller;
 use node::shard::Shard;
 use tier::TierError;
@@ -140,17 +140,8 @@ pub(crate) fn check_writable(shard: &Shard) -> Result<(), TierError> {
     }
 }
 
-pub(crate) fn is_known_to_all(shard: &Shard) -> bool {
-    !shard.is_clustered() || shard.catalog().protocol_version() >= TIER_VERSION
-}
-
 /// Brings this node's catalog up to date.
 pub(crate) async fn catch_up(shard: &Rc<Shard>) -> Result<(), TierError> {
-    if !is_known_to_all(shard) {
-        return Err(TierError::Local(
-            "upgrade all nodes of the cluster first".to_owned(),
-        ));
-    }
     controller::catch_up(shard)
         .await
         .map_err(|code| catalog_error(code.name()))

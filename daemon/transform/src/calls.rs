@@ -30,11 +30,11 @@ pub(super) enum Request {
     Read(Vec<u8>),
     /// Write the payload under this key of the state topic. Returns the merged checkpoint.
     Write(Vec<u8>),
-    /// Return batches from this offset on; none at the end. From protocol version 3.
+    /// Return batches from this offset on; none at the end.
     Batches(i64),
-    /// Return the checkpoints in this topic, and those of this id. From release 0.4.0.
+    /// Return the checkpoints in this topic, and those of this id.
     Checkpoints(Option<[u8; 16]>, Option<u64>),
-    /// List these offsets as skipped by the transform of this name. From release 0.4.0.
+    /// List these offsets as skipped by the transform of this name.
     Skip(String, Range<i64>),
 }
 

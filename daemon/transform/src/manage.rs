@@ -29,9 +29,6 @@ use super::{
     writer,
 };
 
-/// The protocol version from which all nodes have the built-in transforms.
-const BUILTINS_VERSION: u16 = 3;
-
 /// The first line of a request to deploy.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -71,7 +68,7 @@ pub async fn deploy(
     bytes: Bytes,
 ) -> Result<Deployed, Refusal> {
     let definition = request.definition;
-    let bytes = module_to_store(shard, &definition, bytes)?;
+    let bytes = module_to_store(&definition, bytes)?;
     let (name, catalog) = (definition.name.clone(), shard.catalog());
     let compiler = compiler(shard).map_err(Refusal::Unavailable)?;
     let all = deployments(&shard.settings().transforms, &catalog);
@@ -283,24 +280,13 @@ pub fn check_reach(shard: &Shard, next: &config::Config) -> Result<(), String> {
 }
 
 /// The uploaded module, or the placeholder of a built-in.
-fn module_to_store(
-    shard: &Shard,
-    definition: &Definition,
-    uploaded: Bytes,
-) -> Result<Bytes, Refusal> {
+fn module_to_store(definition: &Definition, uploaded: Bytes) -> Result<Bytes, Refusal> {
     let Some(builtin) = definition.builtin else {
         return Ok(uploaded);
     };
     if !uploaded.is_empty() {
         let reason = "a transform has either a module or a built-in, not both";
         return Err(Refusal::Invalid(reason.to_owned()));
-    }
-    let version = shard.catalog().protocol_version();
-    if shard.is_clustered() && version < BUILTINS_VERSION {
-        return Err(Refusal::Unavailable(format!(
-            "built-in transforms need protocol version {BUILTINS_VERSION}, and the cluster uses \
-             {version}; upgrade and start every node, and remove cluster.protocol.version"
-        )));
     }
     Ok(builtin.placeholder_module().into())
 }

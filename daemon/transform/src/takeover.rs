@@ -70,9 +70,7 @@ impl Takeovers {
         let term = partition.leadership()?.term;
         let mut state = self.state.borrow_mut();
         state.unconfirmed_since(key(partition), term, || {
-            // A build of protocol version 1 does not report. That must not stop an upgrade.
-            let must_ask = partition.has_peers() && shard.catalog().protocol_version() > 1;
-            must_ask.then(|| shard.clock().now())
+            partition.has_peers().then(|| shard.clock().now())
         })
     }
 

@@ -2,8 +2,7 @@
 //!
 //! What it is        one task for each shard, and the wait of whoever would delete records instead.
 //! What it is not    the format or the change of files: those are `storage`'s.
-//! Invariants        1. only committed records are packed, and each replica packs for itself.
-//!                   2. a member packs nothing while the cluster can still be rolled back.
+//! Invariant         only committed records are packed, and each replica packs for itself.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,9 +21,6 @@ use storage::{ChangeError, DiskError, PackOutcome};
 use tracing::{debug, info};
 
 use super::{is_kept_whole, is_sound};
-
-/// The protocol version from which no member can be rolled back to a release without packing.
-const PACKING_VERSION: u16 = 3;
 
 /// The state of a shard's packing.
 #[derive(Default)]
@@ -88,11 +84,9 @@ pub(super) async fn must_delete(shard: &Rc<Shard>, limit_bytes: u64, wanted_byte
 }
 
 fn is_due(shard: &Shard) -> bool {
-    let is_allowed =
-        || !shard.is_clustered() || shard.catalog().protocol_version() >= PACKING_VERSION;
     let is_wanted =
         shard.config().storage_pack == PackMode::Always || budget(shard).has_at_most_left(2);
-    is_wanted && !shard.is_stopping() && is_allowed()
+    is_wanted && !shard.is_stopping()
 }
 
 /// Compaction would only unpack the segments again.

@@ -66,21 +66,13 @@ structs! {
 const FEATURES: [(&str, i16, i16); 3] =
     [("group.version", 0, 1), ("metadata.version", 25, 25), ("transaction.version", 0, 2)];
 
-/// Returns whether an API is served only when the features are: those of transactions, and
-/// ConsumerGroupDescribe.
-#[must_use]
-pub const fn needs_features(api_key: i16) -> bool {
-    matches!(api_key, 24..=28 | 69)
-}
-
 /// Returns the advertised range of every supported API, in ascending order of key.
 #[must_use]
 pub fn advertised() -> Vec<ApiVersion> {
     ApiKey::ALL.iter().map(|key| advertised_range(key.table())).collect()
 }
 
-/// Builds the response to a request of any version. `features_epoch` is `None` while a node of
-/// the cluster cannot serve the features.
+/// Builds the response to a request of any version.
 ///
 /// # Errors
 /// If the body is not well formed.
@@ -88,7 +80,7 @@ pub fn respond(
     correlation_id: i32,
     version: i16,
     body: &[u8],
-    features_epoch: Option<i64>,
+    features_epoch: i64,
 ) -> Result<Result<EncodedFrame, EncodeError>, DecodeError> {
     if !API.is_accepted(version) {
         return Ok(encode_unsupported_version(correlation_id));
@@ -101,10 +93,7 @@ pub fn respond(
         Err(error_code) if version >= 3 => response.error_code = error_code,
         Ok(()) | Err(_) => response.api_keys = advertised(),
     }
-    match features_epoch {
-        Some(epoch) => add_features(&mut response, version, epoch),
-        None => response.api_keys.retain(|api| !needs_features(api.api_key)),
-    }
+    add_features(&mut response, version, features_epoch);
     Ok(encode_response(correlation_id, version, &response))
 }
 

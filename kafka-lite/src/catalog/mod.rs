@@ -36,12 +36,11 @@ pub use encode::{CatalogFormatError, SITE_SPACE};
 pub use entries::EntryKeys;
 pub use moves::Move;
 pub use plan::{ACCESS_SPACES, CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
-pub use roles::NodeRole;
+pub use roles::{NodeRole, OLDEST_MEMBER_VERSION};
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};
 pub use tiers::{
     TIER_BOUNDS_KEY, TIER_CLAIM_KEY, TIER_DELETED_SPACE, TIER_NAMES_KEY, TIER_NEXT_KEY, TIER_SPACE,
-    TIER_VERSION,
 };
 pub use topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,

@@ -21,8 +21,8 @@ const ROLES_SPACE: &str = "roles";
 /// The version of a cluster that has agreed on no other.
 const FIRST_PROTOCOL_VERSION: u16 = 1;
 
-/// The protocol version from which every member knows transactions and KIP-848 groups.
-const FEATURES_PROTOCOL_VERSION: u16 = 3;
+/// The protocol version of release 0.7.0. No member is older, whatever the catalog has stored.
+pub const OLDEST_MEMBER_VERSION: u16 = 3;
 
 /// How a node differs from an ordinary member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl Command {
     #[must_use]
     pub fn protocol_version(&self) -> u16 {
         if self.enables_tiering() {
-            return super::TIER_VERSION;
+            return super::tiers::TIER_VERSION;
         }
         let is_of_first_version = matches!(
             self,
@@ -80,7 +80,7 @@ impl Command {
 }
 
 impl CatalogSnapshot {
-    /// Returns the protocol version that all members read. Nothing newer may be written or sent.
+    /// Returns the protocol version that the cluster has stored.
     #[must_use]
     pub fn protocol_version(&self) -> u16 {
         let stored = self.entry(CLUSTER_SPACE, PROTOCOL_KEY);
@@ -88,24 +88,24 @@ impl CatalogSnapshot {
         stored.map_or(FIRST_PROTOCOL_VERSION, u16::from_be_bytes)
     }
 
-    /// Returns the epoch of the features that ApiVersions names, transactions and the consumer
-    /// group protocol; `None` while a member cannot serve them.
+    /// Returns whether all members have a protocol version, so that its calls may be sent and its
+    /// commands committed.
     #[must_use]
-    pub fn features_epoch(&self, is_clustered: bool) -> Option<i64> {
-        let is_enabled = !is_clustered || self.protocol_version() >= FEATURES_PROTOCOL_VERSION;
-        is_enabled.then(|| i64::try_from(self.version()).unwrap_or(i64::MAX))
+    pub fn all_members_support(&self, version: u16) -> bool {
+        version <= self.protocol_version().max(OLDEST_MEMBER_VERSION)
     }
 
-    /// Returns whether all members can apply these commands, in their order.
+    /// Returns the epoch of the features that ApiVersions names.
+    #[must_use]
+    pub fn features_epoch(&self) -> i64 {
+        i64::try_from(self.version()).unwrap_or(i64::MAX)
+    }
+
+    /// Returns whether all members can apply these commands.
     #[must_use]
     pub fn is_readable_by_all(&self, commands: &[Command]) -> bool {
-        let mut agreed = self.protocol_version();
-        commands.iter().all(|command| {
-            if let Command::SetProtocolVersion { version } = command {
-                agreed = agreed.max(*version);
-            }
-            command.protocol_version() <= agreed
-        })
+        let mut versions = commands.iter().map(Command::protocol_version);
+        versions.all(|version| self.all_members_support(version))
     }
 
     /// Iterates over the roles that were given to members, also those that are not in force.

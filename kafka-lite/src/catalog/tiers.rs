@@ -22,8 +22,8 @@ pub const TIER_BOUNDS_KEY: &str = "bounds";
 pub const TIER_DELETED_SPACE: &str = "tier.deleted";
 const SERIES_SPACE: &str = "tier.series";
 
-/// The protocol version from which all nodes know tiers.
-pub const TIER_VERSION: u16 = 3;
+/// The protocol version of the commands that enable tiering.
+pub(super) const TIER_VERSION: u16 = 3;
 
 fn key_of(topic_id: &TopicId) -> String {
     format!("{:032x}", u128::from_be_bytes(*topic_id))

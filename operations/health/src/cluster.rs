@@ -100,8 +100,6 @@ pub struct Cluster {
     pub is_timed_by_centre: bool,
     /// Members whose clocks differ from the cluster time.
     pub clocks_skewed: Vec<i32>,
-    /// Members of an older release, which sends no clock.
-    pub clocks_unreported: Vec<i32>,
 }
 
 pub(crate) fn examine(cluster: &Cluster) -> Finding {
@@ -136,7 +134,7 @@ pub(crate) fn other_nodes(cluster: &Cluster, site: &SiteFacts) -> Vec<Finding> {
 }
 
 fn judge(cluster: &Cluster) -> Finding {
-    // Seeds and unreported clocks are not among the problems, on which a rolling upgrade waits.
+    // Seeds are not among the problems, on which a rolling upgrade waits.
     let seeds = cluster.seeds_missing.iter();
     let seeds = seeds.map(|seed| format!("the seed {seed} has not joined the cluster"));
     // Without a quorum, the state of the partitions is only a consequence.
@@ -155,10 +153,6 @@ fn judge(cluster: &Cluster) -> Finding {
         .filter(is_cause)
         .map(Problem::sentence);
     let mut problems = Vec::from_iter(problems.chain(seeds)).join("; ");
-    if problems.is_empty() && !cluster.is_time_agreed && !cluster.clocks_unreported.is_empty() {
-        let detail = "nothing expires on this node: nodes of an older release send no clock";
-        return Finding::warning("cluster", detail).advise("upgrade the other nodes");
-    }
     if problems.is_empty() {
         let (node, nodes) = (cluster.node_id, count(cluster.hosts.len() as u64, "node"));
         let partitions = count(cluster.partitions, "partition");

@@ -80,7 +80,7 @@ pub enum GroupMessage {
     RequestLogStart(i64),
     /// The sender's log has failed: it neither leads nor follows until a copy repairs it.
     Failed,
-    /// The sender is suspect, and asks for a report. From protocol version 3 on, as the next two.
+    /// The sender is suspect, and asks for a report.
     ReportRequest,
     /// The response to a report request.
     Report(LogReport),
@@ -179,7 +179,7 @@ pub(crate) enum Note {
     LogStart(i64),
     /// Batches that carry a lower fence are refused from here on.
     Fence(u64),
-    /// Which records are in a bucket. From protocol version 3 on.
+    /// Which records are in a bucket.
     Tiered(Vec<u8>),
 }
 

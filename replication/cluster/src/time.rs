@@ -87,8 +87,6 @@ pub struct Agreement {
     /// The nodes whose clocks differ from the cluster time. All nodes, if the clocks differ and
     /// nothing shows which is right.
     pub skewed: Vec<i32>,
-    /// Nodes that are up and send no clock: they run an older release.
-    pub unreported: Vec<i32>,
 }
 
 /// The clocks of the other nodes, and the last agreed time.
@@ -107,11 +105,7 @@ struct PeerClock {
 
 impl ClusterTime {
     /// Notes the clock in a beat that arrived at the monotonic time `now`.
-    pub fn handle_beat(&mut self, node: i32, wall_ms: Option<i64>, now: Duration) {
-        let Some(wall_ms) = wall_ms else {
-            self.clocks.remove(&node);
-            return;
-        };
+    pub fn handle_beat(&mut self, node: i32, wall_ms: i64, now: Duration) {
         let origin_ms = wall_ms.saturating_sub(milliseconds(now));
         // Beats that were queued during a pause look like a clock that was set back, until the
         // queue has been read.
@@ -195,8 +189,6 @@ impl Agreement {
                 self.uncertainty_ms = self.uncertainty_ms.max(skew_ms.unsigned_abs());
             }
         }
-        let unreported = nodes.up.iter().filter(|node| !origins.contains_key(node));
-        self.unreported = unreported.copied().collect();
     }
 
     /// One sentence for the operator if a clock is wrong.

@@ -16,9 +16,8 @@ enum Peer {
     /// A clock with this error, ms.
     Off(i64),
     Down,
-    OldRelease,
 }
-use Peer::{Down, Off, OldRelease};
+use Peer::{Down, Off};
 
 struct Site {
     time: ClusterTime,
@@ -46,8 +45,7 @@ impl Site {
         for (node, peer) in (2..).zip(peers) {
             members.push(node);
             let wall_ms = match peer {
-                Off(error_ms) => Some(self.true_ms().saturating_add(*error_ms)),
-                OldRelease => None,
+                Off(error_ms) => self.true_ms().saturating_add(*error_ms),
                 Down => continue,
             };
             self.time.handle_beat(node, wall_ms, self.now);
@@ -150,14 +148,6 @@ fn unset_clocks_agree_only_among_themselves() {
 }
 
 #[test]
-fn an_older_release_confirms_no_clock() {
-    let (agreement, _) = three().beat(MONTH, &[OldRelease, OldRelease]);
-    assert_eq!((agreement.is_agreed, agreement.problem()), (false, None));
-    assert_eq!(agreement.unreported, [2, 3]);
-    assert_eq!(three().settle(0, &[Off(0), OldRelease]), (true, 0, vec![]));
-}
-
-#[test]
 fn a_node_that_knows_no_voters_agrees_with_nobody() {
     assert!(!Site::new(&[]).settle(0, &[]).0);
     assert!(Site::new(&[1]).settle(0, &[]).0);
@@ -197,7 +187,7 @@ fn beats_that_waited_during_a_pause_do_not_set_the_time_back() {
 #[test]
 fn one_wrong_clock_never_moves_an_agreed_time() {
     let errors = [0, 4 * MINUTE, -4 * MINUTE, MONTH, -MONTH, UNSET];
-    let right = [Off(0), Down, OldRelease];
+    let right = [Off(0), Down];
     let mut own_is_wrong = Vec::new();
     let mut peer_is_wrong = Vec::new();
     for error in errors {
@@ -224,12 +214,9 @@ fn one_wrong_clock_never_moves_an_agreed_time() {
 }
 
 #[test]
-fn a_beat_has_a_clock_that_older_releases_ignore_and_omit() {
+fn a_beat_has_the_documented_bytes() {
     let (beat, mut output) = (Beat { is_draining: true }, Vec::new());
     encode_frame(&mut output, &beat.with_clock(300), 0).unwrap();
     assert_eq!(output[8..], [1, 0xd8, 4]);
-    assert_eq!(Beat::decode(&output[8..]), Ok((beat, Some(300))));
-    assert_eq!(decode::<Beat>(&output[8..]), Ok(beat));
-    assert_eq!(Beat::decode(&[1]), Ok((beat, None)));
-    assert!(Beat::decode(&[1, 0xd8]).is_err());
+    assert_eq!(decode(&output[8..]), Ok((beat, 300_i64)));
 }

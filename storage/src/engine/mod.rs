@@ -378,12 +378,6 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         result
     }
 
-    /// Sets the protocol version that the cluster agreed on. At version 1, the journal gets no
-    /// entry that a build of that version cannot replay, so that an upgrade can be rolled back.
-    pub fn set_protocol_version(&self, version: u16) {
-        self.shared.keeps_to_first_formats.set(version < 2);
-    }
-
     /// Tells that space was freed on the device: writers that met a full disk try again at once.
     pub fn handle_space_freed(&self) {
         self.shared.set_disk_full(false);

@@ -55,8 +55,6 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     buffered_bytes: Cell<usize>,
     buffered_bytes_maximum: Cell<usize>,
     pub(crate) closing: Cell<bool>,
-    /// Whether a build of protocol version 1 must be able to replay the journal.
-    pub(crate) keeps_to_first_formats: Cell<bool>,
     /// Bytes of large appends that wait or are in flight.
     bulk_bytes: Cell<usize>,
     /// Who writes a large append while small ones are about.
@@ -144,7 +142,6 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             buffered_bytes: Cell::new(0),
             buffered_bytes_maximum: Cell::new(0),
             closing: Cell::new(false),
-            keeps_to_first_formats: Cell::new(false),
             bulk_bytes: Cell::new(0),
             bulk_turn: Permits::new(1),
             search_turns: Permits::new(limits::SEARCHES_AT_ONCE),

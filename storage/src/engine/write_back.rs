@@ -432,7 +432,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         };
         let fits = snapshot.len() <= (self.options.commit_bytes >> 1) as usize
             && self.journal.with_ring(has_space);
-        if !fits || !state.is_replicated() || self.keeps_to_first_formats.get() {
+        if !fits || !state.is_replicated() {
             return false;
         }
         let entry = JournalEntry::Producers {

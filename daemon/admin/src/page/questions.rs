@@ -40,8 +40,6 @@ use super::warnings::Warnings;
 pub(super) trait Question: Serialize + DeserializeOwned + Send + 'static {
     /// The kind of its call.
     const ID: u16;
-    /// A node that offers only an older protocol version is not asked.
-    const VERSION_MIN: u16 = 0;
     type Answer: Serialize + DeserializeOwned;
 
     async fn answer(self, shard: &Rc<Shard>) -> Self::Answer;
@@ -148,10 +146,7 @@ impl Asker {
     ) -> Vec<(i32, Q::Answer)> {
         let (catalog, own) = (self.shard.catalog(), self.shard.node_id());
         let others = catalog.nodes().keys().copied().filter(|node| {
-            *node != own
-                && self.shard.is_clustered()
-                && peers::is_up(&self.shard, *node)
-                && peers::offered_version(&self.shard, *node).unwrap_or(0) >= Q::VERSION_MIN
+            *node != own && self.shard.is_clustered() && peers::is_up(&self.shard, *node)
         });
         let asked = others.map(|node| {
             let question = question.clone();
@@ -213,7 +208,6 @@ pub(super) struct StableEnds(pub(super) Extents);
 
 impl Question for StableEnds {
     const ID: u16 = 156;
-    const VERSION_MIN: u16 = 3;
     type Answer = Vec<((usize, i32), i64)>;
 
     async fn answer(self, shard: &Rc<Shard>) -> Self::Answer {
@@ -406,7 +400,6 @@ pub(super) struct NodeChecks;
 
 impl Question for NodeChecks {
     const ID: u16 = 146;
-    const VERSION_MIN: u16 = 3;
     type Answer = Option<String>;
 
     async fn answer(self, _shard: &Rc<Shard>) -> Option<String> {
@@ -422,7 +415,6 @@ pub(super) struct Shares {
 
 impl Question for Shares {
     const ID: u16 = 147;
-    const VERSION_MIN: u16 = 3;
     type Answer = Vec<Share>;
 
     async fn answer(self, _shard: &Rc<Shard>) -> Vec<Share> {

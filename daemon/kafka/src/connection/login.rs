@@ -69,7 +69,7 @@ async fn exchange(
             ));
         }
         let frame = stream.reader.read_exact(vec![0; length], drop).await.ok()?;
-        let step = login.handle_frame(&shard.catalog(), shard.is_clustered(), &frame);
+        let step = login.handle_frame(&shard.catalog(), &frame);
         match step {
             Step::Continue(response) => {
                 // The last of these is the SCRAM challenge.

@@ -7,7 +7,7 @@ use super::{Reply, RequestContext};
 
 /// Answers what the broker speaks.
 pub(super) fn handle(shard: &Shard, request: &RequestContext, reply: Reply) {
-    let features = shard.catalog().features_epoch(shard.is_clustered());
+    let features = shard.catalog().features_epoch();
     match api_versions::respond(
         request.correlation_id,
         request.version,

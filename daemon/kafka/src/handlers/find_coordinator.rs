@@ -21,9 +21,9 @@ use storage::disk::Clock;
 use super::cluster_view::{Broker, PartitionView, broker, live_nodes};
 use super::partial_view::may_be_cut_off;
 use super::{Reply, RequestContext, measured};
+use crate::KafkaService;
 use crate::connection::Connection;
 use crate::limits::COORDINATOR_TIMEOUT;
-use crate::{KafkaService, transaction_service};
 
 /// Key types of the request.
 const GROUP: i8 = 0;
@@ -38,7 +38,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
-    let topic = match state_topic(body.key_type, transaction_service::is_served(shard)) {
+    let topic = match state_topic(body.key_type) {
         Ok(topic) => topic,
         Err(fault) => return answer(shard, request, reply, Err(fault)),
     };
@@ -111,14 +111,10 @@ fn close_if_cut_off(shard: &Shard, client: &Connection, assignment: &PartitionAs
 }
 
 /// The topic whose leaders coordinate keys of a type.
-fn state_topic(key_type: i8, serves_transactions: bool) -> Result<&'static str, Fault> {
+fn state_topic(key_type: i8) -> Result<&'static str, Fault> {
     match key_type {
         GROUP => Ok(OFFSETS_TOPIC),
-        TRANSACTION if serves_transactions => Ok(TRANSACTIONS_TOPIC),
-        TRANSACTION => Err((
-            ErrorCode::TransactionalIdAuthorizationFailed,
-            "Transactions need the cluster's protocol version 3; upgrade all nodes.",
-        )),
+        TRANSACTION => Ok(TRANSACTIONS_TOPIC),
         _ => Err((
             ErrorCode::InvalidRequest,
             "Only groups and transactions have coordinators on this broker.",
@@ -215,11 +211,11 @@ mod tests {
     }
 
     #[test]
-    fn share_groups_and_transactions_in_a_mixed_cluster_have_no_coordinator() {
-        let refuse = |_: &str| Err(state_topic(1, false).unwrap_err());
-        let code = |key_type| state_topic(key_type, false).err().map(|(code, _)| code);
+    fn share_groups_have_no_coordinator() {
+        let refuse = |_: &str| Err(state_topic(2).unwrap_err());
+        let code = |key_type| state_topic(key_type).err().map(|(code, _)| code);
         assert_eq!(code(0), None);
-        assert_eq!(code(1), Some(ErrorCode::TransactionalIdAuthorizationFailed));
+        assert_eq!(code(1), None);
         assert_eq!(code(2), Some(ErrorCode::InvalidRequest));
         assert_eq!(code(-7), Some(ErrorCode::InvalidRequest));
         let refused = response(4, "", &["a"], refuse);
@@ -227,9 +223,6 @@ mod tests {
         assert!(refused.coordinators[0].error_message.is_some());
         let refused = response(0, "a", &[], refuse);
         assert_eq!((refused.node_id, refused.port), (-1, -1));
-        assert_eq!(
-            refused.error_code,
-            ErrorCode::TransactionalIdAuthorizationFailed
-        );
+        assert_eq!(refused.error_code, ErrorCode::InvalidRequest);
     }
 }

@@ -13,7 +13,6 @@ use node::controller;
 use node::shard::Shard;
 
 use super::{Reply, RequestContext, transactions};
-use crate::transaction_service;
 
 /// Answers InitProducerId.
 pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
@@ -25,11 +24,6 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         return reply.send(&response(Err(error_code)));
     }
     if let Some(id) = &body.transactional_id {
-        if !transaction_service::is_served(shard) {
-            return reply.send(&response(Err(
-                ErrorCode::TransactionalIdAuthorizationFailed,
-            )));
-        }
         let current = body.producer_id.zip(body.producer_epoch);
         let init = Request::Init {
             timeout_ms: body.transaction_timeout_ms,

@@ -47,11 +47,10 @@ pub(super) fn alter(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     let random = [uuid::Uuid::new_v4(), uuid::Uuid::new_v4()]
         .map(uuid::Uuid::into_bytes)
         .concat();
-    let (is_clustered, memory_bytes) = (shard.is_clustered(), shard.process().memory_bytes);
+    let memory_bytes = shard.process().memory_bytes;
     let changed = controller::change(shard, move |catalog, context| {
         let node = management::Node {
             random: &random,
-            is_clustered,
             memory_bytes,
         };
         let layers = catalog

@@ -46,16 +46,6 @@ pub struct TransactionService {
 /// Allows transactional offsets to be appended now.
 pub(crate) struct Permit(cluster::Permit);
 
-/// Whether every node can serve transactions and the consumer group protocol.
-pub(crate) fn is_enabled(shard: &Shard) -> bool {
-    (shard.catalog().features_epoch(shard.is_clustered())).is_some()
-}
-
-/// Whether transactions are served. A node that has used them goes on when it becomes a cluster.
-pub(crate) fn is_served(shard: &Shard) -> bool {
-    is_enabled(shard) || shard.catalog().topic(TRANSACTIONS_TOPIC).is_some()
-}
-
 /// The partition of `__transaction_state` that holds a transactional id.
 pub(crate) fn partition_of(id: &str) -> i32 {
     partition_for(id, PARTITION_COUNT)

@@ -24,9 +24,6 @@ use crate::base::source_key;
 use crate::forward::Forwarders;
 use crate::forward::retry::wait_for_loading;
 
-/// The first protocol version whose nodes all know a stored replay.
-pub const PROTOCOL_VERSION: u16 = 3;
-
 const UNKNOWN_OUTCOME: &str =
     "no confirmation in time; `sluice mirror status` shows whether it has started";
 

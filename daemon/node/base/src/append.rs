@@ -52,7 +52,7 @@ pub enum Author {
     /// The broker itself, which waits however long that takes.
     Broker,
     /// An HTTP client, which waits like an MQTT client. The broker has built its batch, so that may
-    /// carry a watermark. From protocol version 3.
+    /// carry a watermark.
     HttpClient,
     /// A single node that retains MQTT messages which are committed already. It can no longer
     /// refuse them, so it waits even when the reserve is used up. Never sent to another node.

@@ -6,10 +6,9 @@ use std::rc::Rc;
 
 use cluster::control::{
     Admission, Claim, Claimant, JoinRequest, MembershipRefusal, Rejection, RejectionAction, Visit,
-    VisitResponse, admit, check_claim, predecessor, raise_version_for_removal, version_refusal,
-    witness_obstacle,
+    VisitResponse, admit, check_claim, predecessor, version_refusal, witness_obstacle,
 };
-use kafka_lite::catalog::{Catalog, Command, NodeRegistration};
+use kafka_lite::catalog::{Command, NodeRegistration};
 use tracing::{info, warn};
 
 use super::{Controller, change, explain};
@@ -36,7 +35,7 @@ pub(super) async fn handle_visit(shard: Rc<Shard>, request: Vec<u8>) -> Vec<u8> 
         None => VisitResponse::Unavailable("it runs another release".to_owned()),
         Some(Visit::Join(request) | Visit::JoinWitness(request)) => match unreadable {
             Some(reason) => VisitResponse::Refused(reason),
-            None => handle_join(&shard, request, versions.max).await,
+            None => handle_join(&shard, request).await,
         },
         Some(Visit::Rebuild(request)) => crate::repair::handle_rebuild(&shard, request).await,
         Some(Visit::Status(Some(claim))) if claim.cluster_id == cluster_id => match unreadable {
@@ -80,8 +79,7 @@ fn refuse_admission(refusal: &MembershipRefusal) -> VisitResponse {
     VisitResponse::Rejected(Rejection { reason, action })
 }
 
-/// `version_max` is the newest protocol version of the visitor's release.
-async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, version_max: u16) -> VisitResponse {
+async fn handle_join(shard: &Rc<Shard>, request: JoinRequest) -> VisitResponse {
     let identity = &shard.process().identity;
     let founder = identity.founder.unwrap_or(identity.node_id).cast_signed();
     let NodeRegistration {
@@ -98,7 +96,6 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, version_max: u16) 
     if let Some(response) = witness_obstacle(&shard.catalog(), &request) {
         return response;
     }
-    let offers = peers::offered_versions(shard);
     let admitted = change(shard, move |catalog, context| {
         let replaced = predecessor(catalog.view(), &request.registration);
         if let Some(node_id) = replaced.filter(|one| !context.nodes_down.contains(one)) {
@@ -111,14 +108,6 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, version_max: u16) 
             &request,
             &context.nodes_down,
         )
-        .map(|mut admission| {
-            if let Some(node_id) = admission.replaces {
-                let offered = |node: i32| offers.get(&node).map(|one| version_max.min(*one));
-                let commands = &mut admission.commands;
-                raise_version_for_removal(catalog.view(), node_id, offered, commands);
-            }
-            without_unreadable(catalog, admission)
-        })
         .map_err(|refusal| refuse_admission(&refusal));
         let commands = admission.as_ref().map(|one| one.commands.clone());
         (commands.unwrap_or_default(), admission)
@@ -144,17 +133,6 @@ async fn handle_join(shard: &Rc<Shard>, request: JoinRequest, version_max: u16) 
             VisitResponse::Unavailable(reason.to_owned())
         }
     }
-}
-
-/// During a rolling upgrade a node joins without the moves, which older nodes cannot read.
-fn without_unreadable(catalog: &Catalog, mut admission: Admission) -> Admission {
-    let version = catalog.view().protocol_version();
-    if !catalog.view().is_readable_by_all(&admission.commands) {
-        let commands = &mut admission.commands;
-        commands.retain(|command| command.protocol_version() <= version);
-        admission.replaces = None;
-    }
-    admission
 }
 
 fn log_admission(admission: &Admission) {

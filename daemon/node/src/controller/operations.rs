@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::CopyProgress;
-use cluster::control::{self, Operation, Plan, plan_operation, raise_version_for_removal};
+use cluster::control::{self, Operation, Plan, plan_operation};
 use kafka_lite::catalog::Command;
 use kafka_lite::error_code::ErrorCode;
 use runtime::task;
@@ -50,7 +50,7 @@ pub fn operate(
                           command to another node with --admin";
             return Err(OperationError::Refused(reason.to_owned()));
         }
-        let (planned, offers) = (operation.clone(), peers::offered_versions(shard));
+        let planned = operation.clone();
         let plan = change(shard, move |catalog, context| {
             let plan = plan_operation(
                 catalog,
@@ -59,12 +59,7 @@ pub fn operate(
                 &planned,
             );
             let commands = plan.as_ref().map(|plan| plan.commands.clone());
-            let mut commands = commands.unwrap_or_default();
-            if let Operation::Remove(node_id) = &planned {
-                let offered = |node: i32| offers.get(&node).copied();
-                raise_version_for_removal(catalog.view(), *node_id, offered, &mut commands);
-            }
-            (commands, plan)
+            (commands.unwrap_or_default(), plan)
         });
         let plan = plan.await.map_err(OperationError::Unavailable)?;
         let plan = plan.map_err(OperationError::Refused)?;

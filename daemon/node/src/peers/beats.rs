@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::link::{Beat, FrameLimits, Lane, NodeCard, SURVEY_VERSION};
+use cluster::link::{Beat, FrameLimits, Lane, NodeCard};
 use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
 use config::HostPort;
 use kafka_lite::backoff::Backoff;
@@ -348,7 +348,7 @@ pub(super) async fn receive(
             clocks.handle_beat(shard, card.node, wall_ms);
             clocks.evaluate(shard, endpoint);
             for change in changes {
-                report(shard, card, change, wall_ms.is_some());
+                report(shard, card, change);
             }
             contact.is_leaving.set(beat.is_draining);
             wake_without_timers(shard, &contact);
@@ -359,15 +359,15 @@ pub(super) async fn receive(
     };
     let change = liveness.borrow_mut().handle_link_closed(source);
     if let Some(change) = change {
-        report(shard, card, change, false);
+        report(shard, card, change);
     }
     result
 }
 
-async fn read_beat(link: &mut Link) -> io::Result<(Beat, Option<i64>)> {
+/// Returns the beat and its sender's wall clock.
+async fn read_beat(link: &mut Link) -> io::Result<(Beat, i64)> {
     let size = link.reader.size(FrameLimits::GREETING).await?;
-    let header = link.reader.bytes(size.header_bytes).await?;
-    Beat::decode(&header).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    link.reader.header(size.header_bytes).await
 }
 
 /// A link for beats outlasts an outage, in which its node may have been barred.
@@ -377,17 +377,13 @@ fn is_barred(shard: &Shard, node: i32) -> bool {
         || catalog.is_some_and(|catalog| catalog.is_removed(node))
 }
 
-fn report(shard: &Rc<Shard>, card: &NodeCard, change: Change, sends_clock: bool) {
+fn report(shard: &Rc<Shard>, card: &NodeCard, change: Change) {
     let node = card.node;
     match change {
         Change::Up => {
             info!(node, address = %session::address(card), "node is up");
-            // `cluster.protocol.version` lowers the offer. Releases that send a clock also report.
-            let reports_logs = sends_clock || card.versions.max >= SURVEY_VERSION;
             let card = card.clone();
-            tell_all(shard, move |there| {
-                session::open(there, card.clone(), reports_logs)
-            });
+            tell_all(shard, move |there| session::open(there, card.clone()));
         }
         Change::Draining => {
             info!(node, "node is shutting down");

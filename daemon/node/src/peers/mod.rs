@@ -39,7 +39,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::tls::cluster as tls;
-use kafka_lite::order::CollectByInsert;
 use replication::NodeId;
 use runtime::notify::Step;
 use runtime::task;
@@ -70,9 +69,7 @@ use self::session::Session;
 pub(crate) use self::session::registered_address;
 pub(crate) use self::time::SharedTime;
 use self::tunnel::TunnelHandler;
-pub use self::tunnel::{
-    Tunnel, TunnelGuard, TunnelKind, accepts_kafka_tunnels, open_tunnel, serve_tunnels,
-};
+pub use self::tunnel::{Tunnel, TunnelGuard, TunnelKind, open_tunnel, serve_tunnels};
 use crate::shard::Shard;
 
 /// The state of the links on one shard.
@@ -122,20 +119,11 @@ pub(crate) fn nodes_up(shard: &Shard) -> impl Iterator<Item = i32> {
 }
 
 /// The newest protocol version that a node offers; `None` while it is down.
-pub fn offered_version(shard: &Shard, node: i32) -> Option<u16> {
+pub(crate) fn offered_version(shard: &Shard, node: i32) -> Option<u16> {
     if node == shard.node_id() {
         return Some(endpoint::own_versions(shard).max);
     }
     Some(shard.peers().session(node)?.card.versions.max)
-}
-
-/// [`offered_version`] of all members at this moment, for a plan that is made later.
-pub(crate) fn offered_versions(shard: &Shard) -> BTreeMap<i32, u16> {
-    let catalog = shard.state().try_catalog();
-    let members = catalog.iter().flat_map(|one| one.nodes().keys().copied());
-    members
-        .filter_map(|node| Some((node, offered_version(shard, node)?)))
-        .collect_by_insert()
 }
 
 /// Starts the links of a shard whose log engine is open. The node meets the others once all its

@@ -97,9 +97,7 @@ async fn pump_all(
         outbound.announce(key);
     }
     session.outbound.replace(Some(Rc::clone(&outbound)));
-    let groups = shard.state().groups();
-    groups.set_peer_reports(raft_id(node), session.reports_logs);
-    groups.handle_peer_up(raft_id(node));
+    shard.state().groups().handle_peer_up(raft_id(node));
     let [control, data, requests, responses] = &mut *links;
     let ended = async {
         task::select! {

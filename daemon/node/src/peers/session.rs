@@ -26,8 +26,6 @@ use crate::shard::Shard;
 /// One period in which a node is up.
 pub(super) struct Session {
     pub(super) card: NodeCard,
-    /// Its replicas respond to suspect ones.
-    pub(super) reports_logs: bool,
     /// It runs a release that does not serve chained appends.
     pub(super) lacks_chains: Cell<bool>,
     pub(super) closed: Step,
@@ -63,14 +61,13 @@ pub(crate) fn registered_address(catalog: &CatalogSnapshot, node: i32) -> Option
 }
 
 /// A node is up: connects to it.
-pub(super) fn open(shard: &Rc<Shard>, card: NodeCard, reports_logs: bool) {
+pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
     if shard.peers().stopped.is_taken() {
         return;
     }
     let node = card.node;
     let session = Rc::new(Session {
         card,
-        reports_logs,
         lacks_chains: Cell::new(false),
         closed: Step::default(),
         is_draining: Cell::new(false),

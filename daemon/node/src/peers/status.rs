@@ -88,7 +88,7 @@ pub struct Health {
     pub time_agreed: bool,
     /// Members whose clocks differ from the cluster time.
     pub clocks_skewed: Vec<i32>,
-    /// Members that run an older release, which sends no clock.
+    /// Always empty; scripts may read the field.
     pub clocks_unreported: Vec<i32>,
     /// All partitions, those of internal topics included.
     pub partitions: usize,
@@ -213,7 +213,7 @@ pub fn report(shard: &Shard) -> ClusterReport {
         .problems
         .extend(clocks.problem().map(Problem::Clocks));
     health.time_agreed = shard.is_time_agreed();
-    (health.clocks_skewed, health.clocks_unreported) = (clocks.skewed, clocks.unreported);
+    health.clocks_skewed = clocks.skewed;
     health.survival = survival::survival(shard, &catalog);
     health.healthy = health.problems.is_empty();
     ClusterReport {

@@ -90,7 +90,6 @@ pub(super) fn problems(catalog: &CatalogSnapshot) -> impl Iterator<Item = String
              records that a data node still lacks"
         )
     });
-    let is_pending =
-        catalog.is_pair() && catalog.protocol_version() > 1 && catalog.second_node().is_none();
+    let is_pending = catalog.is_pair() && catalog.second_node().is_none();
     overflowed.chain(is_pending.then(|| "the second node has no replicas yet".to_owned()))
 }

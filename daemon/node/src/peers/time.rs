@@ -100,7 +100,7 @@ impl Clocks {
     }
 
     /// Notes the clock in a beat of a node that is up.
-    pub(super) fn handle_beat(&self, shard: &Shard, node: i32, wall_ms: Option<i64>) {
+    pub(super) fn handle_beat(&self, shard: &Shard, node: i32, wall_ms: i64) {
         let now = shard.clock().now();
         self.time.borrow_mut().handle_beat(node, wall_ms, now);
     }
@@ -131,9 +131,8 @@ impl Clocks {
     }
 
     fn log_change(&self, agreement: &Agreement, now: Duration) {
-        let is_unconfirmed = !agreement.is_agreed && !agreement.unreported.is_empty();
-        let state = (is_unconfirmed || !agreement.skewed.is_empty())
-            .then(|| (agreement.is_agreed, agreement.skewed.clone()));
+        let state =
+            (!agreement.skewed.is_empty()).then(|| (agreement.is_agreed, agreement.skewed.clone()));
         let is_undecided = state.is_none() && !agreement.is_agreed;
         if is_undecided || now < self.next_log_at.get() || state == *self.logged.borrow() {
             return;
@@ -142,11 +141,6 @@ impl Clocks {
         self.next_log_at.set(now + LOG_INTERVAL);
         match agreement.problem() {
             Some(problem) => warn!("{problem}"),
-            None if is_unconfirmed => info!(
-                nodes = ?agreement.unreported,
-                "nodes of an older release send no clock; nothing expires on this node until a \
-                 majority is upgraded"
-            ),
             None => info!("the clocks of the nodes agree again"),
         }
     }

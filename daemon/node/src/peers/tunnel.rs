@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::link::{
-    FrameLimits, FrameSize, NodeCard, PREFIX_BYTES, Preamble, decode, decode_first, encode_frame,
+    FrameLimits, FrameSize, NodeCard, PREFIX_BYTES, Preamble, decode, encode_frame,
 };
 use runtime::stream::Stream;
 use runtime::sys::socket;
@@ -31,22 +31,13 @@ use crate::shard::Shard;
 /// The byte with which the accepting node agrees to serve the client.
 const ACCEPTED: u8 = 1;
 
-/// The first protocol version with [`TunnelKind::Kafka`].
-const KAFKA_TUNNEL_VERSION: u16 = 3;
-
 /// What the client in a tunnel speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TunnelKind {
-    /// The only kind of the releases that name none.
+    /// MQTT, for the home node.
     Mqtt,
     /// Kafka, with the rights of `kafka.listen`.
     Kafka,
-}
-
-/// `false` while the node runs with a protocol version that has no Kafka tunnels.
-pub fn accepts_kafka_tunnels(shard: &Shard, node: i32) -> bool {
-    let session = shard.peers().session(node);
-    session.is_none_or(|session| session.card.versions.max >= KAFKA_TUNNEL_VERSION)
 }
 
 type Handler = dyn Fn(Rc<Shard>, &[u8], Tunnel) -> io::Result<Pin<Box<dyn Future<Output = ()>>>>;
@@ -152,10 +143,7 @@ where
 /// up. Otherwise it is closed, and that node tries again.
 pub(super) async fn receive(shard: &Rc<Shard>, mut stream: Stream) -> io::Result<()> {
     let header = read_header(&mut stream).await?;
-    let (card, kind) = match decode_first::<NodeCard>(&header).map_err(invalid)? {
-        (card, []) => (card, TunnelKind::Mqtt),
-        (card, kind) => (card, decode(kind).map_err(invalid)?),
-    };
+    let (card, kind): (NodeCard, TunnelKind) = decode(&header).map_err(invalid)?;
     let request = read_header(&mut stream).await?;
     let session = shard.peers().session(card.node);
     let session = session.filter(|one| one.card.is_same_process(&card));

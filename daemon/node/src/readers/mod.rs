@@ -104,7 +104,7 @@ pub(crate) struct PartitionReaders {
     backlogs: RefCell<Vec<(Reader, Backlog)>>,
 }
 
-/// Serves other nodes. It precedes any leadership, so only an older release leaves calls unserved.
+/// Serves other nodes. It must precede `controller::serve`, or they take this node for an old one.
 pub(crate) fn serve(shard: &Shard) {
     load::serve(shard);
     report::serve(shard);

@@ -313,8 +313,8 @@ pub(crate) async fn handle_rebuild(shard: &Rc<Shard>, request: RebuildRequest) -
     let in_sync = |topic: &Topic, index| {
         route::leader(shard, topic, index).map_or_else(Vec::new, |leader| leader.in_sync)
     };
-    let offered = |node| peers::offered_version(shard, node);
-    match plan_rebuild(&shard.catalog(), &request, in_sync, offered) {
+    let is_up = |node| peers::offered_version(shard, node).is_some();
+    match plan_rebuild(&shard.catalog(), &request, in_sync, is_up) {
         Ok(rebuild) => {
             let (host, port) = (request.rpc_host, request.rpc_port);
             warn!(

@@ -451,6 +451,11 @@ impl Shard {
         self.process.endpoint.is_some()
     }
 
+    /// Whether a feature may use what this protocol version has added. It must ask in no other way.
+    pub fn all_members_support(&self, protocol_version: u16) -> bool {
+        !self.is_clustered() || self.catalog().all_members_support(protocol_version)
+    }
+
     /// The links of this shard to other nodes.
     pub(crate) fn peers(&self) -> &Peers {
         &self.peers

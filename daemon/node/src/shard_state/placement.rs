@@ -28,8 +28,6 @@ impl ShardState {
     pub(super) async fn open_placed(&self, shard: &Rc<Shard>) {
         let catalog = self.catalog();
         self.groups().set_roles(roles(&catalog));
-        self.engine()
-            .set_protocol_version(catalog.protocol_version());
         let mut opened = Vec::new();
         for topic in catalog.topics() {
             opened.extend(self.open_partitions(shard, &catalog, topic, 0));
@@ -195,8 +193,6 @@ impl ShardState {
     ) {
         let version = snapshot.version();
         self.groups().set_roles(roles(&snapshot));
-        self.engine()
-            .set_protocol_version(snapshot.protocol_version());
         self.receive_catalog(snapshot);
         for change in applied {
             match change {

@@ -380,20 +380,14 @@ fn api_versions_requests_of_old_versions_have_no_body() {
 }
 
 #[test]
-fn features_and_their_apis_are_advertised_only_when_all_nodes_serve_them() {
+fn features_and_their_apis_are_advertised() {
     use crate::api::api_versions::{ApiVersionsResponse, respond};
     let ask = |version, features_epoch| {
         let frame = respond(1, version, b"\x02a\x021\0", features_epoch);
         frame.unwrap().unwrap().to_vec().split_off(8)
     };
-    // A cluster with a node of an older release.
-    let bytes = ask(4, None);
-    let response: ApiVersionsResponse<'_> = decode_body(4, &bytes).unwrap();
-    let is_new = |key| matches!(key, 24..=28 | 69);
-    assert!(!response.api_keys.iter().any(|api| is_new(api.api_key)));
-    assert!(response.supported_features.is_empty() && response.finalized_features.is_empty());
     for (version, supported) in [(3, 1), (4, 3)] {
-        let bytes = ask(version, Some(7));
+        let bytes = ask(version, 7);
         let response: ApiVersionsResponse<'_> = decode_body(version, &bytes).unwrap();
         assert_eq!(response.api_keys, advertised());
         assert_eq!(response.supported_features.len(), supported);

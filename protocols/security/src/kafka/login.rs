@@ -96,12 +96,7 @@ impl Login {
     }
 
     /// Takes a frame without its length prefix.
-    pub fn handle_frame(
-        &mut self,
-        catalog: &CatalogSnapshot,
-        is_clustered: bool,
-        frame: &[u8],
-    ) -> Step {
+    pub fn handle_frame(&mut self, catalog: &CatalogSnapshot, frame: &[u8]) -> Step {
         let state = std::mem::replace(&mut self.state, State::Ended);
         if self.has_bare_tokens {
             return self.handle_token(catalog, state, frame);
@@ -116,7 +111,7 @@ impl Login {
                 State::Handshake,
             ) => {
                 self.state = State::Handshake;
-                let features = catalog.features_epoch(is_clustered);
+                let features = catalog.features_epoch();
                 let frame =
                     api_versions::respond(header.correlation_id, header.version, body, features);
                 let frame = frame.ok().and_then(Result::ok);

@@ -7,8 +7,6 @@
 use kafka_lite::catalog::{CatalogSnapshot, Replica, Topic};
 use serde::{Deserialize, Serialize};
 
-use super::upgrade::{MOVES_VERSION, version_without};
-
 /// Bytes of topic names in a response; a visit's frame takes 64 KiB.
 const NAME_BYTES_MAX: usize = 32 * 1024;
 
@@ -32,8 +30,7 @@ pub struct Rebuild {
 }
 
 /// Decides about a request on a node whose catalog is current. `in_sync` gives the in-sync replicas
-/// of a partition, or none if it has no leader. `offered` gives the newest protocol version of a
-/// member, or `None` if it is down.
+/// of a partition, or none if it has no leader.
 ///
 /// # Errors
 /// What the visitor has to wait for.
@@ -41,7 +38,7 @@ pub fn plan_rebuild(
     catalog: &CatalogSnapshot,
     request: &RebuildRequest,
     in_sync: impl Fn(&Topic, i32) -> Vec<i32>,
-    offered: impl Fn(i32) -> Option<u16>,
+    is_up: impl Fn(i32) -> bool,
 ) -> Result<Rebuild, String> {
     let is_visitor = |id: &i32| {
         let node = catalog.nodes().get(id);
@@ -49,17 +46,11 @@ pub fn plan_rebuild(
             node.rpc_host == request.rpc_host && node.rpc_port == request.rpc_port
         })
     };
-    let Some(visitor) = catalog.nodes().keys().copied().find(is_visitor) else {
+    if !catalog.nodes().keys().any(is_visitor) {
         return Err(
             "no member has this node's RPC address; empty the directory to join as a new node"
                 .to_owned(),
         );
-    };
-    if version_without(catalog, visitor, &offered) < MOVES_VERSION {
-        return Err(format!(
-            "a rebuild needs protocol version {MOVES_VERSION}; all other nodes must be up, \
-             upgraded and not held back by cluster.protocol.version"
-        ));
     }
     let mut kept = Vec::new();
     for topic in catalog.topics_by_name() {
@@ -80,7 +71,6 @@ pub fn plan_rebuild(
             let mut healthy = in_sync(topic, index);
             if can_do_without && healthy.iter().all(is_visitor) {
                 // A majority that is up and elects nobody may need the visitor's segments.
-                let is_up = |id| offered(id).is_some();
                 if !has_majority(voters, &is_up) || !has_majority(&assignment.replicas, &is_up) {
                     return Err(format!("{}-{index} has no leader", topic.name));
                 }

@@ -10,9 +10,6 @@ use super::admission::{Admission, grow, predecessor};
 use super::visit::{JoinRequest, VisitResponse};
 use crate::host::Roles;
 
-/// The protocol version that has roles.
-const ROLES_VERSION: u16 = 2;
-
 /// The roles as the replicas need them.
 pub fn roles(catalog: &CatalogSnapshot) -> Roles {
     let id = |node_id: i32| NodeId(node_id.cast_unsigned());
@@ -51,7 +48,6 @@ pub fn plan_roles(
         let ended = ended.filter(|(_, role)| *role != NodeRole::Witness);
         plan.commands = ended.map(|(node_id, _)| set(node_id, None)).collect();
     } else if leads_controller
-        && view.protocol_version() >= ROLES_VERSION
         && view.staying_nodes().any(|node_id| node_id == own)
         && let Some(second) = view.staying_nodes().find(|node_id| *node_id != own)
     {
@@ -86,12 +82,7 @@ pub fn witness_obstacle(catalog: &CatalogSnapshot, request: &JoinRequest) -> Opt
              without --witness"
         )));
     }
-    let reason = if catalog.protocol_version() < ROLES_VERSION {
-        "a witness needs protocol version 2, which the cluster uses once all nodes are upgraded"
-    } else if catalog.nodes().len() - catalog.witnesses().count() < 2 {
-        "a witness joins after two data nodes"
-    } else {
-        return None;
-    };
-    Some(VisitResponse::Unavailable(reason.to_owned()))
+    let data_nodes = catalog.nodes().len() - catalog.witnesses().count();
+    let reason = "a witness joins after two data nodes";
+    (data_nodes < 2).then(|| VisitResponse::Unavailable(reason.to_owned()))
 }

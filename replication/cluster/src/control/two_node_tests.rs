@@ -7,7 +7,7 @@ use super::tests::{cluster, factors, join, request, single_node_with_topics};
 use super::*;
 use crate::link::{VERSIONS, Versions};
 
-const RAISE: Command = Command::SetProtocolVersion { version: 2 };
+const RAISE: Command = Command::SetProtocolVersion { version: 4 };
 
 fn apply(catalog: &mut Catalog, commands: &[Command]) {
     assert!(catalog.view().is_readable_by_all(commands));
@@ -33,12 +33,6 @@ fn large(node: u8, is_witness: bool) -> JoinRequest {
 fn pair(role: NodeRole) -> Catalog {
     let (mut catalog, none) = (single_node_with_topics(), ConfigMap::new());
     join(&mut catalog, &none, &large(2, false)).unwrap();
-    assert!(
-        plan_roles(&catalog, &none, 1, true, role)
-            .commands
-            .is_empty()
-    );
-    apply(&mut catalog, &[RAISE]);
     assert!(
         plan_roles(&catalog, &none, 2, false, role)
             .commands
@@ -75,29 +69,35 @@ fn the_version_rises_only_while_all_members_are_up_and_offer_it() {
         next_protocol_version(
             catalog.view(),
             1,
-            |id| if id == 3 { third } else { Some(2) },
+            |id| if id == 3 { third } else { Some(4) },
         )
     };
-    let found = [None, Some(1), Some(2), Some(3)].map(|third| next(&catalog, third));
-    assert_eq!(found, [None, None, Some(2), Some(2)]);
+    apply(&mut catalog, &[Command::SetProtocolVersion { version: 3 }]);
+    let found = [None, Some(3), Some(4), Some(5)].map(|third| next(&catalog, third));
+    assert_eq!(found, [None, None, Some(4), Some(4)]);
+    assert!(!catalog.view().all_members_support(4));
+    let previous = Versions { min: 1, max: 3 };
+    assert_eq!(version_refusal(catalog.view(), previous), None);
+    apply(&mut catalog, &[RAISE]);
+    assert!(catalog.view().all_members_support(4));
+    assert_eq!(next(&catalog, Some(4)), None);
+    assert!(version_refusal(catalog.view(), previous).is_some());
+    let visit = Visit::Status(None).encode_from(None);
+    assert_eq!(Visit::versions_of(&visit), VERSIONS);
+}
+
+#[test]
+fn a_stored_or_configured_version_below_3_holds_nothing_back() {
+    let catalog = cluster(3);
+    assert_eq!(catalog.view().protocol_version(), 1);
     let role = Command::SetRole {
         node_id: 3,
         role: None,
     };
     assert_eq!(role.encode().unwrap(), [2, 15, 6, 0]);
-    assert!(!catalog.view().is_readable_by_all(&[role.clone(), RAISE]));
-    let old = Visit::versions_of(&Visit::Status(None).encode());
-    assert_eq!(version_refusal(catalog.view(), old), None);
-    apply(&mut catalog, &[RAISE, role]);
-    assert_eq!(next(&catalog, Some(2)), None);
-    assert!(version_refusal(catalog.view(), old).is_some());
-    let new = Visit::versions_of(&Visit::Status(None).encode_from(None));
-    assert_eq!(
-        (new, version_refusal(catalog.view(), new)),
-        (VERSIONS, None)
-    );
-    assert_eq!(offered_versions(1, Some(1)), old);
-    assert_eq!(offered_versions(2, Some(1)), Versions { min: 2, max: 2 });
+    assert!(catalog.view().is_readable_by_all(&[role]));
+    assert_eq!(version_refusal(catalog.view(), VERSIONS), None);
+    assert_eq!(offered_versions(2, Some(1)), Versions { min: 2, max: 3 });
 }
 
 #[test]

@@ -208,11 +208,6 @@ impl<H: Host> Groups<H> {
         }
     }
 
-    /// States whether a node's release responds to suspect replicas, before it is reported as up.
-    pub fn set_peer_reports(&self, node: NodeId, reports_logs: bool) {
-        self.shared.peer(node).reports_logs.set(reports_logs);
-    }
-
     /// A node that is down has lost its data directory. No suspect replica waits for it, unless it
     /// comes up again.
     pub fn handle_peer_lost(&self, node: NodeId) {

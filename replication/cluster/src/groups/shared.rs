@@ -54,8 +54,6 @@ pub(crate) struct Peer<H: Host> {
     /// `None` while it is down.
     pub(super) up_since: Cell<Option<Duration>>,
     pub(super) is_draining: Cell<bool>,
-    /// Its release responds to suspect replicas.
-    pub(super) reports_logs: Cell<bool>,
     /// It is down, and its data directory is known to be empty or corrupt, or was abandoned.
     pub(super) is_lost: Cell<bool>,
     pub(super) control: RefCell<VecDeque<GroupHeader>>,
@@ -103,7 +101,6 @@ impl<H: Host> Shared<H> {
             Rc::new(Peer {
                 up_since: Cell::new(None),
                 is_draining: Cell::new(false),
-                reports_logs: Cell::new(true),
                 is_lost: Cell::new(false),
                 control: RefCell::default(),
                 control_queued: Changes::default(),
@@ -154,11 +151,6 @@ impl<H: Host> Shared<H> {
         if node != self.settings.node {
             self.peer(node).is_lost.set(!self.is_up(node));
         }
-    }
-
-    pub(crate) fn reports_logs(&self, node: NodeId) -> bool {
-        let peers = self.peers.borrow();
-        peers.get(&node).is_some_and(|peer| peer.reports_logs.get())
     }
 
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {

@@ -14,9 +14,7 @@ pub use self::frame::{
     FrameLimits, FrameSize, PREAMBLE_BYTES, PREFIX_BYTES, Preamble, WireError, decode,
     decode_first, encode_frame,
 };
-pub use self::greeting::{
-    Greeting, GreetingResponse, NodeCard, Refusal, SURVEY_VERSION, VERSIONS, Versions,
-};
+pub use self::greeting::{Greeting, GreetingResponse, NodeCard, Refusal, VERSIONS, Versions};
 use crate::leaders::Announcement;
 use crate::message::GroupHeader;
 
@@ -46,17 +44,6 @@ impl Beat {
     /// The header of this beat with the sender's wall clock, ms since 1970.
     pub fn with_clock(self, wall_ms: i64) -> impl Serialize {
         (self, wall_ms)
-    }
-
-    /// Reads a beat and its sender's wall clock, which older releases do not send.
-    ///
-    /// # Errors
-    /// [`WireError::Header`].
-    pub fn decode(header: &[u8]) -> Result<(Self, Option<i64>), WireError> {
-        match decode_first(header)? {
-            (beat, []) => Ok((beat, None)),
-            (beat, clock) => Ok((beat, Some(decode(clock)?))),
-        }
     }
 }
 

@@ -243,7 +243,7 @@ impl<H: Host> Replica<H> {
             Some(_) => suspect.required.is_none() || raft.leader().is_none(),
         };
         for node in nodes.into_iter().filter(is_due) {
-            if node != raft.node() && self.shared.reports_logs(node) {
+            if node != raft.node() {
                 self.send_control(node, GroupMessage::ReportRequest);
             }
         }
@@ -301,11 +301,9 @@ impl<H: Host> Replica<H> {
             shared.is_lost(node)
                 || !shared.is_up(node) && (is_leaving || is_sufficient && !is_proof)
         };
-        // An older release cannot report. Being up, it can at least be elected.
-        let is_older = |node| shared.is_up(node) && !shared.reports_logs(node);
         // A torn write is ordinary, and must not make a primary depend on its standby.
         let is_late = has_waited && suspect.cause != Suspicion::Directory;
-        let is_excused = |node| is_older(node) || is_late && shared.is_standby(node);
+        let is_excused = |node| is_late && shared.is_standby(node);
         let mut nodes = group.others;
         nodes.retain(|node| !is_ignored(*node));
         let mut silent = nodes.clone();
@@ -393,7 +391,6 @@ impl<H: Host> Replica<H> {
         let acknowledged = self.with_follower(from, |one| std::mem::take(&mut one.acknowledged));
         if let AppendResult::Rejected { hint, .. } = result
             && acknowledged.is_some_and(|index| hint.index < index)
-            && self.shared.reports_logs(from)
         {
             self.send_control(from, GroupMessage::EntriesLost);
         }

@@ -12,7 +12,6 @@ use kafka_lite::api::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use kafka_lite::catalog::CatalogSnapshot;
-use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::{Text, Uuid};
 use node::shard::Shard;
@@ -20,7 +19,6 @@ use security::access::{Access, Resource};
 use security::acl::Operation;
 
 use super::{Reply, RequestContext, by_topic, client_host, code_of, submit_with_shard};
-use crate::transaction_service::is_enabled;
 
 /// The topics of the coordinator's shard, with the rights of a client on any shard.
 pub(super) struct View {
@@ -76,15 +74,6 @@ pub(crate) fn consumer_group_heartbeat(shard: &Rc<Shard>, request: &RequestConte
         Ok(body) => body,
         Err(error) => return reply.close_undecodable(&error),
     };
-    // The key is advertised all the same: without it, librdkafka retries for ever in silence.
-    // Members of a single node go on while it becomes a cluster and agrees on a version.
-    if body.member_epoch == 0 && !is_enabled(shard) {
-        return reply.send(&ConsumerGroupHeartbeatResponse {
-            error_code: ErrorCode::UnsupportedVersion,
-            error_message: Some("group.protocol=consumer needs every node to be upgraded.".into()),
-            ..ConsumerGroupHeartbeatResponse::default()
-        });
-    }
     let heartbeat = convert(request, &body);
     let member_id = heartbeat.member_id.clone();
     let view = View::prepare(shard, request);

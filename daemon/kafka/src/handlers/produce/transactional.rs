@@ -17,7 +17,7 @@ use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 
-use crate::transaction_service::{Writer, is_served, verifier};
+use crate::transaction_service::{Writer, verifier};
 
 /// The first version of Produce whose clients know `TRANSACTION_ABORTABLE`.
 const ABORTABLE_VERSION: i16 = 11;
@@ -32,7 +32,7 @@ pub(super) fn is_allowed(shard: &Rc<Shard>, session: &Session, id: &str) -> bool
         session.report_denial(shard, "Produce", Operation::Write, resource);
         return false;
     }
-    is_served(shard)
+    true
 }
 
 /// The header of a batch that needs a grant. The partition refuses a marker or a corrupt batch.

@@ -9,7 +9,6 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::mapping::{DeviceTime, Publisher};
 use mqtt::will::LastWill;
-use node::mqtt_partitions::may_store_mqtt_state;
 use node::shard::Shard;
 use node::{controller, ingest};
 
@@ -25,9 +24,7 @@ pub(super) async fn form_of(
     client_id: &str,
     will: &Arc<LastWill>,
 ) -> Option<Arc<LastWill>> {
-    if shard.config().mqtt_will_grace_ms.is_none() || !may_store_mqtt_state(shard) {
-        return None;
-    }
+    shard.config().mqtt_will_grace_ms?;
     prepare(shard, client_id, will)
         .await
         .unwrap_or_else(|cause| {

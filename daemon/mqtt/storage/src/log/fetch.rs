@@ -72,7 +72,7 @@ async fn fetch_with(
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
     let PartitionRef::Local(place) = place else {
-        let query = Query::records(shard, isolation, offset, bytes_max);
+        let query = Query::records(isolation, offset, bytes_max);
         return leader_reads::ask(shard, place, query).await;
     };
     if place.shard == shard.id() {

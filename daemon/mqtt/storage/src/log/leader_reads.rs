@@ -27,9 +27,6 @@ use crate::base::role;
 use crate::log::LogState;
 use crate::log::fetch::{self, Fetched, Unreadable};
 
-/// The protocol version that has transactions and [`Query::Uncommitted`].
-const TRANSACTIONS_VERSION: u16 = 3;
-
 /// What a leader is asked for.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
@@ -38,7 +35,7 @@ pub(crate) enum Query {
     /// The high watermark, once what is appended now is committed.
     Start,
     /// The last stable offset, once it is above this offset or some time has passed. A few new
-    /// records come with it, except from releases before 0.3.0.
+    /// records come with it.
     Above(i64),
     /// The high watermark, once this fence is committed.
     Fence(u64),
@@ -47,20 +44,10 @@ pub(crate) enum Query {
 }
 
 impl Query {
-    pub(crate) fn records(
-        shard: &Shard,
-        isolation: Isolation,
-        offset: i64,
-        bytes_max: usize,
-    ) -> Self {
-        let has_transactions = shard.catalog().protocol_version() >= TRANSACTIONS_VERSION;
+    pub(crate) const fn records(isolation: Isolation, offset: i64, bytes_max: usize) -> Self {
         match isolation {
-            Isolation::ReadUncommitted if has_transactions => {
-                Self::Uncommitted { offset, bytes_max }
-            }
-            Isolation::ReadUncommitted | Isolation::ReadCommitted => {
-                Self::Records { offset, bytes_max }
-            }
+            Isolation::ReadUncommitted => Self::Uncommitted { offset, bytes_max },
+            Isolation::ReadCommitted => Self::Records { offset, bytes_max },
         }
     }
 

@@ -23,8 +23,6 @@ type Fault = (ErrorCode, String);
 pub struct Node<'a> {
     /// Used once in the life of a cluster, as the key of the decoy credentials.
     pub random: &'a [u8],
-    /// Whether it is a member of a cluster.
-    pub is_clustered: bool,
     /// Its memory limit.
     pub memory_bytes: u64,
 }

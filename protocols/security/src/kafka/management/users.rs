@@ -29,9 +29,6 @@ use crate::user::{
     UNKNOWN_CODE, check_name, decode, encode, imported,
 };
 
-/// The protocol version from which all members know imported hashes and disconnects.
-const EXTENSIONS_VERSION: u16 = 3;
-
 /// The number of a mechanism with its new credential, or with `None` to delete it.
 type Edit<'a, 'b> = (i8, Option<&'a ScramCredentialUpsertion<'b>>);
 
@@ -150,14 +147,8 @@ pub(super) fn alter_user(
     if name == WILDCARD {
         return Err(unacceptable("The user name * stands for all users in ACLs"));
     }
-    let has_extensions =
-        !node.is_clustered || edits.catalog.protocol_version() >= EXTENSIONS_VERSION;
     let stored = edits.catalog.entry(SPACE, name).unwrap_or_default();
     let new = match changes {
-        [(DISCONNECT_CODE, None) | (IMPORTED_CODE, Some(_))] if !has_extensions => {
-            let message = "This needs protocol version 3; upgrade all nodes of the cluster first";
-            return Err((ErrorCode::UnsupportedVersion, message.to_owned()));
-        }
         [(DISCONNECT_CODE, None)] => return disconnect(edits, name),
         [(IMPORTED_CODE, Some(new))] => Some(import(&new.salted_password, node)?),
         [(IMPORTED_CODE, None)] if stored.first() == Some(&IMPORTED_FORMAT) => None,
@@ -170,7 +161,7 @@ pub(super) fn alter_user(
         ));
     }
     edits.set(SPACE, name, new)?;
-    if is_deleted && has_extensions {
+    if is_deleted {
         // A full catalog must not prevent a deletion, which closes the connections in any case.
         let _full: Result<(), Fault> = disconnect(edits, name);
     }

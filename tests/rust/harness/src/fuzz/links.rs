@@ -55,7 +55,7 @@ fn read(input: &[u8]) -> Option<()> {
     while !rest.is_empty() {
         let bytes = frame(&mut rest, FrameLimits::lane(256))?;
         match lane {
-            Lane::Beats => Beat::decode(bytes).ok().map(drop)?,
+            Lane::Beats => header::<(Beat, i64)>(bytes).map(drop)?,
             Lane::Requests => header::<RequestHeader>(bytes).map(drop)?,
             Lane::Responses => header::<ResponseHeader>(bytes).map(drop)?,
             Lane::Data => check_group(&header(bytes)?),
@@ -197,7 +197,7 @@ pub fn corpus() -> Vec<Vec<u8>> {
             &[0, 0, 0, 0, 0, 0, 0, 2, 1, 2],
         ]
         .concat(),
-        connection(Lane::Beats, &[Beat { is_draining: true }], b""),
+        connection(Lane::Beats, &[(Beat { is_draining: true }, 300_i64)], b""),
         connection(Lane::Control, &announcements, b""),
         connection(Lane::Control, &control, b""),
         connection(Lane::Data, &group_headers(), b"batch"),

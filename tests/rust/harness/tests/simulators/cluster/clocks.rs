@@ -47,7 +47,7 @@ impl Site {
             node.uptime += Duration::from_secs(1);
             let mut up = Vec::new();
             for (id, wall_ms) in beats.iter().filter(|one| one.0 != own && !node.is_cut_off) {
-                node.time.handle_beat(*id, Some(*wall_ms), node.uptime);
+                node.time.handle_beat(*id, *wall_ms, node.uptime);
                 up.push(*id);
             }
             let now = LocalTime {

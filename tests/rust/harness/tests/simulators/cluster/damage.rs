@@ -475,7 +475,6 @@ fn the_copy_of_a_lost_head_hides_no_other_loss() {
 fn planted_bugs_of_suspect_replicas_are_found() {
     let bugs = [
         (Bug::JournalHeadIgnored, "[unnoticed loss]", 86),
-        (Bug::PinnedNodeNotAsked, "[loss]", 7),
         (Bug::OlderCopyTrusted, "[unnoticed loss]", 7),
         (Bug::SuspectReplicaVotes, "[loss]", 38),
         (Bug::SurveyOfMajority, "[loss]", 61),

@@ -9,7 +9,6 @@ use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, Liveness};
 use cluster::message::GroupMessage;
 use cluster::{GroupFrame, GroupHeader};
 use replication::Message;
-use replication::planted::{Bug, is_planted};
 use storage::disk::Clock;
 use storage::notify::{Changes, unless};
 
@@ -217,7 +216,6 @@ impl Peer {
         match change {
             Change::Up => {
                 groups.set_peer_draining(node, false);
-                groups.set_peer_reports(node, !is_planted(Bug::PinnedNodeNotAsked));
                 groups.handle_peer_up(node);
                 self.came_up.notify();
             }

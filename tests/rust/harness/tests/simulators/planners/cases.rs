@@ -76,22 +76,9 @@ fn a_node_that_dies_in_version_1_is_replaced_or_removed() {
             site.dead.insert(4);
             site.operate(&Operation::Remove(4)).unwrap();
         }
-        assert_eq!(site.view().protocol_version(), 2);
         site.settle();
         assert!(site.view().is_removed(4));
     }
-}
-
-#[test]
-fn a_node_that_is_up_holds_back_a_rebuild_and_its_own_removal() {
-    let mut site = Site::new(4, NodeRole::Standby);
-    site.create("default", -1);
-    site.held_back = Some(2);
-    site.operate(&Operation::Remove(2)).unwrap_err();
-    assert!(site.rebuild(3).unwrap_err().contains("protocol version 2"));
-    site.held_back = None;
-    assert!(site.rebuild(3).unwrap().is_empty());
-    site.settle();
 }
 
 #[test]

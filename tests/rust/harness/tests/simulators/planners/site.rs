@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use cluster::control::{
     JoinRequest, Operation, RebuildRequest, admit, controller_members, finish_removals,
-    next_protocol_version, plan_operation, plan_rebuild, plan_recovery, plan_roles,
-    raise_version_for_removal, replaced_peers, witness_obstacle,
+    next_protocol_version, plan_operation, plan_rebuild, plan_recovery, plan_roles, replaced_peers,
+    witness_obstacle,
 };
 use kafka_lite::catalog::{
     Applied, Availability, Catalog, CatalogSnapshot, Command, FinishedMove, NewTopic,
@@ -30,8 +30,6 @@ pub(crate) struct Site {
     pub(crate) down: BTreeSet<i32>,
     /// Nodes that never return.
     pub(crate) dead: BTreeSet<i32>,
-    /// A node that offers only protocol version 1.
-    pub(crate) held_back: Option<i32>,
     /// Whether a partition has lost a voter that it needed, before its added replicas could vote.
     pub(crate) has_rebuilt_while_growing: bool,
     pub(crate) trace: Vec<String>,
@@ -57,7 +55,6 @@ impl Site {
             at_risk: BTreeSet::new(),
             down: BTreeSet::new(),
             dead: BTreeSet::new(),
-            held_back: None,
             has_rebuilt_while_growing: false,
             trace: Vec::new(),
         };
@@ -81,7 +78,7 @@ impl Site {
     }
 
     fn offered(&self, node: i32) -> Option<u16> {
-        (!self.down.contains(&node)).then_some(2 - u16::from(self.held_back == Some(node)))
+        (!self.down.contains(&node)).then_some(3)
     }
 
     fn has_majority(&self, voters: &[i32]) -> bool {
@@ -182,8 +179,8 @@ impl Site {
     }
 
     fn submit(&mut self, what: &str, commands: &[Command]) -> Result<(), String> {
-        if !self.has_quorum() || !self.view().is_readable_by_all(commands) {
-            return Err("no quorum, or the protocol version is too low".to_owned());
+        if !self.has_quorum() {
+            return Err("no quorum".to_owned());
         }
         self.trace.push(format!("{what}; down: {:?}", self.down));
         self.commit(commands);
@@ -191,11 +188,7 @@ impl Site {
     }
 
     pub(crate) fn operate(&mut self, operation: &Operation) -> Result<(), String> {
-        let mut plan = plan_operation(&self.catalog, FOUNDER, &self.nodes_down(), operation)?;
-        if let Operation::Remove(node) = operation {
-            let offered = |node| self.offered(node);
-            raise_version_for_removal(&self.view(), *node, offered, &mut plan.commands);
-        }
+        let plan = plan_operation(&self.catalog, FOUNDER, &self.nodes_down(), operation)?;
         self.submit(&format!("{operation:?}"), &plan.commands)
     }
 
@@ -225,11 +218,8 @@ impl Site {
         if witness_obstacle(&view, &request).is_some() {
             return None;
         }
-        let mut plan = admit(&self.catalog, &none, &request, &self.nodes_down()).unwrap();
+        let plan = admit(&self.catalog, &none, &request, &self.nodes_down()).unwrap();
         let (node, replaces) = (plan.node_id, plan.replaces);
-        if let Some(old) = replaces {
-            raise_version_for_removal(&view, old, |id| self.offered(id), &mut plan.commands);
-        }
         let what = format!("join {node}, witness: {is_witness}, replaces {replaces:?}");
         self.submit(&what, &plan.commands).ok().map(|()| node)
     }
@@ -276,7 +266,7 @@ impl Site {
             voters.retain(|voter| has_leader && !self.down.contains(voter));
             voters
         };
-        let rebuild = plan_rebuild(&view, &request, in_sync, |id| self.offered(id))?;
+        let rebuild = plan_rebuild(&view, &request, in_sync, |id| !self.down.contains(&id))?;
         let kept = rebuild.kept_topics.unwrap();
         self.trace.push(format!("rebuild {node}, keeps {kept:?}"));
         for (topic, index) in partitions(&view) {

@@ -225,11 +225,11 @@ pub(crate) async fn handle_failed_recovery(world: &Rc<World>, node: usize, error
         let in_sync = status.into_iter().flat_map(|status| status.in_sync);
         in_sync.map(|node| node.0.cast_signed()).collect()
     };
-    let offered = |node: i32| world.nodes[number(node)].process().map(|_| 2);
+    let is_up = |node: i32| world.nodes[number(node)].process().is_some();
     loop {
         world.sleep(world.between_ms(1, 500)).await;
         announce_loss(world, node);
-        match plan_rebuild(&moves(world).view(), &request, in_sync, offered) {
+        match plan_rebuild(&moves(world).view(), &request, in_sync, is_up) {
             Ok(rebuild) => break world.report("rebuilds", (node, rebuild)),
             Err(reason) => world.report("postponed rebuilds", reason),
         }

@@ -43,8 +43,9 @@ pub(super) async fn run(world: &Rc<World>) -> usize {
             catalog.apply(&command);
         }
     }
+    catalog.apply(&Command::SetProtocolVersion { version: 3 });
     // The newest version of the release that each node has installed.
-    let mut installed = [1_u16; 2];
+    let mut installed = [3_u16; 2];
     let deadline = world.now() + PATIENCE * 10;
     while catalog.view().standby().is_none() {
         assert!(
@@ -52,7 +53,7 @@ pub(super) async fn run(world: &Rc<World>) -> usize {
             "[progress] the upgrade does not end"
         );
         world.sleep(world.between_ms(1, 300)).await;
-        let (node, max) = (world.between(0, 1), *world.choose(&[1, 2, 2, 2, 2]));
+        let (node, max) = (world.between(0, 1), *world.choose(&[3, 4, 4, 4, 4]));
         let is_refused = version_refusal(catalog.view(), Versions { min: 1, max }).is_some();
         if max != installed[node] && !is_refused {
             world.report("installed releases", (node, max));
@@ -66,16 +67,16 @@ pub(super) async fn run(world: &Rc<World>) -> usize {
         };
         let commands = match next_protocol_version(catalog.view(), 0, offered) {
             Some(version) => vec![Command::SetProtocolVersion { version }],
+            None if !catalog.view().all_members_support(4) => Vec::new(),
             None => plan_roles(&catalog, &configs, 0, true, NodeRole::Standby).commands,
         };
         for command in commands {
-            assert!(
-                installed
-                    .iter()
-                    .all(|max| command.protocol_version() <= *max),
-                "[upgrade] {command:?} is written while the nodes read {installed:?}"
-            );
             catalog.apply(&command);
+            let version = catalog.view().protocol_version();
+            assert!(
+                installed.iter().all(|max| version <= *max),
+                "[upgrade] the cluster has version {version} while the nodes read {installed:?}"
+            );
         }
     }
     usize::try_from(catalog.view().standby().unwrap()).unwrap()
