@@ -30,7 +30,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Rounds after which a change counts as stuck. It takes about four if all members are up.
 const ROUNDS_REPORTED: u32 = 10;
 
-const ADVICE: &str = "all members must be up, and run 0.6.0 or later from a bundle; name all that \
+const ADVICE: &str = "all members must be up, and run from a bundle; name all that \
                       are gone for good in one --stolen, and send the new bundles";
 
 /// What the task shares with the shards and with the task of orders.

@@ -124,9 +124,7 @@ impl Resend {
         };
         let called = peers::call(&shard, node, self, Bytes::new(), MQTT_CALL_TIMEOUT).await;
         called
-            .map_err(|_| {
-                format!("node {node}, the MQTT home, does not respond or runs an older release")
-            })?
+            .map_err(|_| format!("node {node}, the MQTT home, does not respond"))?
             .0
     }
 

@@ -77,8 +77,8 @@ fn site_version(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*bytes))
 }
 
-/// Whether the release that a node last ran takes site settings from the catalog.
-pub fn reads_site(catalog: &CatalogSnapshot, node: i32) -> bool {
+/// Whether the catalog has the checksums of a node's settings.
+pub(crate) fn is_registered(catalog: &CatalogSnapshot, node: i32) -> bool {
     let value = catalog.entry(SPACE, &node.to_string());
     value.is_some_and(|value| value.is_empty() || site_version(value).is_some())
 }

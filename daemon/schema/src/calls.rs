@@ -292,25 +292,11 @@ pub async fn find(shard: &Rc<Shard>, id: i32) -> Result<Option<Found>, Error> {
     let Some(bytes) = exchange::<true>(shard, &Request::Find(id)).await? else {
         return Ok(None);
     };
-    if let Ok(found) = decode::<Option<(Found, Provenance)>>(&bytes) {
-        return Ok(found.map(|(found, provenance)| Found {
-            provenance,
-            ..found
-        }));
-    }
-    // A leader of release 0.2.0 names only the subjects.
-    let mut found: Option<Found> = decode(&bytes)?;
-    if let Some(Found {
-        subjects,
+    let found: Option<(Found, Provenance)> = decode(&bytes)?;
+    Ok(found.map(|(found, provenance)| Found {
         provenance,
-        ..
-    }) = &mut found
-    {
-        provenance
-            .earlier
-            .extend(subjects.iter().map(|subject| (subject.clone(), Vec::new())));
-    }
-    Ok(found)
+        ..found
+    }))
 }
 
 /// The ids of a subject's versions, the latest last.

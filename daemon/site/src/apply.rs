@@ -13,7 +13,7 @@ use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::CollectByInsert;
 use node::shard::Shard;
 use node::site::{Refusal, members};
-use node::{controller, peers, shared_settings};
+use node::{controller, peers};
 use runtime::task;
 
 use super::ledger::{Entry, Ticket, serial_in_force};
@@ -27,8 +27,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// The time after which a change no longer waits for nodes. The command waits for 15 s.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(13);
-
-const OLD_RELEASE: &str = "it has not run a release that knows applied settings; upgrade it";
 
 const CHANGED_LOCALLY: &str = "the settings were changed at the site since the last order; see \
     them with `sluice fleet get site`, and add --overwrite to replace them";
@@ -60,11 +58,7 @@ async fn ask_data_nodes(
     let mut responses = Vec::new();
     for (node, result) in ask(shard, nodes, request, CHECK_TIMEOUT).await {
         let response = result.map_err(|error| {
-            let cause = match shared_settings::reads_site(&shard.catalog(), node) {
-                false if node != shard.node_id() => OLD_RELEASE.to_owned(),
-                _ => error.to_string(),
-            };
-            Refusal::Unavailable(format!("node {node}: {cause}; nothing was changed"))
+            Refusal::Unavailable(format!("node {node}: {error}; nothing was changed"))
         })?;
         let response = response.map_err(|reason| match is_temporary(&reason) {
             true => Refusal::Unavailable(on_node(shard, node, &reason)),
@@ -121,15 +115,6 @@ pub fn change(
         })?;
         let catalog = shard.catalog();
         let (nodes, nodes_away) = members(shard, &catalog);
-        // Those that are up prove it by responding.
-        if let Some(node) = nodes_away
-            .iter()
-            .find(|node| !shared_settings::reads_site(&catalog, **node))
-        {
-            return Err(Refusal::Unavailable(format!(
-                "node {node}: {OLD_RELEASE}, or remove it from the cluster; nothing was changed"
-            )));
-        }
         let history = History::of(&catalog).map_err(Refusal::Invalid)?;
         if order.as_ref().is_some_and(|order| !order.overwrite)
             && serial_in_force(shard).is_some_and(|(_, is_changed)| is_changed)

@@ -20,7 +20,7 @@ use tier::key::LogId;
 
 use crate::backoff::random;
 use crate::backup::SaveState;
-use crate::leaders::{key_of, tiered_logs, unreached};
+use crate::leaders::{key_of, tiered_logs};
 use crate::limits::{CALL_TIMEOUT, CURSOR_DELAY, FLUSH_PATIENCE, FLUSH_TICK, LINK_PATIENCE};
 use crate::{TierService, site};
 
@@ -202,7 +202,7 @@ impl FlushedLog {
             Err(LeaderError::Absent) => {
                 (self.progress.is_flushed, self.progress.error) = (true, None)
             }
-            Err(error) => self.progress.error = Some(unreached(error)),
+            Err(error) => self.progress.error = Some(error.to_string()),
         }
         // Later records do not count, or a busy log could keep a failing flush going.
         let is_later = Some(before.0) >= self.wanted_end;
@@ -307,6 +307,6 @@ async fn ask_controller(shard: &Rc<Shard>, call: SaveState) -> Result<bool, Stri
         return call.handle(shard);
     }
     let called = peers::call(shard, node, call, Bytes::new(), CALL_TIMEOUT).await;
-    let silent = |_| format!("the controller, node {node}, is down or runs a release before 0.3.0");
+    let silent = |_| format!("the controller, node {node}, is down");
     called.map_err(silent)?.0
 }

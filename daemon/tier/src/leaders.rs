@@ -132,17 +132,10 @@ impl Candidate for Leaders<'_> {
                 Err(_) if !self.needs_all => return Ok(None),
                 Err(error) => {
                     let name = name_of(self.shard, log);
-                    return Err(TierError::Local(format!("{name}: {}", unreached(error))));
+                    return Err(TierError::Local(format!("{name}: {error}")));
                 }
             }
         }
-    }
-}
-
-pub(crate) fn unreached(error: LeaderError) -> String {
-    match error {
-        LeaderError::NotSent => format!("{error}, or one that runs a release before 0.3.0"),
-        LeaderError::Absent | LeaderError::Unknown(_) => error.to_string(),
     }
 }
 

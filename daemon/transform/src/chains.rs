@@ -38,22 +38,6 @@ pub(super) fn describe(registry: &Registry, member: &Definition) -> Option<Strin
     (names.len() > 1).then(|| format!("records of {topic} pass {}", names.join(", then ")))
 }
 
-/// Checks that all nodes that are up can run the chain that a deployment would join.
-pub(super) async fn check_nodes(shard: &Rc<Shard>, member: &Definition) -> Result<(), String> {
-    let chain = registry(&shard.settings().transforms, &shard.catalog()).chain(member);
-    let mut names = chain.iter().map(|other| &other.definition.name);
-    if let Some(other) = names.find(|name| **name != member.name)
-        && let Some(node) = progress::older_node(shard).await
-    {
-        return Err(format!(
-            "topic {} already has the transform {other} there, and a chain needs release 0.4.0; \
-             upgrade node {node} first",
-            member.input_topic
-        ));
-    }
-    Ok(())
-}
-
 /// Stores the guards of the chains that the settings make. Runs on shard 0.
 ///
 /// A node removes guards only once for its own settings, because those of another node may differ.

@@ -97,8 +97,6 @@ pub async fn deploy(
     let module = try_module(shard, &definition, hash, &bytes).await;
     let _module = module.map_err(Refusal::Invalid)?;
 
-    let joinable = chains::check_nodes(shard, &definition).await;
-    joinable.map_err(Refusal::Unavailable)?;
     let stored = store_module_and_topics(shard, &definition, hash, &bytes).await;
     let mut notices = stored.map_err(Refusal::Unavailable)?;
     let start = progress::prepare(shard, &definition, request.from_offset).await;

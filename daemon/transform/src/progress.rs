@@ -19,12 +19,11 @@ use transform::state::{Checkpoint, StateKey};
 use transform::{Definition, StartOffset};
 
 use super::calls::{self, Request, Response, UNEXPECTED};
-use super::limits::REPORT_TIMEOUT;
 use super::manage::{Refusal, change_registry, patiently};
 use super::running::{Backoff, Running};
-use super::{TransformService, metrics, registry, status, store};
+use super::{TransformService, metrics, registry, store};
 
-/// Releases before 0.4.0 do not serve this call.
+/// Release 0.7.0 takes a node that does not serve this call for one that lacks chains.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct ProbeCall;
 
@@ -36,24 +35,6 @@ impl Call for ProbeCall {
 /// Serves the calls of other nodes.
 pub(super) fn serve(shard: &Shard) {
     peers::serve(shard, |_, _, ProbeCall, _| async { ((), Bytes::new()) });
-}
-
-/// A node that is up and runs a release before 0.4.0.
-pub(super) async fn older_node(shard: &Rc<Shard>) -> Option<i32> {
-    let catalog = shard.catalog();
-    for node in catalog.nodes().keys().copied() {
-        let lacks_probe = || peers::lacks_call(shard, node, ProbeCall, REPORT_TIMEOUT);
-        // A node of any release lacks the call until it has started its transforms.
-        if node != shard.node_id()
-            && peers::is_up(shard, node)
-            && lacks_probe().await
-            && status::has_started(shard, node).await
-            && lacks_probe().await
-        {
-            return Some(node);
-        }
-    }
-    None
 }
 
 /// Decides where a deployment starts, and stores that.
@@ -91,16 +72,15 @@ async fn try_claim(shard: &Rc<Shard>, running: &Running) -> Result<(), String> {
     let (definition, name) = (running.definition(), running.name().to_owned());
     let has_position = |positions: &Positions| positions.progress(running.deployment.id).is_some();
     let mut positions = read_positions(shard, definition, None).await?;
-    if shard.is_clustered() && positions.as_ref().is_some_and(|all| !has_position(all)) {
+    if shard.is_clustered() && !has_position(&positions) {
         // Before its first run: this node may not have heard of the transform that it continues.
         let caught_up = controller::catch_up(shard).await;
         caught_up.map_err(|code| format!("the controller is unavailable: {}", code.name()))?;
         positions = read_positions(shard, definition, None).await?;
     }
-    // Beside an older release it keeps its id, as it does there.
-    let Some(positions) = positions.filter(|_| !running.is_retired.get()) else {
+    if running.is_retired.get() {
         return Ok(());
-    };
+    }
     let known = registry(&shard.settings().transforms, &shard.catalog());
     if known.claim(&name, &positions).is_empty() {
         return Ok(());
@@ -118,10 +98,7 @@ async fn read_positions(
     shard: &Rc<Shard>,
     definition: &Definition,
     id: Option<u64>,
-) -> Result<Option<Positions>, String> {
-    if older_node(shard).await.is_some() {
-        return Ok(None);
-    }
+) -> Result<Positions, String> {
     let catalog = shard.catalog();
     let topic_id = |name: &String| catalog.topic(name).map(|topic| topic.topic_id);
     let outputs = definition.output_topics.iter();
@@ -138,7 +115,7 @@ async fn read_positions(
         };
         positions.checkpoints = checkpoints;
     }
-    Ok(Some(positions))
+    Ok(positions)
 }
 
 /// On the leader of an input partition: lists the offsets that a transform has not delivered yet.
@@ -197,7 +174,7 @@ impl Host for Leaders<'_> {
         &self,
         definition: &Definition,
         id: Option<u64>,
-    ) -> Result<Option<Positions>, String> {
+    ) -> Result<Positions, String> {
         patiently(self.0, async || {
             read_positions(self.0, definition, id).await
         })

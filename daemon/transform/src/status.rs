@@ -232,18 +232,6 @@ async fn of_cluster(shard: &Rc<Shard>, call: StatusCall) -> (Vec<ShardStatus>, V
     (all, silent)
 }
 
-/// Whether another node serves the calls of transforms.
-pub(super) async fn has_started(shard: &Rc<Shard>, node: i32) -> bool {
-    let called = peers::call(
-        shard,
-        node,
-        StatusCall::default(),
-        Bytes::new(),
-        CALL_TIMEOUT,
-    );
-    called.await.is_ok()
-}
-
 /// Checks that every node that is up has the latest change and the module of a transform.
 pub(super) async fn check_applied(shard: &Rc<Shard>, name: &str) -> Result<(), String> {
     let (name, wanted) = (Some(name.to_owned()), version(shard));

@@ -1,25 +1,20 @@
-//! The timeline of release 0.4.0 (format 1.35), for upgrades, rollbacks and mixed clusters.
+//! Reads the timeline that release 0.4.0 has stored (format 1.35).
 
-use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
-use kafka_lite::order::StableSort;
 use kafka_lite::wall_clock::{ClockTag, Correction};
 use serde::{Deserialize, Serialize};
 
+use crate::Timeline;
 use crate::evidence::{Confirmation, Evidence, Source};
-use crate::limits::{LEASE_MS, UNSAVED_MAX_MS};
+use crate::limits::LEASE_MS;
 use crate::period::{Basis, Part, Period};
-use crate::{Sample, Timeline};
 
 /// The tags of periods with the standing [`Standing::Agreed`].
 const AGREED_TAGS: RangeInclusive<u8> = 1..=158;
 
 /// The tags of the other periods.
 const PROVISIONAL_TAGS: RangeInclusive<u8> = 159..=254;
-
-/// The periods that the release keeps.
-const PERIODS_MAX: usize = 96;
 
 /// Whether the release forwards a record unmarked if it does not know a period with this tag.
 pub(crate) fn is_trusted(tag: ClockTag) -> bool {
@@ -64,7 +59,7 @@ struct Centre {
     is_believed: bool,
 }
 
-/// A timeline as release 0.4.0 stores and sends it.
+/// A timeline as release 0.4.0 stored it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LegacyTimeline {
     periods: Vec<LegacyPeriod>,
@@ -80,29 +75,6 @@ pub struct LegacyTimeline {
 }
 
 impl LegacyTimeline {
-    /// One without periods, to which a node of that release responds with its own.
-    #[must_use]
-    pub const fn empty(now: Sample) -> Self {
-        Self {
-            periods: Vec::new(),
-            next_id: 0,
-            boot_id: 0,
-            boot_ms: now.boot_ms,
-            origin_ms: now.origin_ms(),
-            standing: Standing::Unknown,
-            low_ms: now.wall_ms,
-            continuing_ms: i64::MIN..=i64::MAX,
-            is_checked: false,
-            centre: None,
-        }
-    }
-
-    /// Whether it has no period.
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.periods.is_empty()
-    }
-
     /// What the release took for the true time in its last boot, if it had checked the clock.
     fn evidence(&self) -> Evidence {
         let mut evidence = Evidence::default();
@@ -154,48 +126,5 @@ impl From<&LegacyTimeline> for Timeline {
             timeline.table.periods.push(period);
         }
         timeline
-    }
-}
-
-impl From<&Timeline> for LegacyTimeline {
-    /// The latest periods, as those of boots that have ended.
-    fn from(timeline: &Timeline) -> Self {
-        let mut legacy = Self::empty(timeline.now());
-        legacy.next_id = timeline.next_id;
-        let mut latest = Vec::from_iter(&timeline.table.periods);
-        latest.stable_sort_by_key(|period| Reverse(period.version));
-        for period in latest.into_iter().take(PERIODS_MAX) {
-            let standing = if is_trusted(period.tag) {
-                Standing::Agreed
-            } else {
-                Standing::Assumed
-            };
-            let tags = standing.tags();
-            let last_ms = period.origin_ms.map_or(i64::MAX, |origin_ms| {
-                origin_ms
-                    .saturating_add(timeline.boot_ms)
-                    .saturating_add(UNSAVED_MAX_MS)
-            });
-            for (index, part) in (0..).zip(period.corrections()) {
-                // The release derives the tag from the id.
-                let unique = ((period.id & 0xffff_ffff) << 16) + index;
-                let tag_index = period.tag.0.saturating_sub(*tags.start());
-                let correction = if part.correction.is_marked() {
-                    Correction::Unverified
-                } else {
-                    part.correction
-                };
-                legacy.periods.push(LegacyPeriod {
-                    id: unique * tags.len() as u64 + u64::from(tag_index),
-                    low_ms: *part.stored_ms.start(),
-                    high_ms: last_ms.min(*part.stored_ms.end()),
-                    state: State::Settled(correction),
-                    standing,
-                });
-            }
-        }
-        legacy.periods.truncate(PERIODS_MAX);
-        legacy.periods.reverse();
-        legacy
     }
 }

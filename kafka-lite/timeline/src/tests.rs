@@ -3,7 +3,7 @@
 use kafka_lite::wall_clock::{ClockTag, Correction};
 
 use crate::limits::{CONFIRMATIONS_MAX, PERIODS_MAX};
-use crate::{CentreReading, LegacyTimeline, Sample, Timeline};
+use crate::{CentreReading, Sample, Timeline};
 
 const START: i64 = 1_800_000_000_000;
 const HOUR: i64 = 3_600_000;
@@ -178,15 +178,4 @@ fn the_true_time_follows_the_latest_reading_of_any_node_until_the_next_boot() {
     assert_eq!(peer.timeline.true_time_ms(), Some(START));
     peer.timeline.handle_start(2, peer.now(), 500);
     assert_eq!(peer.timeline.true_time_ms(), None);
-}
-
-#[test]
-fn corrections_survive_a_rollback_and_a_second_upgrade() {
-    let mut node = Node::new(-3 * HOUR, u64::MAX);
-    let slow = node.run();
-    node.set(0, true);
-    let right = node.run();
-    node.timeline = Timeline::from(&LegacyTimeline::from(&node.timeline));
-    assert_eq!(node.find(slow), Correction::Shift(3 * HOUR));
-    assert_eq!(node.find(right), Correction::None);
 }

@@ -291,9 +291,7 @@ impl Source {
         };
         let end = last.offset + 1;
         // Two histories of a log share their beginning, so the last record speaks for the others.
-        if last.fingerprint.is_none()
-            || self.compare(last, &read(last.offset..end)?) == Some(Likeness::Same)
-        {
+        if self.compare(last, &read(last.offset..end)?) == Some(Likeness::Same) {
             for copy in series {
                 self.take_copy(copy, Likeness::Same);
             }
@@ -318,7 +316,7 @@ impl Source {
         let index = records.binary_search_by_key(&copy.offset, |(offset, _)| *offset);
         let (_, original) = records.get(index.ok()?)?;
         Some(
-            copy.fingerprint?
+            copy.fingerprint
                 .compare(*original, self.plan.is_transformed),
         )
     }
@@ -378,14 +376,19 @@ impl Source {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::{
         Class, Comparison, Findings, LanePlan, Origins, Plan, VERIFY_PASS_OFFSETS, Verdict, passes,
     };
+    use crate::verify::Fingerprints;
+    use crate::verify::fingerprint::Fingerprint;
 
     fn origins(runs: &[(i64, i64)]) -> Origins {
         let runs = runs.iter().map(|run| (([0; 16], 0), run.0..run.1, false));
         Origins {
             runs: runs.collect(),
+            fingerprints: vec![(7, vec![Fingerprint::default(); 100])],
             ..Origins::default()
         }
     }
@@ -412,10 +415,14 @@ mod tests {
             let (id, mut findings) = (plan.source, Findings::default());
             let mut comparison = Comparison::new(&[plan]);
             comparison.handle_target_start(0, 500);
+            let no_originals = |_, offsets: Range<i64>| {
+                Ok::<_, ()>(Fingerprints {
+                    records: Vec::new(),
+                    next_offset: offsets.end,
+                })
+            };
             let copies = origins(&[(10, 40), (50, 92), (20, 25), (20, 22)]);
-            comparison
-                .handle_centre(0, &copies, |_, _| Err("no fingerprints are needed"))
-                .unwrap();
+            comparison.handle_centre(0, &copies, no_originals).unwrap();
             comparison.handle_dead_letters(&origins(&[(39, 43)]));
             if is_compacted {
                 comparison.handle_compacted(0);

@@ -16,7 +16,7 @@ use super::{Origins, SourceId};
 const SCHEMA_PREFIX_BYTES: usize = 5;
 
 /// Hashes of a record's key and value, and of its original timestamp, which is 0 if unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(u16, u16);
 
 /// How a record at the centre compares with the gateway's record of the same origin.
@@ -80,8 +80,7 @@ pub(super) struct Copied {
     pub(super) offset: i64,
     pub(super) is_retry: bool,
     pub(super) producer_id: i64,
-    /// `None` from a leader that runs 0.3.0.
-    pub(super) fingerprint: Option<Fingerprint>,
+    pub(super) fingerprint: Fingerprint,
 }
 
 impl Origins {
@@ -92,14 +91,12 @@ impl Origins {
             .flat_map(|(producer_id, group)| group.iter().map(|print| (*producer_id, *print)));
         let mut sources: BTreeMap<SourceId, Vec<Copied>> = BTreeMap::new();
         for (id, offsets, is_retry) in &self.runs {
-            let copies = offsets.clone().map(|offset| {
-                let (producer_id, fingerprint) = fingerprints.next().unzip();
-                Copied {
-                    offset,
-                    is_retry: *is_retry,
-                    producer_id: producer_id.unwrap_or(-1),
-                    fingerprint,
-                }
+            let copies = offsets.clone().zip(&mut fingerprints);
+            let copies = copies.map(|(offset, (producer_id, fingerprint))| Copied {
+                offset,
+                is_retry: *is_retry,
+                producer_id,
+                fingerprint,
             });
             sources.entry(*id).or_default().extend(copies);
         }

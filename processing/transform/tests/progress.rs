@@ -105,8 +105,8 @@ impl Host for World {
         &self,
         definition: &Definition,
         id: Option<u64>,
-    ) -> Result<Option<Positions>, String> {
-        Ok(Some(self.read_positions(definition, id)))
+    ) -> Result<Positions, String> {
+        Ok(self.read_positions(definition, id))
     }
 
     async fn locate(&self, _: TopicId, start: StartOffset) -> Result<Vec<i64>, String> {

@@ -92,15 +92,6 @@ pub trait Forwarded {
     fn prepare(&mut self) -> bool;
 }
 
-/// Where calls go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Destination {
-    /// The leader, if one is known.
-    pub node: Option<i32>,
-    /// It checks chains. Otherwise it gets one call at a time.
-    pub checks_chains: bool,
-}
-
 /// The position of a call in its chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainPosition {
@@ -137,8 +128,8 @@ pub struct Pipeline<B: Forwarded> {
     calls: VecDeque<Call<B>>,
     bytes_in_flight: usize,
     next: ChainPosition,
-    /// Where the chain goes, while it may continue.
-    destination: Option<Destination>,
+    /// The node to which the chain goes, while it may continue.
+    leader: Option<i32>,
     /// The refused batches after the last one with another result.
     refused: Vec<(B, B::Result)>,
     finished: VecDeque<Step<B>>,
@@ -152,7 +143,7 @@ impl<B: Forwarded> Default for Pipeline<B> {
             calls: VecDeque::new(),
             bytes_in_flight: 0,
             next: ChainPosition::default(),
-            destination: None,
+            leader: None,
             refused: Vec::new(),
             finished: VecDeque::new(),
             retry_at: Duration::ZERO,
@@ -184,7 +175,7 @@ impl<B: Forwarded> Pipeline<B> {
     /// Unless the call is in flight and has one result for each batch.
     pub fn handle_results(&mut self, position: ChainPosition, results: Vec<B::Result>) {
         if results.iter().any(|one| B::verdict(one) != Verdict::Final) {
-            self.destination = None;
+            self.leader = None;
         }
         let call = self
             .calls
@@ -202,7 +193,7 @@ impl<B: Forwarded> Pipeline<B> {
     pub fn poll(
         &mut self,
         now: Duration,
-        destination: Destination,
+        leader: Option<i32>,
         new_chain: impl FnOnce() -> u64,
     ) -> Step<B> {
         self.collect_results(now);
@@ -220,8 +211,8 @@ impl<B: Forwarded> Pipeline<B> {
                 chain: new_chain(),
                 number: 0,
             };
-            self.destination = Some(destination).filter(|one| one.checks_chains);
-        } else if self.destination != Some(destination) {
+            self.leader = leader;
+        } else if leader.is_none() || self.leader != leader {
             return Step::Wait(None);
         }
         self.start_call()

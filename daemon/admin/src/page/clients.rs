@@ -102,14 +102,14 @@ fn row(status: ClientStatus, backlog: Option<clients::Backlog>) -> ClientRow {
     }
 }
 
-/// `None` if the home does not respond, or runs an older release.
+/// `None` if the home does not respond.
 pub(super) async fn ask_home<Q: Question>(asker: Rc<Asker>, question: Q) -> Option<Q::Answer> {
     let node = home::node(&asker.shard).unwrap_or_else(|| asker.shard.node_id());
     asker.ask(node, question).await
 }
 
 fn silent_home() -> Refusal {
-    let reason = "The node that serves MQTT did not respond, or runs an older release.";
+    let reason = "The node that serves MQTT did not respond.";
     (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
 }
 
@@ -126,7 +126,7 @@ pub(super) async fn search(
     });
     let (connected, offline) = found.await?;
     let connected = connected.unwrap_or_else(|| {
-        // An older home lists its first clients in its status.
+        // The status has the first clients.
         let mut list = ClientList::default();
         let listed = status.get("clients").and_then(Value::as_array);
         let rows = listed.into_iter().flatten().map(ClientRow::deserialize);

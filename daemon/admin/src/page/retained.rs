@@ -63,7 +63,7 @@ pub(super) async fn delete(visit: &mut Visit, topic: &str) -> Result<String, Ref
         }
         Ok(Some(Deletion::Failed(error))) => Err(unconfirmed(&error)),
         Ok(None) | Err(_) => Err(unconfirmed(
-            "the node that serves MQTT did not respond in time, or runs an older release",
+            "the node that serves MQTT did not respond in time",
         )),
     }
 }

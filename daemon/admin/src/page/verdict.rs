@@ -305,12 +305,9 @@ async fn ask_nodes(asker: Rc<Asker>) -> NodeResponses {
             continue;
         };
         responses.reports.push((node, report));
-        match body.get("node_flows").and_then(Value::as_array) {
-            Some(flows) => {
-                let decoded = flows.iter().filter_map(|flow| decode::<Flow>(flow).ok());
-                responses.flows.all.extend(decoded);
-            }
-            None => responses.flows.uncounted_nodes.push(node),
+        if let Some(flows) = body.get("node_flows").and_then(Value::as_array) {
+            let decoded = flows.iter().filter_map(|flow| decode::<Flow>(flow).ok());
+            responses.flows.all.extend(decoded);
         }
     }
     responses.silent_nodes = asker.silent_nodes();

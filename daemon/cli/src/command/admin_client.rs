@@ -72,21 +72,6 @@ impl AdminOptions {
         send(&self.admin, method, path, body)
     }
 
-    /// As [`Self::ask_with`]; `None` for HTTP 400, as from a release that lacks the request.
-    pub(super) fn ask_if_supported(
-        &self,
-        method: &str,
-        path: &str,
-        body: &[u8],
-    ) -> Result<Option<String>, CommandError> {
-        let response = response_to(&self.admin, method, path, body)?;
-        if matches!(&response, Ok(response) if response.status == 400) {
-            return Ok(None);
-        }
-        let body = body_of(&self.admin, response).map_err(ClientError::Other)?;
-        Ok(Some(body))
-    }
-
     /// A POST request with a body; returns the body of a good response.
     pub(super) fn upload(&self, path: &str, body: &[u8]) -> Result<String, CommandError> {
         send(&self.admin, "POST", path, body)

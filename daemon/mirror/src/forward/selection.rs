@@ -114,7 +114,6 @@ impl Runner {
     }
 
     /// Repeats [`Self::load_continued_topics`] after each change of the catalog or a leadership.
-    /// During a rolling upgrade, a node of release 0.3.0 still selects new private topics.
     pub(crate) async fn follow_continued_topics(self: Rc<Self>) {
         loop {
             self.selection_changed.wait().await;

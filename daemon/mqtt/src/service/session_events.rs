@@ -10,7 +10,7 @@ use node::shard::Shard;
 use runtime::task;
 
 use crate::client::wills;
-use crate::routing::router::{membership, offline, scanner};
+use crate::routing::router::{offline, scanner};
 use crate::routing::shares;
 use crate::service::MqttService;
 use crate::state::StoredState;
@@ -48,7 +48,6 @@ impl SessionEvents for Dispatcher {
 
     fn handle_loaded(&self, shard: &Rc<Shard>, members: &[(Arc<str>, Arc<str>)]) {
         shares::settle_loaded(shard, members);
-        task::spawn(membership::probe_nodes(Rc::clone(shard)));
         task::spawn(offline::add_loaded(Rc::clone(shard)));
     }
 

@@ -6,28 +6,19 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use clock_timeline::{LegacyTimeline, Timeline};
+use clock_timeline::Timeline;
 use kafka_lite::serialize::to_postcard;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 
-use super::timeline::{await_delivery, read_clocks, update};
+use super::timeline::{await_delivery, update};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
     TIMELINE_EXCHANGE_INTERVAL, TIMELINE_EXCHANGE_TIMEOUT, TIMELINE_REFRESH_INTERVAL,
 };
 use crate::peers::{self, Call, CallError};
 use crate::shard::Shard;
-
-/// The exchange of release 0.4.0. It responds only if both clocks show the same time.
-#[derive(Serialize, Deserialize)]
-struct ExchangeLegacy(LegacyTimeline);
-
-impl Call for ExchangeLegacy {
-    const ID: u16 = 196;
-    type Response = Option<LegacyTimeline>;
-}
 
 /// The payload of the response is the receiver's timeline.
 #[derive(Serialize, Deserialize)]
@@ -57,20 +48,6 @@ pub(crate) fn serve(shard: &Rc<Shard>) {
     peers::serve(shard, |shard, from, OfferTimeline, _payload| async move {
         (fetch(&shard, from).await.is_ok(), Bytes::new())
     });
-    peers::serve(
-        shard,
-        |shard, from, ExchangeLegacy(theirs), _payload| async move {
-            // Two nodes of this release must not call each other back for ever.
-            if theirs.is_empty() {
-                return (None, Bytes::new());
-            }
-            let fetched = fetch_legacy(&shard, from).await;
-            (
-                fetched.map(|()| LegacyTimeline::empty(read_clocks(&shard))),
-                Bytes::new(),
-            )
-        },
-    );
     if shard.id() == CONTROLLER_SHARD {
         task::spawn(await_delivery(Rc::clone(shard)));
         if shard.is_clustered() {
@@ -124,41 +101,18 @@ async fn exchange(shard: &Rc<Shard>, node: i32) -> bool {
     let timeout = 2 * TIMELINE_EXCHANGE_TIMEOUT;
     match peers::call(shard, node, OfferTimeline, Bytes::new(), timeout).await {
         Ok((has_fetched, _)) => fetch(shard, node).await.is_ok() && has_fetched,
-        Err(CallError::NotSent) => fetch_legacy(shard, node).await.is_some(),
-        Err(CallError::Unknown) => false,
+        Err(CallError::NotSent | CallError::Unknown) => false,
     }
 }
 
 async fn fetch(shard: &Rc<Shard>, node: i32) -> Result<(), CallError> {
-    let ((), payload) = call_promptly(shard, node, FetchTimeline).await?;
-    let theirs: Timeline = postcard::from_bytes(&payload).map_err(|_| CallError::Unknown)?;
-    update(shard, |own| own.merge(&theirs)).ok_or(CallError::Unknown)
-}
-
-async fn fetch_legacy(shard: &Rc<Shard>, node: i32) -> Option<()> {
-    let request = ExchangeLegacy(LegacyTimeline::empty(read_clocks(shard)));
-    let (theirs, _) = call_promptly(shard, node, request).await.ok()?;
-    let theirs = Timeline::from(&theirs?);
-    update(shard, |own| own.merge(&theirs))
-}
-
-async fn call_promptly<C: Call>(
-    shard: &Rc<Shard>,
-    node: i32,
-    request: C,
-) -> Result<(C::Response, Bytes), CallError> {
-    let deadline = shard.clock().now() + TIMELINE_EXCHANGE_TIMEOUT;
-    let response = peers::call(
-        shard,
-        node,
-        request,
-        Bytes::new(),
-        TIMELINE_EXCHANGE_TIMEOUT,
-    )
-    .await?;
+    let timeout = TIMELINE_EXCHANGE_TIMEOUT;
+    let deadline = shard.clock().now() + timeout;
+    let ((), payload) = peers::call(shard, node, FetchTimeline, Bytes::new(), timeout).await?;
     // A process that was frozen finds the response before its timer.
     if shard.clock().now() > deadline {
         return Err(CallError::Unknown);
     }
-    Ok(response)
+    let theirs: Timeline = postcard::from_bytes(&payload).map_err(|_| CallError::Unknown)?;
+    update(shard, |own| own.merge(&theirs)).ok_or(CallError::Unknown)
 }

@@ -117,7 +117,7 @@ pub(crate) fn marked(shard: &Shard) -> health::node::Marked {
 }
 
 /// The clocks, without the system call that asks for a time service.
-pub(super) fn read_clocks(shard: &Shard) -> Sample {
+fn read_clocks(shard: &Shard) -> Sample {
     Sample {
         wall_ms: shard.site_time().wall_ms,
         boot_ms: boot_ms(),
@@ -140,10 +140,9 @@ fn sample(shard: &Shard) -> Sample {
     now
 }
 
-/// The sections of the clock's file: the timeline for release 0.4.0, and the present one.
+/// The sections of the clock's file: an empty one where 0.4.0 had its timeline, and the timeline.
 pub(super) fn encode(timeline: &Timeline) -> postcard::Result<Vec<Vec<u8>>> {
-    let legacy = postcard::to_allocvec(&LegacyTimeline::from(timeline))?;
-    Ok(vec![legacy, postcard::to_allocvec(timeline)?])
+    Ok(vec![Vec::new(), postcard::to_allocvec(timeline)?])
 }
 
 fn decode(sections: &[Vec<u8>]) -> Option<Timeline> {

@@ -102,19 +102,6 @@ pub async fn call<C: Call>(
         .ok_or(CallError::NotSent)
 }
 
-/// Whether `node` responds that it does not serve a call, as an older release does.
-pub async fn lacks_call<C: Call>(
-    shard: &Rc<Shard>,
-    node: i32,
-    request: C,
-    timeout: Duration,
-) -> bool {
-    matches!(
-        exchange(shard, node, request, Bytes::new(), timeout).await,
-        Ok(None)
-    )
-}
-
 /// `None` if the node has not served the call.
 pub(super) async fn exchange<C: Call>(
     shard: &Rc<Shard>,

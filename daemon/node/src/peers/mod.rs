@@ -47,7 +47,7 @@ use tracing::{info, warn};
 use self::beats::Watch;
 use self::calls::Calls;
 pub(crate) use self::calls::serve_if;
-pub use self::calls::{Call, CallError, call, call_others, lacks_call, serve, serve_visits};
+pub use self::calls::{Call, CallError, call, call_others, serve, serve_visits};
 use self::claimants::FirstClaims;
 pub(crate) use self::claimants::{judge_self, judge_visitor, linked_peers, stop_rejected};
 pub use self::endpoint::Endpoint;

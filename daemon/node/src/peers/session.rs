@@ -26,8 +26,6 @@ use crate::shard::Shard;
 /// One period in which a node is up.
 pub(super) struct Session {
     pub(super) card: NodeCard,
-    /// It runs a release that does not serve chained appends.
-    pub(super) lacks_chains: Cell<bool>,
     pub(super) closed: Step,
     pub(super) is_draining: Cell<bool>,
     /// Present while all links to the node work.
@@ -68,7 +66,6 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
     let node = card.node;
     let session = Rc::new(Session {
         card,
-        lacks_chains: Cell::new(false),
         closed: Step::default(),
         is_draining: Cell::new(false),
         outbound: RefCell::default(),

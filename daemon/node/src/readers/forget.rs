@@ -178,7 +178,7 @@ impl ForgetCall {
                 Some(part) => survey.merge(part),
                 None if !peers::is_up(shard, node) => {}
                 None => {
-                    let reason = format!("node {node} did not respond, or runs an older release");
+                    let reason = format!("node {node} did not respond");
                     return Err(ForgetError::Unavailable(reason));
                 }
             }

@@ -22,7 +22,6 @@ use crate::limits::{
 };
 use crate::partition::Partition;
 use crate::peers::{self, Call};
-use crate::route;
 use crate::shard::Shard;
 
 /// The methods of [`PositionStore`] that run on the leader of its state topic.
@@ -183,7 +182,7 @@ pub fn refresh<'a>(
             let selected = store.selected(shard, partition.topic());
             (partition.registered.positions.borrow_mut()).handle_loaded(
                 (kind, role),
-                Some(own),
+                own,
                 &selected,
             );
         }
@@ -247,27 +246,19 @@ impl Loader {
             shard.yield_if_due().await;
             let roles = Vec::from_iter(chunk.iter().map(|one| one.role()));
             let keys = chunk.iter().map(|one| one.log().key()).collect();
-            let mut loaded = call_store(shard, store, StoreRequest::Load(keys)).await;
-            if let Ok(all) = &mut loaded {
-                all.stable_sort_by_key(|(key, ..)| *key);
-            }
-            if let Err(reason) = &loaded {
-                self.refresh_later(shard);
-                if !is_led_by_older_release(shard, store).await {
-                    return Err(reason.clone());
-                }
-            }
+            let loaded = call_store(shard, store, StoreRequest::Load(keys)).await;
+            let mut all = loaded.inspect_err(|_| self.refresh_later(shard))?;
+            all.stable_sort_by_key(|(key, ..)| *key);
             for (partition, role) in chunk.iter().zip(roles) {
                 let (key, selected) = (
                     partition.log().key(),
                     store.selected(shard, partition.topic()),
                 );
-                let own = loaded.as_ref().ok().map(|all| {
-                    let rest = all.iter().skip(all.partition_point(|(of, ..)| *of < key));
-                    let own = rest.take_while(|(of, ..)| *of == key);
-                    own.filter_map(|(_, name, at)| Some((store.reader(name)?, *at)))
-                        .collect()
-                });
+                let rest = all.iter().skip(all.partition_point(|(of, ..)| *of < key));
+                let own = rest
+                    .take_while(|(of, ..)| *of == key)
+                    .filter_map(|(_, name, at)| Some((store.reader(name)?, *at)))
+                    .collect();
                 let positions = &partition.registered.positions;
                 (positions.borrow_mut()).handle_loaded((store.kind(), role), own, &selected);
                 partition.resume_forgotten(store.kind());
@@ -309,19 +300,5 @@ impl Loader {
                 "failed to load the positions of readers; retention waits for them"
             );
         }
-    }
-}
-
-/// Such a leader cannot list positions. Retention must not stop for a whole rolling upgrade.
-async fn is_led_by_older_release(shard: &Rc<Shard>, store: &dyn PositionStore) -> bool {
-    let catalog = shard.catalog();
-    let leader = catalog
-        .topic(store.state_topic())
-        .and_then(|topic| route::leader_and_epoch(shard, topic, 0));
-    match leader.filter(|(node, _)| *node != shard.node_id()) {
-        Some((node, _)) => {
-            peers::lacks_call(shard, node, report::ReportCall, POSITIONS_CALL_TIMEOUT).await
-        }
-        None => false,
     }
 }

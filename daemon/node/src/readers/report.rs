@@ -23,7 +23,7 @@ use crate::site::routes;
 
 /// The payload of the response is the node's [`Report`].
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ReportCall;
+struct ReportCall;
 
 impl Call for ReportCall {
     const ID: u16 = 191;

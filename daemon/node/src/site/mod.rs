@@ -259,8 +259,8 @@ pub fn pending_version(shard: &Shard) -> Option<u64> {
 }
 
 /// On shard 0: waits until a node that has started has the settings that were applied while it was
-/// away, and until the catalog says that it reads such settings. Without that entry, nothing could
-/// be applied while the node is down. A node that reaches no majority does not wait until it does.
+/// away, and until it has registered its own. A node that reaches no majority does not wait until
+/// it does.
 #[inline(never)]
 pub fn wait_until_current(shard: &Shard) -> impl Future<Output = ()> {
     task::outlined(async move {
@@ -273,7 +273,7 @@ pub fn wait_until_current(shard: &Shard) -> impl Future<Output = ()> {
             }
             let wanted = shard.catalog().entries_changed_at(SITE_SPACE);
             let is_registered = !shard.is_clustered()
-                || shared_settings::reads_site(&shard.catalog(), shard.node_id());
+                || shared_settings::is_registered(&shard.catalog(), shard.node_id());
             if controller.has_caught_up()
                 && is_registered
                 && shard.process().site_source().catalog_version >= wanted

@@ -218,10 +218,6 @@ pub(crate) fn examine(flows: &Flows, known: &[Finding]) -> Vec<Finding> {
             findings.push(Finding::warning(&problem.check, detail).advise(problem.advice));
         }
     }
-    for node in &flows.uncounted_nodes {
-        let detail = format!("node {node} runs an older release, whose records are not counted");
-        findings.push(Finding::ok("flows", detail));
-    }
     findings
 }
 

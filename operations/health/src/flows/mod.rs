@@ -184,8 +184,6 @@ pub enum Absence {
 pub struct Flows {
     /// In the order of the table.
     pub all: Vec<Flow>,
-    /// Nodes of an older release, which report no flows.
-    pub uncounted_nodes: Vec<i32>,
     /// The reader may not see the settings, and so not the names of flows.
     pub hides_names: bool,
     /// The reader may not see the MQTT topics that clients have used.

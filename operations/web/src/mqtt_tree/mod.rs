@@ -262,7 +262,7 @@ impl Report {
         let mut causes = Vec::from_iter(
             self.silent_nodes
                 .iter()
-                .map(|node| format!("Node {node} did not respond or runs an older release")),
+                .map(|node| format!("Node {node} did not respond")),
         );
         if self.leaderless_partitions > 0 {
             causes.push(format!(

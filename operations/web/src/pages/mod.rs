@@ -107,7 +107,7 @@ impl Context {
                         div #silent data-live {
                             @for node in &self.silent_nodes {
                                 p.banner.warning {
-                                    "Node " (node) " did not respond or runs an older release, so its part is missing here."
+                                    "Node " (node) " did not respond, so its part is missing here."
                                 }
                             }
                         }

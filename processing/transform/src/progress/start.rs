@@ -22,13 +22,12 @@ pub trait Host {
     /// The id of a topic.
     fn topic_id(&self, name: &str) -> Option<[u8; 16]>;
 
-    /// The checkpoints in the definition's input, and those of `id` in any topic. `None` during a
-    /// rolling upgrade from a release that cannot report them.
+    /// The checkpoints in the definition's input, and those of `id` in any topic.
     async fn positions(
         &self,
         definition: &Definition,
         id: Option<u64>,
-    ) -> Result<Option<Positions>, String>;
+    ) -> Result<Positions, String>;
 
     /// The offset that `start` means in each partition; none if the topic was deleted.
     async fn locate(&self, topic_id: [u8; 16], start: StartOffset) -> Result<Vec<i64>, String>;
@@ -87,8 +86,7 @@ pub async fn prepare(
     };
     if definition.on == Place::Topic && (from_offset.is_some() || !is_same_input) {
         let own_id = replaced_id.unwrap_or_else(|| registry.former_id(name));
-        let reported = host.positions(definition, Some(own_id)).await?;
-        let (is_unknown, positions) = (reported.is_none(), reported.unwrap_or_default());
+        let positions = host.positions(definition, Some(own_id)).await?;
         let has_position = |id: &u64| positions.progress(*id).is_some();
         let orphan = orphan(registry, own_id, &positions);
         let own = replaced_id.filter(|id| is_same_input || has_position(id));
@@ -104,12 +102,9 @@ pub async fn prepare(
                 None => ended(registry, own_id, &positions).map(|id| (id, BTreeSet::new())),
             };
             // Until the commit nothing reads a new id, so a crash cannot leave half a start.
-            let kept = replaced_id
-                .or(orphan)
-                .filter(|_| left.is_none() && !is_unknown);
+            let kept = replaced_id.or(orphan).filter(|_| left.is_none());
             start.id = kept.unwrap_or(new_id);
             let skips = from_offset.is_none() && (replaced_id.is_some() || left.is_some());
-            let left = left.filter(|_| !is_unknown);
             begin(host, definition, (start.id, from_offset), &positions, left).await?;
             if skips && host.topic_id(input).is_some() {
                 start.notices.push(format!(

@@ -3,10 +3,7 @@
 use super::Verdict::{Final, Refused, Unavailable, Unknown};
 use super::*;
 
-const LEADER: Destination = Destination {
-    node: Some(1),
-    checks_chains: true,
-};
+const LEADER: Option<i32> = Some(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// A number, a size and a sequence.
@@ -42,11 +39,11 @@ struct Sender {
 }
 
 impl Sender {
-    fn run(&mut self, destination: Destination) {
+    fn run(&mut self, leader: Option<i32>) {
         loop {
             match self
                 .pipeline
-                .poll(self.now, destination, || self.calls.len() as u64)
+                .poll(self.now, leader, || self.calls.len() as u64)
             {
                 Step::Finish(batch, verdict) => {
                     batch.2.handle_verdict(verdict);
@@ -63,11 +60,11 @@ impl Sender {
         }
     }
 
-    fn send(&mut self, numbers: std::ops::Range<usize>, bytes: usize, destination: Destination) {
+    fn send(&mut self, numbers: std::ops::Range<usize>, bytes: usize, leader: Option<i32>) {
         for number in numbers {
             self.pipeline
                 .push(Batch(number, bytes, self.sequence.clone()));
-            self.run(destination);
+            self.run(leader);
         }
     }
 
@@ -80,17 +77,10 @@ impl Sender {
 }
 
 #[test]
-fn calls_in_flight_are_bounded_and_an_older_leader_gets_one() {
-    for (bytes, checks_chains, count) in [(2048, true, 512), (300_000, true, 4), (1, false, 1)] {
+fn calls_in_flight_are_bounded_and_only_one_waits_for_a_leader() {
+    for (bytes, leader, count) in [(2048, LEADER, 512), (300_000, LEADER, 4), (1, None, 1)] {
         let mut sender = Sender::default();
-        sender.send(
-            0..1000,
-            bytes,
-            Destination {
-                checks_chains,
-                ..LEADER
-            },
-        );
+        sender.send(0..1000, bytes, leader);
         assert_eq!(sender.calls.len(), count);
     }
 }
@@ -98,14 +88,7 @@ fn calls_in_flight_are_bounded_and_an_older_leader_gets_one() {
 #[test]
 fn a_new_leader_gets_the_refused_batches_first_and_only_after_all_results() {
     let mut sender = Sender::default();
-    sender.send(
-        0..3,
-        1,
-        Destination {
-            node: Some(2),
-            ..LEADER
-        },
-    );
+    sender.send(0..3, 1, Some(2));
     sender.send(3..4, 1, LEADER);
     sender.end(2, Refused);
     sender.end(1, Refused);

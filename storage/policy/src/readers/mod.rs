@@ -194,11 +194,11 @@ impl Positions {
     }
 
     /// Takes all stored positions of a kind, which were requested in `role`. A selected reader may
-    /// have reported a later one meanwhile. `None` accepts those that are known as complete.
+    /// have reported a later one meanwhile.
     pub fn handle_loaded(
         &mut self,
         (kind, role): (ReaderKind, Role),
-        loaded: Option<Vec<(Reader, Position)>>,
+        loaded: Vec<(Reader, Position)>,
         selected: &[Selection],
     ) {
         if let Role::Leader { term } = role
@@ -207,7 +207,6 @@ impl Positions {
             self.loaded_kinds = 0;
         }
         self.loaded_kinds |= kind.bit();
-        let Some(loaded) = loaded else { return };
         let is_selected = |reader: &Reader| selected.iter().any(|one| one.reader == *reader);
         (self.stored).retain(|(reader, _)| reader.kind != kind || is_selected(reader));
         for (reader, position) in loaded {

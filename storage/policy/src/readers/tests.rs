@@ -29,7 +29,7 @@ fn stored(all: &[(&str, i64)]) -> Vec<(Reader, Position)> {
 /// The mirror `old` was renamed to `new`.
 fn renamed(role: Role) -> Vec<ReaderState> {
     let mut positions = Positions::default();
-    positions.handle_loaded(MIRRORS, Some(stored(&[("old", 10), ("new", 50)])), &[]);
+    positions.handle_loaded(MIRRORS, stored(&[("old", 10), ("new", 50)]), &[]);
     positions.resolve((role, 5), &[rejecting("new")], |_| None)
 }
 
@@ -119,11 +119,15 @@ fn unloaded_positions_hold_everything_and_yield_when_overdue() {
 #[test]
 fn each_leadership_loads_each_kind_again() {
     let (mut positions, next) = (Positions::default(), Role::Leader { term: 2 });
-    positions.handle_loaded((ReaderKind::Mirror, Role::Follower { floor: 0 }), None, &[]);
+    positions.handle_loaded(
+        (ReaderKind::Mirror, Role::Follower { floor: 0 }),
+        Vec::new(),
+        &[],
+    );
     assert!(!positions.is_loaded(ReaderKind::Mirror, LEADER));
-    positions.handle_loaded(MIRRORS, None, &[]);
+    positions.handle_loaded(MIRRORS, Vec::new(), &[]);
     assert!(positions.is_loaded(ReaderKind::Mirror, LEADER));
-    positions.handle_loaded((ReaderKind::Bridge, next), None, &[]);
+    positions.handle_loaded((ReaderKind::Bridge, next), Vec::new(), &[]);
     assert!(!positions.is_loaded(ReaderKind::Mirror, next));
 }
 
@@ -135,7 +139,7 @@ fn a_load_drops_forgotten_readers_and_takes_no_running_one_back() {
     );
     positions.set(&mirror("a"), Position::at(9));
     positions.set(&mirror("forgotten"), Position::at(1));
-    positions.handle_loaded(MIRRORS, Some(stored(&[("a", 7)])), &selected);
+    positions.handle_loaded(MIRRORS, stored(&[("a", 7)]), &selected);
     let readers = positions.resolve((LEADER, 2), &selected, |_| None);
     assert_eq!(
         Vec::from_iter(readers.iter().map(|one| one.position)),

@@ -139,7 +139,7 @@ impl<'a> Session<'a> {
         Ok(offset)
     }
 
-    /// The fingerprints of the first records of `offsets`. A leader that runs 0.3.0 has none.
+    /// The fingerprints of the first records of `offsets`. There are none if the leader refuses.
     pub(super) fn fingerprints(
         &self,
         source: &Source,
@@ -163,19 +163,12 @@ impl<'a> Session<'a> {
         let path = format!("/mirrors/{}/verify/{topic}/{partition}", self.mirror);
         let method = if request.is_change() { "POST" } else { "GET" };
         let body = admin_api::to_json(request).into_bytes();
-        // The leader, or the node that passes the request on to it, may run release 0.3.0.
-        let may_be_unknown = matches!(request, Request::Fingerprints(..));
+        let may_be_refused = matches!(request, Request::Fingerprints(..));
         let (began, mut unavailable_since) = (Instant::now(), None);
         let reason = loop {
-            let response = match may_be_unknown {
-                true => self.admin.ask_if_supported(method, &path, &body)?,
-                false => Some(self.admin.ask_with(method, &path, &body)?),
-            };
-            let Some(response) = response else {
-                return Ok(Response::Refused("unknown request".to_owned()));
-            };
+            let response = self.admin.ask_with(method, &path, &body)?;
             let response = serde_json::from_str(&response).map_err(|_| unexpected())?;
-            if may_be_unknown && matches!(response, Response::Refused(_)) {
+            if may_be_refused && matches!(response, Response::Refused(_)) {
                 return Ok(response);
             } else if let Response::Refused(reason) = response {
                 break reason;

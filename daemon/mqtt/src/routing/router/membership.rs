@@ -21,7 +21,7 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use super::{Registration, offline, router, scanner};
-use crate::base::limits::{MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_STATUS_TIMEOUT};
+use crate::base::limits::MQTT_LEADER_POLL_INTERVAL;
 use crate::base::partitions::{self, PartitionRef, name_of};
 use crate::log::rules;
 use crate::log::rules::order::{self, Opening};
@@ -38,8 +38,6 @@ const GROUP: char = 'G';
 /// What each shard knows of the scan.
 #[derive(Default)]
 pub(super) struct ScanStatus {
-    /// All nodes of the cluster can serve members after a failover.
-    is_supported: Cell<bool>,
     /// There are or were members.
     is_used: Cell<bool>,
     /// The version of the last change of rules whose older messages have all been found.
@@ -110,7 +108,7 @@ pub(crate) struct Found {
     pub(crate) live_from: Option<i64>,
 }
 
-/// Releases before 0.4.0 do not serve this call.
+/// Release 0.7.0 takes a node that does not serve this call for one that lacks the scan.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Probe;
 
@@ -124,24 +122,7 @@ pub(crate) fn register(shard: &Shard) {
     peers::serve(shard, |_, _, Probe, _| async { ((), Bytes::new()) });
 }
 
-/// Allows new members once no running node has an older release, which would miss their messages.
-pub(crate) async fn probe_nodes(shard: Rc<Shard>) {
-    while shard.is_clustered() && sessions::is_loaded(&shard) {
-        let (catalog, mut has_older) = (shard.catalog(), false);
-        for node in catalog.nodes().keys().copied() {
-            has_older |= node != shard.node_id()
-                && peers::is_up(&shard, node)
-                && peers::lacks_call(&shard, node, Probe, MQTT_STATUS_TIMEOUT).await;
-        }
-        if !has_older {
-            return router(&shard).scan_status.is_supported.set(true);
-        }
-        task::sleep(MQTT_LOADING_WAIT).await;
-    }
-}
-
 pub(super) fn unload(shard: &Shard) {
-    router(shard).scan_status.is_supported.set(false);
     router(shard).scan_status.passed_version.set(None);
 }
 
@@ -167,7 +148,7 @@ pub(super) fn is_used(shard: &Shard) -> bool {
 /// Whether a subscriber whose filters reach so many partitions has to be a member.
 pub(crate) fn is_wide(shard: &Shard, partitions_count: usize) -> bool {
     partitions_count > UNDISCOVERED_PARTITIONS_MAX
-        && (!shard.is_clustered() || router(shard).scan_status.is_supported.get())
+        && (!shard.is_clustered() || sessions::is_loaded(shard))
 }
 
 /// The name of a session as a member.

@@ -25,7 +25,7 @@ const VALUES_TIME: Duration = Duration::from_secs(4);
 /// Why the tables may be out of date.
 #[derive(Debug)]
 pub struct Freshness {
-    /// Live nodes that did not respond, or run an older release.
+    /// Live nodes that did not respond.
     pub silent_nodes: Vec<i32>,
     /// Partitions with messages that have no leader.
     pub leaderless_partitions: usize,

@@ -10,12 +10,11 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use super::leader::Sender;
-use crate::peers::calls::exchange;
 use crate::peers::limits::FORWARD_TIMEOUT;
-use crate::peers::{Call, serve};
+use crate::peers::{Call, call, serve};
 use crate::shard::{Shard, ShardId};
 
-/// Follows the batches of a call whose sender wants reports. Releases before 0.5.0 ignore it.
+/// Follows the batches of a call whose sender wants reports.
 pub(super) const WANTS_REPORTS: &[u8] = &[1];
 
 /// The chain, the call's number in it, and the batch's number in the call.
@@ -56,7 +55,7 @@ pub(super) fn report(shard: &Rc<Shard>, (node, writer): Sender, batch: BatchKey,
     let shard = Rc::clone(shard);
     task::spawn(async move {
         // Without the report, subscribers read the batch from the log.
-        let _lost = exchange(&shard, node, report, bytes, FORWARD_TIMEOUT).await;
+        let _lost = call(&shard, node, report, bytes, FORWARD_TIMEOUT).await;
     });
 }
 

@@ -33,11 +33,6 @@ pub(super) struct ForwardedAppend {
     pub(super) batches: Vec<(Origin, usize)>,
 }
 
-impl Call for ForwardedAppend {
-    const ID: u16 = 1;
-    type Response = Vec<Outcome>;
-}
-
 /// A [`ForwardedAppend`] that may be sent before the previous one has its response.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ChainedAppend {
@@ -70,15 +65,12 @@ pub(super) enum Outcome {
 /// Serves the forwarded appends of other nodes.
 pub(in crate::peers) fn register(shard: &Shard) {
     accepted::register(shard);
-    serve(shard, |shard, _from, request: ForwardedAppend, payload| {
-        respond(request.append(&shard, None, payload, Urgency::Prompt))
-    });
     serve(shard, |shard, from, request: ChainedAppend, payload| {
         let chain = ((from, request.shard), request.position);
         respond(
             request
                 .append
-                .append(&shard, Some(chain), payload, request.urgency),
+                .append(&shard, chain, payload, request.urgency),
         )
     });
 }
@@ -94,7 +86,7 @@ impl ForwardedAppend {
     fn append(
         self,
         shard: &Rc<Shard>,
-        chain: Option<(Sender, ChainPosition)>,
+        chain: (Sender, ChainPosition),
         mut payload: Bytes,
         urgency: Urgency,
     ) -> Promise<Vec<AppendResult>> {
@@ -111,7 +103,7 @@ impl ForwardedAppend {
 pub(super) fn append_all(
     shard: &Rc<Shard>,
     key: LogKey,
-    chain: Option<(Sender, ChainPosition)>,
+    chain: (Sender, ChainPosition),
     batches: Vec<(Origin, Bytes)>,
     urgency: Urgency,
     wants_reports: bool,
@@ -125,17 +117,16 @@ pub(super) fn append_all(
         move |owner, answer| {
             let results = vec![Err(not_leader()); batches.len()];
             let chains = &owner.peers().forwards.chains;
-            let sequence = location.and_then(|_| match chain {
-                Some((sender, position)) => chains.borrow_mut().admit((sender, key), position),
-                None => Some(Sequence::default()),
-            });
+            let (sender, position) = chain;
+            let sequence =
+                location.and_then(|_| chains.borrow_mut().admit((sender, key), position));
             let Some((location, sequence)) = location.zip(sequence) else {
                 return answer.send(owner, results);
             };
             let collector = Rc::new(Collector {
                 shard: Rc::clone(owner),
                 sequence: sequence.clone(),
-                reported_call: chain.filter(|_| wants_reports),
+                reported_call: wants_reports.then_some(chain),
                 missing: Cell::new(batches.len()),
                 results: RefCell::new(results),
                 answer: Cell::new(Some(answer)),

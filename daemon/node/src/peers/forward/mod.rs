@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::forward::{ChainPosition, Chains, Destination, Forwarded, Pipeline, Step, Verdict};
+use cluster::forward::{ChainPosition, Chains, Forwarded, Pipeline, Step, Verdict};
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
@@ -23,13 +23,12 @@ use storage::{LogKey, Urgency};
 use self::accepted::{BatchKey, WANTS_REPORTS, key_of};
 pub(super) use self::leader::register;
 use self::leader::{ChainedAppend, ForwardedAppend, Origin, Outcome, Sender, append_all};
-use super::CallError;
-use super::calls::exchange;
 use super::fence::{FencedWriter, OnAccepted, Order, count_unknown_outcome, current_fence};
 use super::limits::{
     FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, IDLE_FORWARD_BATCHES_MAX, IDLE_FORWARD_QUEUES_MAX,
     LEADER_WAIT,
 };
+use super::{CallError, call};
 use crate::append::{Location, append_request, own_request, verdict};
 use crate::ingest::judges_records;
 use crate::partition::{AppendFault, AppendRequest, AppendResult, Author};
@@ -91,11 +90,9 @@ impl Forwards {
         }
     }
 
-    fn awaits_reports(&self, position: Option<ChainPosition>) -> bool {
-        position.is_some_and(|position| {
-            let call = key_of(position, 0)..key_of(position, usize::MAX);
-            self.unaccepted.borrow().range(call).next().is_some()
-        })
+    fn awaits_reports(&self, position: ChainPosition) -> bool {
+        let call = key_of(position, 0)..key_of(position, usize::MAX);
+        self.unaccepted.borrow().range(call).next().is_some()
     }
 
     fn forget_reports(&self, position: ChainPosition, count: usize) {
@@ -279,12 +276,9 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
     let forwards = &shard.peers().forwards;
     let mut finished_count = 0_usize;
     loop {
-        let (route, destination) = find_leader(&shard, key);
+        let (route, leader) = find_leader(&shard, key);
         let (now, new_chain) = (shard.clock().now(), || forwards.new_chain());
-        let step = queue
-            .pipeline
-            .borrow_mut()
-            .poll(now, destination, new_chain);
+        let step = queue.pipeline.borrow_mut().poll(now, leader, new_chain);
         let is_finished = matches!(step, Step::Finish(..) | Step::Withdraw(_));
         finished_count = finished_count.saturating_add(is_finished.into());
         match step {
@@ -307,8 +301,7 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
                 let (shard, queue) = (Rc::clone(&shard), Rc::clone(&queue));
                 // Tasks start in order. Otherwise the leader would refuse the call.
                 task::spawn_unboxed(async move {
-                    let chained = destination.checks_chains.then_some(position);
-                    let results = attempt(&shard, (key, route), chained, batches).await;
+                    let results = attempt(&shard, (key, route), position, batches).await;
                     shard
                         .peers()
                         .forwards
@@ -333,51 +326,39 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
     forwards.queues.borrow_mut().remove(&key);
 }
 
-fn find_leader(shard: &Shard, key: LogKey) -> (Route, Destination) {
+fn find_leader(shard: &Shard, key: LogKey) -> (Route, Option<i32>) {
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&key.topic_id);
     let route = topic.map_or(Route::Absent, |topic| route(shard, topic, key.partition));
-    let (node, checks_chains) = match route {
-        Route::Absent | Route::NoLeader => (None, false),
-        Route::Here(_) => (Some(shard.node_id()), true),
-        Route::At(node) => {
-            let session = shard.peers().session(node);
-            (
-                Some(node),
-                session.is_some_and(|one| !one.lacks_chains.get()),
-            )
-        }
+    let leader = match route {
+        Route::Absent | Route::NoLeader => None,
+        Route::Here(_) => Some(shard.node_id()),
+        Route::At(node) => Some(node),
     };
-    (
-        route,
-        Destination {
-            node,
-            checks_chains,
-        },
-    )
+    (route, leader)
 }
 
 /// Sends batches to the leader; returns one result for each.
 async fn attempt(
     shard: &Rc<Shard>,
     (key, route): (LogKey, Route),
-    position: Option<ChainPosition>,
+    position: ChainPosition,
     (batches, urgency): (Vec<(Origin, Bytes)>, Urgency),
 ) -> Vec<AppendResult> {
     let fault = match route {
         Route::Absent => AppendFault::code(ErrorCode::UnknownTopicOrPartition),
         Route::NoLeader => not_leader(),
         Route::Here(_) => {
-            let chain = position.map(|position| ((shard.node_id(), shard.id()), position));
+            let chain = ((shard.node_id(), shard.id()), position);
             let reports = shard.peers().forwards.awaits_reports(position);
             return append_all(shard, key, chain, batches, urgency, reports).await;
         }
         Route::At(node) => match send(shard, (key, node), position, &batches, urgency).await {
-            Ok(Some((outcomes, _))) if outcomes.len() == batches.len() => {
+            Ok((outcomes, _)) if outcomes.len() == batches.len() => {
                 return outcomes.into_iter().map(Outcome::into_result).collect();
             }
-            Ok(None) | Err(CallError::NotSent) => not_leader(),
-            Ok(Some(_)) | Err(CallError::Unknown) => AppendFault {
+            Err(CallError::NotSent) => not_leader(),
+            Ok(_) | Err(CallError::Unknown) => AppendFault {
                 is_unknown: true,
                 ..AppendFault::code(ErrorCode::RequestTimedOut)
             },
@@ -386,14 +367,13 @@ async fn attempt(
     vec![Err(fault); batches.len()]
 }
 
-/// `None` if the node does not serve the call.
 async fn send(
     shard: &Rc<Shard>,
     (key, node): (LogKey, i32),
-    position: Option<ChainPosition>,
+    position: ChainPosition,
     batches: &[(Origin, Bytes)],
     urgency: Urgency,
-) -> Result<Option<(Vec<Outcome>, Bytes)>, CallError> {
+) -> Result<(Vec<Outcome>, Bytes), CallError> {
     let sizes = batches.iter().map(|(origin, batch)| (*origin, batch.len()));
     let append = ForwardedAppend {
         key,
@@ -408,17 +388,11 @@ async fn send(
             parts.concat().into()
         }
     };
-    let Some(position) = position else {
-        return exchange(shard, node, append, payload, FORWARD_TIMEOUT).await;
-    };
-    let session = shard.peers().session(node).ok_or(CallError::NotSent)?;
     let request = ChainedAppend {
         append,
         shard: shard.id(),
         position,
         urgency,
     };
-    let response = exchange(shard, node, request, payload, FORWARD_TIMEOUT).await?;
-    session.lacks_chains.set(response.is_none());
-    Ok(response)
+    call(shard, node, request, payload, FORWARD_TIMEOUT).await
 }

@@ -5,9 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use cluster::forward::{
-    ChainPosition, Chains, Destination, Forwarded, Pipeline, Sequence, Step, Verdict,
-};
+use cluster::forward::{ChainPosition, Chains, Forwarded, Pipeline, Sequence, Step, Verdict};
 use cluster::{Conditions, Outcome};
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::ordering::{Appended, Host, Publication, Turns};
@@ -151,15 +149,11 @@ pub(super) async fn run(service: Rc<Service>, partition: usize) {
     let (pipeline, changed) = &forwarding.pipelines[partition];
     loop {
         let leader = service.find_leader(partition);
-        let destination = Destination {
-            node: leader.map(|node| i32::try_from(node).unwrap()),
-            // To the others, node 0 is an older release.
-            checks_chains: leader.is_some_and(|node| node != 0 || node == service.node),
-        };
+        let leader_id = leader.map(|node| i32::try_from(node).unwrap());
         let new_chain = || Mqtt::of(world).new_id();
         let step = pipeline
             .borrow_mut()
-            .poll(service.executor.now(), destination, new_chain);
+            .poll(service.executor.now(), leader_id, new_chain);
         match step {
             Step::Finish(waiting, result) => {
                 let is_unknown = result == Err(Verdict::Unknown);
@@ -173,7 +167,6 @@ pub(super) async fn run(service: Rc<Service>, partition: usize) {
             Step::Send(position) => {
                 let sent = |one: &Waiting| (one.value, one.delivery, forwarding.fence(one.term));
                 let records = pipeline.borrow().last_call().iter().map(sent).collect();
-                let position = (position, destination.checks_chains);
                 service.executor.spawn(send(
                     service.clone(),
                     (partition, leader),
@@ -190,14 +183,13 @@ pub(super) async fn run(service: Rc<Service>, partition: usize) {
 async fn send(
     service: Rc<Service>,
     (partition, leader): (usize, Option<usize>),
-    (position, is_chained): (ChainPosition, bool),
+    position: ChainPosition,
     records: Vec<Sent>,
 ) {
     let (world, from, count) = (service.world.clone(), service.node, records.len());
     let mut results = Some(None);
     if let Some(to) = leader {
         world.count(match position.number {
-            _ if !is_chained => "unchained calls",
             0 => "chains",
             _ => "pipelined calls",
         });
@@ -206,13 +198,7 @@ async fn send(
                 process.executor.sleep(world.between_ms(1000, 3000)).await;
             }
             let leader = Mqtt::of(&world).service(to)?;
-            serve(
-                &leader,
-                (from, partition),
-                is_chained.then_some(position),
-                records,
-            )
-            .await
+            serve(&leader, (from, partition), position, records).await
         });
         results = called.await;
     }
@@ -233,18 +219,16 @@ async fn send(
 async fn serve(
     leader: &Service,
     (from, partition): (usize, usize),
-    position: Option<ChainPosition>,
+    position: ChainPosition,
     records: Vec<Sent>,
 ) -> Option<Vec<AppendResult>> {
     let (world, forwarding) = (&leader.world, &leader.forwarding);
     let hosted = world.nodes[leader.node].hosted(partition)?;
-    let admit = |position| {
-        forwarding
-            .chains
-            .borrow_mut()
-            .admit((from, partition), position)
-    };
-    let Some(sequence) = position.map_or_else(|| Some(Sequence::default()), admit) else {
+    let admitted = forwarding
+        .chains
+        .borrow_mut()
+        .admit((from, partition), position);
+    let Some(sequence) = admitted else {
         world.count("calls refused by their chain");
         return None;
     };

@@ -149,7 +149,6 @@ fn qos_2_and_wills_keep_their_guarantees_through_every_failover() {
         "pipelined calls",
         "rejected messages",
         "resignations",
-        "unchained calls",
         "wills of an earlier home",
     ];
     run_seeds(simulate, &required);
