@@ -20,16 +20,13 @@ const INCOMPLETE: &str =
 /// What failed, as one line.
 pub fn write(config: &Config, empty: LockedDirectory, restored: &Restored) -> Result<(), String> {
     let write = || -> Result<(), Failure> {
-        let data = empty.open(Identity {
-            is_format_raised: true,
-            ..Identity::new(config.node_id)
-        })?;
+        let data = empty.open(Identity::new(config.node_id))?;
         mark_refused(data.root(), INCOMPLETE)?;
         if config.tier.is_read_only {
             mark_read_only(data.root())?;
         }
         with_disk(data.root(), config.storage_direct_io, async |disk| {
-            write_logs(disk.with_format_of(data.identity()), restored).await
+            write_logs(disk, restored).await
         })?;
         data.mark_clean()?;
         Ok(clear_refused(data.root())?)

@@ -175,8 +175,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
         driver,
         start.abilities,
         helper.clone(),
-    )
-    .with_format_of(&start.process.identity);
+    );
     let shard = Shard::new(ShardParts {
         id: start.id,
         process: start.process,

@@ -1,7 +1,7 @@
 //! Before the shards start, a node with seeds founds a cluster, joins one or returns to its own.
 //!
 //! What it is not    the rules: those are in `cluster::control`.
-//! Invariants        1. the marker has format 2 before the node has any link or admits anybody.
+//! Invariants        1. the marker is a member's before the node has any link or admits anybody.
 //!                   2. a refused directory is unchanged, but for the note that it is a copy.
 //!                   3. a member waits for other nodes only as long as they take to call it.
 
@@ -218,10 +218,7 @@ impl Visitor<'_> {
                 ConversionStep::Refuse(reason) => return Err(self.refusal(&reason)),
             }
         }
-        info!(
-            cluster_id,
-            "converting the data directory to format 2, for a cluster"
-        );
+        info!(cluster_id, "converting the data directory for a cluster");
         Ok(Identity {
             // So that a copy from before the conversion can never pass for this member.
             incarnation: Uuid::new_v4(),
@@ -296,7 +293,6 @@ impl Visitor<'_> {
                         founder: Some(founder.cast_unsigned()),
                         site: Some(site),
                         configured_id: self.cluster.node_id.filter(|named| *named != node_id),
-                        is_format_raised: false,
                         required_features: Vec::new(),
                     }));
                 }

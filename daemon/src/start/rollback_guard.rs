@@ -1,5 +1,5 @@
 //! Keeps older releases from starting on the data directory while it uses a feature that they must
-//! not ignore. The table in [`features`] says which those are.
+//! not ignore. [`REQUIREMENTS`] says which those are.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -12,8 +12,8 @@ use config::site::parse_stored;
 use kafka_lite::catalog::CatalogSnapshot;
 use node::shard::Shard;
 use node::site::routes::{self, Routes};
-use runtime::data_directory::features::{self, Condition};
-use runtime::data_directory::{FeatureUse, is_rollback_refused, store_requirements};
+use runtime::data_directory::features::{Condition, REQUIREMENTS, Requirement};
+use runtime::data_directory::set_required_features;
 use runtime::lock::lock;
 use tracing::{info, warn};
 
@@ -22,6 +22,14 @@ use super::site_checks::blocking;
 /// Pause after a failed write, such as on a full disk. It doubles up to the maximum.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// A required feature that is in use.
+#[derive(PartialEq, Eq)]
+struct FeatureUse {
+    requirement: Requirement,
+    /// What a release without it would do; it completes "it".
+    harm: String,
+}
 
 pub(super) struct RollbackGuard {
     admin: Arc<Admin>,
@@ -32,8 +40,7 @@ pub(super) struct RollbackGuard {
 
 impl RollbackGuard {
     pub(super) fn new(admin: Arc<Admin>, root: &Path) -> Arc<Self> {
-        let names = &admin.process.identity.required_features;
-        let requires_nothing = names.is_empty() && !is_rollback_refused(root);
+        let requires_nothing = admin.process.identity.required_features.is_empty();
         Arc::new(Self {
             admin,
             root: root.to_owned(),
@@ -74,8 +81,8 @@ impl RollbackGuard {
         }
         *lock(&self.stored) = None;
         let root = self.root.clone();
-        let wanted = uses.clone();
-        let store = move || store_requirements(&root, &wanted).map_err(|error| error.to_string());
+        let names = Vec::from_iter(uses.iter().map(|used| used.requirement.name.to_owned()));
+        let store = move || set_required_features(&root, &names).map_err(|error| error.to_string());
         if let Err(error) = blocking(store).await {
             warn!(
                 error,
@@ -103,7 +110,7 @@ fn log_requirements(uses: &[FeatureUse]) {
 
 fn features_in_use(routes: &Routes) -> Vec<FeatureUse> {
     let mut uses = Vec::new();
-    for requirement in features::requirements() {
+    for &requirement in REQUIREMENTS {
         if let Some(harm) = harm_of_ignoring(requirement.condition, routes) {
             uses.push(FeatureUse { requirement, harm });
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runtime::data_directory::features::{Compatibility, FEATURES, requirements};
+use runtime::data_directory::features::REQUIREMENTS;
 use runtime::data_directory::{OwnPages, STATE_FILES};
 
 use crate::{header, keep_current, root, row};
@@ -12,38 +12,20 @@ fn code_spans(names: &[&str]) -> String {
 }
 
 #[test]
-fn the_table_of_format_versions_is_current() {
-    let titles = [
-        "Version",
-        "Change",
-        "Kind",
-        "What a rollback to 0.1 loses",
-        "Fixture",
-    ];
-    let mut lines = header(&titles).to_vec();
-    for feature in FEATURES {
-        let kind = match feature.compatibility {
-            Compatibility::Ignorable => "Ignorable".to_owned(),
-            Compatibility::Unreadable => "Unreadable".to_owned(),
-            Compatibility::Required(requirement) => format!("Required: `{}`", requirement.name),
-        };
-        let fixtures = code_spans(feature.fixtures);
-        lines.push(row(&[
-            feature.version,
-            feature.change,
-            &kind,
-            feature.rollback,
-            &fixtures,
-        ]));
+fn the_table_of_format_versions_has_existing_fixtures_and_every_required_name() {
+    let page = std::fs::read_to_string(root().join("docs/formats/data-directory.md")).unwrap();
+    let (_, rest) = page.split_once("\n| Version | Change |").unwrap();
+    let (table, _) = rest.split_once("\n\n").unwrap();
+    for line in table.lines().skip(2) {
+        let fixtures = line.rsplit('|').nth(1).unwrap();
+        for fixture in fixtures.split('`').skip(1).step_by(2) {
+            let path = root().join("tests/release").join(fixture);
+            assert!(path.exists(), "{fixture}");
+        }
     }
-    keep_current("docs/formats/data-directory.md", "versions", &lines);
-}
-
-#[test]
-fn the_fixtures_of_features_exist() {
-    for fixture in FEATURES.iter().flat_map(|feature| feature.fixtures) {
-        let path = root().join("tests/release").join(fixture);
-        assert!(path.exists(), "{fixture}");
+    for requirement in REQUIREMENTS {
+        let kind = format!("| Required: `{}` |", requirement.name);
+        assert!(table.contains(&kind), "{kind}");
     }
 }
 
@@ -51,7 +33,7 @@ fn the_fixtures_of_features_exist() {
 fn required_names_are_unique_and_fit_the_marker() {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
     let mut names = BTreeSet::new();
-    for name in requirements().map(|requirement| requirement.name) {
+    for name in REQUIREMENTS.iter().map(|requirement| requirement.name) {
         assert!(!name.is_empty() && name.bytes().all(is_allowed), "{name}");
         assert!(names.insert(name), "{name}");
     }

@@ -246,8 +246,6 @@ impl Uploads {
         if !catalog.has_used_tiers() {
             return;
         }
-        // Followers store notes too. A leader's commit tries again, and reports a failure.
-        drop(storage::disk::Disk::raise_format(self.shard.disk()).await);
         let partitions = self.shard.state().partitions().all();
         let tiered = partitions
             .iter()

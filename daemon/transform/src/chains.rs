@@ -1,18 +1,14 @@
-//! The chains of a shard, and what keeps older releases from running only a part of one.
+//! The chains of a shard.
 //!
 //! The rules are in [`transform::chain`].
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::task;
 use transform::progress::Registry;
 use transform::{Definition, Place};
 
-use super::limits::BACKOFF;
 use super::running::Running;
-use super::{TransformService, manage, progress, registry};
 
 /// Transforms in the order in which they run.
 pub(super) type Chain = Rc<[Rc<Running>]>;
@@ -36,30 +32,4 @@ pub(super) fn describe(registry: &Registry, member: &Definition) -> Option<Strin
     let names = Vec::from_iter(chain.map(|member| member.definition.name));
     let topic = &member.input_topic;
     (names.len() > 1).then(|| format!("records of {topic} pass {}", names.join(", then ")))
-}
-
-/// Stores the guards of the chains that the settings make. Runs on shard 0.
-///
-/// A node removes guards only once for its own settings, because those of another node may differ.
-pub(super) async fn keep_guards(shard: Rc<Shard>) {
-    let (service, mut checked) = (shard.service::<TransformService>(), None);
-    while !shard.config().is_witness {
-        let seen = service.changed.seen();
-        service.refresh(&shard);
-        let declared = Some(shard.settings().transforms.clone());
-        let may_remove = checked != declared;
-        let changes = move |registry: &Registry| {
-            let mut changes = registry.guard_changes();
-            changes.retain(|(_, _, value)| value.is_some() || may_remove);
-            changes
-        };
-        let is_due = !changes(&service.registry.borrow()).is_empty();
-        let plan = move |registry: &Registry| Ok(changes(registry));
-        if is_due && manage::change_registry(&shard, plan).await.is_err() {
-            task::sleep(BACKOFF.1).await;
-            continue;
-        }
-        checked = declared;
-        service.changed.after(seen).await;
-    }
 }

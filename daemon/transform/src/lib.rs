@@ -109,7 +109,6 @@ impl Service for TransformService {
         metrics::register(shard);
         if shard.id() == 0 {
             task::spawn(copies::record(Rc::clone(shard)));
-            task::spawn(chains::keep_guards(Rc::clone(shard)));
         }
         let shard = Rc::clone(shard);
         task::spawn(async move {

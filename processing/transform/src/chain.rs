@@ -24,40 +24,10 @@ impl Deployment {
     pub fn chain_order(&self) -> (bool, usize) {
         (!self.is_declared, self.chain_index)
     }
-
-    /// The deployment that makes an older release hold back the records of this one's chain.
-    ///
-    /// Such a release runs only one member: on ingest the last by name, and on a mirror the first.
-    /// The guard has that name, and a module that cannot be loaded.
-    pub(crate) fn guard(&self) -> Self {
-        let Definition {
-            on,
-            input_topic,
-            mirror,
-            ..
-        } = self.definition.clone();
-        let name = match &mirror {
-            Some(mirror) => format!("!chain on {input_topic} to {mirror} (needs release 0.4.0)"),
-            None => format!("~chain on {input_topic} (needs release 0.4.0)"),
-        };
-        Self {
-            id: 0,
-            module: ModuleHash([0; 32]),
-            module_bytes: 1,
-            definition: Definition {
-                name,
-                on,
-                input_topic,
-                mirror,
-                ..Definition::default()
-            },
-            is_declared: false,
-            chain_index: 0,
-        }
-    }
 }
 
-/// Whether a name is that of a guard. No transform can have such a name.
+/// Whether a catalog entry is a guard against 0.3.0, which releases up to 0.7.0 have stored. No
+/// transform can have such a name.
 pub(crate) fn is_guard(name: &str) -> bool {
     name.starts_with(['!', '~'])
 }

@@ -179,15 +179,6 @@ pub trait Disk: Clone + 'static {
         std::future::ready(job())
     }
 
-    /// Whether [`Disk::raise_format`] has completed on this data directory, in this run or an
-    /// earlier one. It does no I/O.
-    fn is_format_raised(&self) -> bool;
-
-    /// Durably marks the data directory so that releases which know only formats 1 and 2 refuse
-    /// it. Call it before the first write that they would misread. It is idempotent, and needs no
-    /// free space.
-    fn raise_format(&self) -> impl Future<Output = Result<(), DiskError>>;
-
     /// Opens a file. Errors: [`DiskError::NotFound`] without `create`.
     fn open(
         &self,

@@ -49,10 +49,6 @@ impl LogFiles {
                 Some((_, FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::Swap)) | None => {}
             }
         }
-        if !found.is_empty() {
-            // The marker may have been restored from an older backup.
-            store.disk().raise_format().await?;
-        }
         let mut packed = BTreeMap::new();
         for (base, file_bytes) in found {
             if let Some(log_bytes) = lengths.get(&base) {

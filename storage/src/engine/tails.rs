@@ -202,9 +202,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             return self.scan().await;
         }
         let has_files = !checkpoint.closed.is_empty() || checkpoint.active.is_some();
-        // The checkpoint of a member may be from before the log was first replicated.
-        let is_replica = is_cluster_member || checkpoint.replica.is_some();
-        let listed = match has_files && (is_replica || self.store.disk().is_format_raised()) {
+        let listed = match has_files {
             true => self.list_files().await,
             false => Ok(()),
         };
@@ -215,6 +213,8 @@ impl<'a, D: Disk> Tails<'a, D> {
         }
         self.open_untouched();
         listed?;
+        // The checkpoint of a member may be from before the log was first replicated.
+        let is_replica = is_cluster_member || self.replayed.checkpoint.replica.is_some();
         // A replica must not vote or lead with records that it no longer has.
         if has_files && is_replica && !self.salvages {
             self.check_known_files(&self.files.lengths.clone());

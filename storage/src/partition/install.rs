@@ -222,9 +222,6 @@ impl<D: Disk, C: Clock> Install<D, C> {
         let _turn = gate.enter().await;
         self.check_current()?;
         let headers = self.check_batches(&batches)?;
-        if headers.iter().any(BatchHeader::is_transactional) {
-            self.log.shared.disk.raise_format().await?;
-        }
         let (mut rest, staged_end) = (batches, self.next_offset());
         let staged = headers.partition_point(|header| header.next_offset() <= staged_end);
         let (staged, mut headers) = headers.split_at(staged);
@@ -412,9 +409,6 @@ impl<D: Disk, C: Clock> Install<D, C> {
         let producers = manifest
             .producers(shared.options.producer_options(), shared.producer_now_ms())
             .map_err(|error| self.invalid("a valid manifest", error.to_string()))?;
-        if producers.has_transactions() {
-            shared.disk.raise_format().await?;
-        }
         let (end, last_index) = (manifest.end_offset(), manifest.last_index());
         let (side, start) = (manifest.side_table().clone(), manifest.log_start_offset());
         Ok(LogState {

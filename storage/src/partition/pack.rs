@@ -143,7 +143,6 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         if progress == Progress::NotWorthwhile {
             return Ok(PackOutcome::Skipped);
         }
-        store.disk().raise_format().await?;
         // Without the gate, this could create the directory of a deleted log again.
         let turn = self.log.gate.enter().await;
         if !is_current() {

@@ -81,19 +81,6 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         Ok(result?)
     }
 
-    /// [`Disk::is_format_raised`] of the log's disk.
-    pub fn is_format_raised(&self) -> bool {
-        self.shared.disk.is_format_raised()
-    }
-
-    /// [`Disk::raise_format`] of the log's disk.
-    ///
-    /// # Errors
-    /// The failure of the disk; the call may be repeated.
-    pub async fn raise_format(&self) -> Result<(), DiskError> {
-        self.shared.disk.raise_format().await
-    }
-
     /// Call before each step of background work that would read or write `bytes_max` bytes. While
     /// producers commit to a slow disk, it waits for a gap between their commits and returns a
     /// smaller size for the step. Otherwise it returns `bytes_max` at once.

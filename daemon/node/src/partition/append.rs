@@ -75,9 +75,7 @@ impl Partition {
 
     /// Whether a batch has to wait in the queue.
     pub(super) fn must_queue(&self, batch: &Bytes) -> bool {
-        !self.queue.borrow().is_empty()
-            || self.needs_newer_format(batch)
-            || !self.log().has_room(batch.len()) && !batch.is_empty()
+        !self.queue.borrow().is_empty() || !self.log().has_room(batch.len()) && !batch.is_empty()
     }
 
     /// Appends a batch as it is, after those in the queue.

@@ -77,12 +77,6 @@ impl Partition {
     /// Every partition may run this task at once, so its state must stay small.
     async fn drain_queue(self: Rc<Self>) {
         while let Some(size_bytes) = self.first_bytes() {
-            if self.first_needs_newer_format() {
-                if let Err(error) = Box::pin(self.replica.raise_format()).await {
-                    self.refuse_queue(&AppendFault::of_log(&error));
-                }
-                continue;
-            }
             let room = task::select! {
                 room = self.log().wait_room(size_bytes) => room,
                 () = self.refuse_messages() => continue,
@@ -138,11 +132,6 @@ impl Partition {
                 .borrow_mut()
                 .push_front(WaitingAppend { append, ..waiting });
         }
-    }
-
-    fn first_needs_newer_format(&self) -> bool {
-        let queue = self.queue.borrow();
-        (queue.front()).is_some_and(|first| self.needs_newer_format(&first.append.request.batch))
     }
 
     /// Size of the batch that is the next one.

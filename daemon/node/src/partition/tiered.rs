@@ -12,7 +12,6 @@ use cluster::Refusal;
 use kafka_lite::producer::{AbortedTransaction, aborted_among};
 use kafka_lite::record_batch::TimestampedOffset;
 use runtime::task;
-use storage::AppendError;
 use tier::extent::Batches;
 use tier::footer::{Aborted, ObjectRef};
 use tier::{State, TierError};
@@ -108,8 +107,6 @@ impl Partition {
             self.record_deletion(expired, crate::losses::Cause::Retention)
                 .await;
         }
-        let raised = self.log().raise_format().await;
-        raised.map_err(|_| Refusal::Log(AppendError::DiskFull))?;
         let Some(committed) = self.tier_state().filter(|state| state.series == series) else {
             return Err(Refusal::NotLeader);
         };

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use cluster::Refusal;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::{AbortedTransaction, Marker, OpenTransaction};
-use kafka_lite::record_batch::BatchHeader;
 use runtime::task;
 use storage::{AppendError, ReadError};
 
@@ -65,12 +64,6 @@ impl Partition {
             place: 0,
         };
         self.replica.wait(appended.last_index, 1, waiter);
-    }
-
-    /// Whether `batch` has to wait until older releases refuse the data directory.
-    pub(super) fn needs_newer_format(&self, batch: &[u8]) -> bool {
-        !self.log().is_format_raised()
-            && BatchHeader::decode(batch).is_ok_and(|header| header.is_transactional())
     }
 
     /// First offset of the oldest undecided transaction, or else the high watermark.

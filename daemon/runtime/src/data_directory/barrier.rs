@@ -1,5 +1,4 @@
-//! Changes the format in the marker while the broker runs, so that older releases refuse the
-//! directory.
+//! Changes the line of the format in the marker, so that older releases refuse the directory.
 //!
 //! Layout            docs/formats/data-directory.md
 
@@ -9,8 +8,6 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use tracing::info;
-
 use super::{
     Identity, MARKER, MARKER_COPY, marker_copy, read_marker, read_small_file, replace_file,
 };
@@ -19,22 +16,19 @@ use crate::io::blocking::{is_full, sync_directory};
 /// Bytes that a device writes completely or not at all.
 const SECTOR_BYTES: usize = 512;
 
-/// Each shard and the main thread may change the marker.
+/// Held during a change of the marker.
 static CHANGING: Mutex<()> = Mutex::new(());
 
-/// Raises the marker of the directory at `root` to format 3 or 4, durably.
-///
-/// # Errors
-/// The marker cannot be read or written; it then has the old format or the new one.
-pub(crate) fn raise_format(root: &Path) -> io::Result<()> {
-    if change_marker(root, &|identity| identity.is_format_raised = true)? {
-        info!("raised the format of the data directory; release 0.1.0 can no longer open it");
-    }
-    Ok(())
+/// Makes sure that the marker durably has format 3 or 4, also on a full disk.
+pub(super) fn update_format(root: &Path) -> io::Result<()> {
+    change_marker(root, &|_| {})
 }
 
-/// Makes the marker name exactly these features, durably.
-pub(super) fn set_required_features(root: &Path, names: &[String]) -> io::Result<()> {
+/// Makes the marker name exactly these features, durably. Blocks.
+///
+/// # Errors
+/// The file system's.
+pub fn set_required_features(root: &Path, names: &[String]) -> io::Result<()> {
     change_marker(root, &|identity| {
         identity.required_features = names.to_vec()
     })?;
@@ -49,25 +43,24 @@ pub(super) fn set_required_features(root: &Path, names: &[String]) -> io::Result
     Ok(())
 }
 
-/// Returns whether `edit` has changed anything.
-fn change_marker(root: &Path, edit: &dyn Fn(&mut Identity)) -> io::Result<bool> {
+fn change_marker(root: &Path, edit: &dyn Fn(&mut Identity)) -> io::Result<()> {
     let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
     let old = read_marker(root)?.ok_or_else(|| io::Error::other("it is missing"))?;
     let mut identity =
         Identity::decode(&old).map_err(|why| io::Error::other(format!("it {why}")))?;
-    let previous = identity.clone();
     edit(&mut identity);
-    if identity == previous {
-        return sync_marker(root).map(|()| false);
-    }
     let new = identity.encode();
+    if new == old {
+        // The process that wrote it may have been killed before it had synced.
+        return sync_marker(root);
+    }
     let can_overwrite = new.len() == old.len() && new.len() <= SECTOR_BYTES;
     match replace_file(root, MARKER, &new) {
         Err(error) if is_full(&error) && can_overwrite => overwrite_marker(root, &new)?,
         other => other?,
     }
     marker_copy::synchronise(root, &identity);
-    Ok(true)
+    Ok(())
 }
 
 /// Needs no new block or inode.
@@ -77,7 +70,7 @@ fn overwrite_marker(root: &Path, text: &str) -> io::Result<()> {
     sync_marker(root)
 }
 
-pub(super) fn sync_marker(root: &Path) -> io::Result<()> {
+fn sync_marker(root: &Path) -> io::Result<()> {
     File::open(root.join(MARKER))?.sync_all()?;
     sync_directory(root)
 }
@@ -86,31 +79,28 @@ pub(super) fn sync_marker(root: &Path) -> io::Result<()> {
 mod tests {
     use std::fs;
 
-    use super::{Identity, raise_format};
-    use crate::data_directory::{DataDirectory, LockedDirectory, Owner};
+    use crate::data_directory::DataDirectory;
+    use crate::data_directory::identity::{checked_body, with_checksum};
     use crate::test_directory::TestDirectory;
 
     #[test]
-    fn a_raised_directory_keeps_its_identity_and_stays_raised_in_a_cluster() {
+    fn a_start_raises_format_1_and_keeps_the_identity() {
         let directory = TestDirectory::new("raised");
         let path = directory.path();
-        let marker = || fs::read_to_string(path.join("sluice.meta")).unwrap();
-        let before = DataDirectory::open(path, 1).unwrap().identity().clone();
-        for _ in 0..2 {
-            raise_format(path).unwrap();
-            assert!(marker().contains("\nformat=3\n"), "{}", marker());
+        let files = ["sluice.meta", "sluice.identity"].map(|name| path.join(name));
+        let identity = DataDirectory::open(path, 1).unwrap().identity().clone();
+        let raised = identity.encode();
+        let old = checked_body(&raised)
+            .unwrap()
+            .replace("format=3", "format=1");
+        for file in &files {
+            fs::write(file, with_checksum(&old)).unwrap();
         }
-        let after = DataDirectory::open(path, 1).unwrap().identity().clone();
-        let expected = Identity {
-            is_format_raised: true,
-            ..before
-        };
-        assert_eq!(after, expected);
-
-        let locked = LockedDirectory::take(path, Owner::Member(None)).unwrap();
-        drop(locked.open(after.into_founder("site")).unwrap());
-        assert!(marker().contains("\nformat=4\n"), "{}", marker());
-        let locked = LockedDirectory::take(path, Owner::Member(None)).unwrap();
-        assert_eq!(locked.identity().unwrap().founder, Some(1));
+        let data = DataDirectory::open(path, 1).unwrap();
+        assert_eq!(data.identity(), &identity);
+        assert!(data.repaired_marker().is_none());
+        for file in &files {
+            assert_eq!(fs::read_to_string(file).unwrap(), raised);
+        }
     }
 }

@@ -9,11 +9,11 @@ use std::iter::once;
 use std::path::Path;
 use std::sync::Mutex;
 
+use super::NO_ROLLBACK;
 use super::addresses::ADDRESSES;
 use super::first_orders::AWAITING_ORDERS;
 use super::read_only::READ_ONLY;
 use super::renewal::{RENEWAL, RENEWAL_COPY};
-use super::rollback::NO_ROLLBACK;
 use super::set_aside::ignore_missing;
 use super::settings::SETTINGS;
 use super::unused::CATALOG_COPY;

@@ -4,28 +4,27 @@
 
 use uuid::Uuid;
 
-use super::features;
+use super::features::REQUIREMENTS;
 
 /// First line of the marker.
 const TITLE: &str = "sluice data directory";
 
 /// Format of a single node's directory.
-const FORMAT_SINGLE: &str = "1";
+const FORMAT_SINGLE: &str = "3";
 
-/// Format of a cluster member's directory. Release 0.1.0 refuses it; it would otherwise take
-/// replicated logs for its own.
-const FORMAT_MEMBER: &str = "2";
+/// Format of a cluster member's directory.
+const FORMAT_MEMBER: &str = "4";
 
-/// The same two once the directory holds transactions, packed segments or a tiered log, which
-/// releases that know only the first two would misread.
-const FORMAT_SINGLE_RAISED: &str = "3";
-const FORMAT_MEMBER_RAISED: &str = "4";
+/// The same two from releases up to 0.7.0, until they stored transactions, packed segments or a
+/// tiered log.
+const OLD_FORMAT_SINGLE: &str = "1";
+const OLD_FORMAT_MEMBER: &str = "2";
 
 const FORMATS: [&str; 4] = [
+    OLD_FORMAT_SINGLE,
+    OLD_FORMAT_MEMBER,
     FORMAT_SINGLE,
     FORMAT_MEMBER,
-    FORMAT_SINGLE_RAISED,
-    FORMAT_MEMBER_RAISED,
 ];
 
 /// Precedes each required feature in the line of the format. Releases before 0.5.0 would skip a
@@ -47,8 +46,6 @@ pub struct Identity {
     pub site: Option<String>,
     /// For a replacement, the `node.id` of its configuration, which an earlier node has used up.
     pub configured_id: Option<u32>,
-    /// The format is 3 or 4 instead of 1 or 2. It is never lowered.
-    pub is_format_raised: bool,
     /// The names of the features that a release must have to open the directory.
     pub required_features: Vec<String>,
 }
@@ -63,7 +60,6 @@ impl Identity {
             founder: None,
             site: None,
             configured_id: None,
-            is_format_raised: false,
             required_features: Vec::new(),
         }
     }
@@ -97,16 +93,10 @@ impl Identity {
             founder,
             site,
             configured_id,
-            is_format_raised,
             required_features,
         } = self;
         let site = site.as_deref().unwrap_or_default();
-        let format = match (founder, is_format_raised) {
-            (None, false) => FORMAT_SINGLE,
-            (Some(_), false) => FORMAT_MEMBER,
-            (None, true) => FORMAT_SINGLE_RAISED,
-            (Some(_), true) => FORMAT_MEMBER_RAISED,
-        };
+        let format = founder.map_or(FORMAT_SINGLE, |_| FORMAT_MEMBER);
         let mut format = format.to_owned();
         for name in required_features {
             format.push_str(FEATURE_SEPARATOR);
@@ -151,7 +141,7 @@ impl Identity {
             .parse()
             .map_err(|_| "has no incarnation")?;
         let founder = match format {
-            FORMAT_MEMBER | FORMAT_MEMBER_RAISED => {
+            OLD_FORMAT_MEMBER | FORMAT_MEMBER => {
                 Some(field("founder=")?.parse().map_err(|_| "has no founder")?)
             }
             _ => None,
@@ -164,7 +154,6 @@ impl Identity {
             founder,
             site: site.map(str::to_owned),
             configured_id: lines.find_map(|line| line.strip_prefix("configured.id=")?.parse().ok()),
-            is_format_raised: [FORMAT_SINGLE_RAISED, FORMAT_MEMBER_RAISED].contains(&format),
             required_features,
         })
     }
@@ -186,7 +175,7 @@ pub(super) fn check_features(text: &str) -> Result<(), String> {
         return Ok(());
     };
     let (_, mut unknown) = split_format(value);
-    unknown.retain(|name| features::requirements().all(|known| known.name != name.as_str()));
+    unknown.retain(|name| REQUIREMENTS.iter().all(|known| known.name != name.as_str()));
     if unknown.is_empty() {
         return Ok(());
     }
@@ -234,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_marker_of_a_later_format_says_so() {
-        let text = Identity::new(1).encode().replace("format=1", "format=5");
+        let text = Identity::new(1).encode().replace("format=3", "format=5");
         let body = text.split("crc32c=").next().unwrap();
         let crc = crc32c::crc32c(body.as_bytes());
         let error = Identity::decode(&format!("{body}crc32c={crc:08x}\n")).unwrap_err();
@@ -243,9 +232,8 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_is_corruption_and_a_later_layout_is_not() {
-        for (is_format_raised, feature) in [(false, None), (true, None), (false, Some("new"))] {
+        for feature in [None, Some("new")] {
             let mut identity = Identity::new(1).into_founder("site");
-            identity.is_format_raised = is_format_raised;
             identity
                 .required_features
                 .extend(feature.map(str::to_owned));

@@ -74,7 +74,7 @@ pub(super) fn synchronise(root: &Path, identity: &Identity) -> Option<Corrupt> {
     let (text, mut repaired) = (identity.encode(), None);
     for name in [MARKER, MARKER_COPY] {
         let found = read_small_file(&root.join(name));
-        if matches!(&found, Ok(Some(found)) if Identity::decode(found).as_ref() == Ok(identity)) {
+        if matches!(&found, Ok(Some(found)) if *found == text) {
             continue;
         }
         let is_first_copy = name == MARKER_COPY && matches!(found, Ok(None));

@@ -9,11 +9,10 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::progress::ProgressFault;
-use super::rollback::{CHANGING, NO_ROLLBACK, is_rollback_refused};
 use super::set_aside::ignore_missing;
 use super::{
-    DataDirectoryError, Identity, JOINING, JOURNALS, MARKER, OUTDATED, PROGRESS, Progress, REFUSED,
-    is_present, read_small_file, replace_file,
+    DataDirectoryError, Identity, JOINING, JOURNALS, MARKER, NO_ROLLBACK, OUTDATED, PROGRESS,
+    Progress, REFUSED, is_present, read_small_file, replace_file,
 };
 use crate::io::blocking::sync_directory;
 
@@ -32,7 +31,7 @@ pub(super) fn check(
             "{MARKER} is a single node's, but {PROGRESS} shows that the directory has been in a \
              cluster; start it with --seeds"
         )
-    } else if is_present(&root.join(REFUSED)) && !is_rollback_refused(root) {
+    } else if is_present(&root.join(REFUSED)) && !is_old_refusal(root) {
         let reason = read_small_file(&root.join(REFUSED)).ok().flatten();
         let reason = reason.unwrap_or_default();
         let reason = reason.lines().next().unwrap_or("its cluster refused it");
@@ -44,12 +43,28 @@ pub(super) fn check(
     Err(DataDirectoryError::Member { path, reason })
 }
 
+/// Whether `sluice.refused` is meant only for old releases. Releases up to 0.7.0 used it as a guard
+/// against a rollback, beside `sluice.no-rollback`.
+fn is_old_refusal(root: &Path) -> bool {
+    is_present(&root.join(NO_ROLLBACK))
+}
+
+/// Removes a refusal that is meant only for old releases.
+pub(super) fn remove_old_refusal(root: &Path) -> io::Result<()> {
+    if !is_old_refusal(root) {
+        return Ok(());
+    }
+    ignore_missing(fs::remove_file(root.join(REFUSED)))?;
+    // On its own, it would stop every later start.
+    sync_directory(root)?;
+    ignore_missing(fs::remove_file(root.join(NO_ROLLBACK)))
+}
+
 /// Makes every later start on the directory at `root` fail with this reason.
 ///
 /// # Errors
 /// What the system says.
 pub fn mark_refused(root: &Path, reason: &str) -> io::Result<()> {
-    let _turn = crate::lock::lock(&CHANGING);
     ignore_missing(fs::remove_file(root.join(NO_ROLLBACK)))?;
     replace_file(root, REFUSED, format!("{reason}\n"))
 }

@@ -27,13 +27,12 @@ mod progress;
 mod read_only;
 mod renewal;
 mod requirements;
-mod rollback;
 mod set_aside;
 mod settings;
 mod unused;
 
 pub use self::addresses::{read_addresses, write_addresses};
-pub(crate) use self::barrier::raise_format;
+pub use self::barrier::set_required_features;
 pub use self::bit_flips::correct_flipped_bits;
 pub use self::file_identity::directory_id;
 pub use self::file_owner::create_files_as_owner;
@@ -46,8 +45,7 @@ pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::read_only::{is_marked_read_only, mark_read_only};
 pub use self::renewal::{read_renewal, write_renewal};
-pub use self::requirements::{FeatureUse, require_known_features, store_requirements};
-pub use self::rollback::is_rollback_refused;
+pub use self::requirements::require_known_features;
 pub use self::set_aside::{CorruptDirectory, SetAside, Spares, set_aside_directories};
 pub use self::settings::{
     SETTINGS_STAMP, SettingsEntries, read_own_settings, read_settings, write_settings,
@@ -81,6 +79,7 @@ const JOINING: &str = "sluice.joining";
 const PROGRESS: &str = "sluice.progress";
 const PROGRESS_COPY: &str = "sluice.progress.copy";
 const REFUSED: &str = "sluice.refused";
+const NO_ROLLBACK: &str = "sluice.no-rollback";
 const OUTDATED: &str = "sluice.outdated";
 
 /// Where the log engine keeps its journals.
@@ -326,10 +325,10 @@ impl LockedDirectory {
             replace_file(&root, MARKER, identity.encode())
                 .map_err(failed(&path, "write sluice.meta"))?;
             marker_copy::synchronise(&root, &identity);
-        } else if identity.is_format_raised || !identity.required_features.is_empty() {
-            // The process that raised it may have been killed before it had synced.
-            barrier::sync_marker(&root).map_err(failed(&path, "sync sluice.meta"))?;
+        } else if let Err(error) = barrier::update_format(&root) {
+            warn!(%error, "failed to update the format in sluice.meta");
         }
+        member::remove_old_refusal(&root).map_err(failed(&path, "remove sluice.refused"))?;
         if identity.founder.is_some() && (is_changed || member::is_first_start(&root)) {
             let progress = Progress {
                 incarnation: Some(identity.incarnation),

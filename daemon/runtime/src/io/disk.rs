@@ -30,7 +30,7 @@ use super::disk_ring::RingFile;
 use super::disk_thread::ThreadFile;
 use super::helper_thread::Helper;
 use super::probe::Abilities;
-use crate::data_directory::{Identity, Progress, raise_format};
+use crate::data_directory::Progress;
 use crate::limits::{FLASH_PAGE_BYTES, READ_RETRY_INTERVAL, READ_RETRY_TIME};
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
@@ -74,7 +74,6 @@ struct Inner {
     counters: DiskCounters,
     /// Semaphores with one permit, which they grant in the order of the requests.
     flush_locks: [Semaphore; FLUSH_LOCK_COUNT],
-    is_format_raised: Cell<bool>,
     retries_reads: Cell<bool>,
     first_read_error_at: Cell<Option<Instant>>,
 }
@@ -146,18 +145,10 @@ impl FileDisk {
                     ..DiskCounters::default()
                 },
                 flush_locks: std::array::from_fn(|_| Semaphore::new(1)),
-                is_format_raised: Cell::new(false),
                 retries_reads: Cell::new(false),
                 first_read_error_at: Cell::new(None),
             }),
         }
-    }
-
-    /// Takes over what the marker said at the start: [`Identity::is_format_raised`].
-    #[must_use]
-    pub fn with_format_of(self, identity: &Identity) -> Self {
-        self.inner.is_format_raised.set(identity.is_format_raised);
-        self
     }
 
     /// The data directory, for files that a helper thread reads and writes.
@@ -354,19 +345,6 @@ impl Disk for FileDisk {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> {
         self.inner.helper.compute(work_bytes, job)
-    }
-
-    fn is_format_raised(&self) -> bool {
-        self.inner.is_format_raised.get()
-    }
-
-    async fn raise_format(&self) -> Result<(), DiskError> {
-        if !self.is_format_raised() {
-            self.call(Operation::Write, "sluice.meta", raise_format)
-                .await?;
-            self.inner.is_format_raised.set(true);
-        }
-        Ok(())
     }
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<DiskFile, DiskError> {

@@ -70,7 +70,6 @@ pub struct Registry {
     declared: Vec<Deployment>,
     /// Includes those that a declared transform of the same name hides.
     deployed: BTreeMap<String, Deployment>,
-    guards: BTreeSet<String>,
     ids: IdEntries,
     /// The key of each entry that cannot be decoded, and the reason.
     pub undecodable: Vec<(String, String)>,
@@ -114,9 +113,7 @@ impl Registry {
             let id = u64::from_str_radix(key, 16).map_err(|error| error.to_string())?;
             let entry = serde_json::from_slice(value).map_err(|error| error.to_string())?;
             self.ids.insert(id, entry);
-        } else if is_guard(key) {
-            self.guards.insert(key.to_owned());
-        } else {
+        } else if !is_guard(key) {
             let deployment = Deployment::decode(value)?;
             self.deployed.insert(key.to_owned(), deployment);
         }
@@ -327,8 +324,7 @@ impl Registry {
         if has_moved || id & DERIVED_BIT != 0 || next.ids.contains_key(&id) {
             bind(&mut next.ids, id, name);
         }
-        next.deployed.insert(name.clone(), deployment);
-        Ok([changes, self.changes_to(&next.ids), next.guard_changes()].concat())
+        Ok([changes, self.changes_to(&next.ids)].concat())
     }
 
     /// A replacement keeps its index, and a new member goes to the end.
@@ -361,27 +357,7 @@ impl Registry {
         }
         let entries = [DEPLOYMENTS, PAUSED].map(|space| (space, name.to_owned(), None));
         let ids = self.changes_to(&next.ids);
-        [entries.to_vec(), ids, next.guard_changes()].concat()
-    }
-
-    /// The changes that give each chain of several transforms its guard, and remove the others.
-    #[must_use]
-    pub fn guard_changes(&self) -> Vec<EntryChange> {
-        let all = self.all();
-        let is_chained = |transform: &&Deployment| {
-            let (own, others) = (&transform.definition, all.values());
-            let chain = others.filter(|other| other.definition.shares_chain_with(own));
-            chain.count() > 1
-        };
-        let guards = all.values().filter(is_chained).map(Deployment::guard);
-        let wanted: BTreeMap<String, Vec<u8>> = guards
-            .map(|guard| (guard.definition.name.clone(), guard.encode()))
-            .collect_by_insert();
-        let stale = self.guards.iter().filter(|key| !wanted.contains_key(*key));
-        let mut changes = Vec::from_iter(stale.map(|key| (DEPLOYMENTS, key.clone(), None)));
-        let missing = (wanted.into_iter()).filter(|(key, _)| !self.guards.contains(key));
-        changes.extend(missing.map(|(key, value)| (DEPLOYMENTS, key, Some(value))));
-        changes
+        [entries.to_vec(), ids].concat()
     }
 
     #[expect(clippy::expect_used, reason = "it cannot fail")]

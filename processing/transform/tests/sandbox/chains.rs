@@ -1,4 +1,4 @@
-//! Several transforms in one place: their order, their guards, and how records pass them.
+//! Several transforms in one place: their order, and how records pass them.
 
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchOptions, Compression, DecompressLimits};
@@ -6,7 +6,7 @@ use transform::ingest::{Ingest, Verdict};
 use transform::mirror_cache::{MirrorCache, Transformed};
 use transform::progress::{DEPLOYMENTS, Registry, Start};
 use transform::redaction::Lineage;
-use transform::{Builtin, Definition, Deployment, ModuleHash, Pass, PassOptions, Place};
+use transform::{Builtin, Definition, ModuleHash, Pass, PassOptions, Place};
 
 use crate::rig::{
     COPY, batch, batch_with, changes_only, definition, finish, outputs, pass, processor, records,
@@ -79,7 +79,7 @@ fn a_cached_result_is_not_used_once_another_member_runs_first() {
 }
 
 #[test]
-fn declared_members_run_first_and_an_older_release_meets_only_the_guard() {
+fn declared_members_run_first_and_a_stored_guard_is_no_member() {
     for on in [Place::Ingest, Place::Mirror] {
         let mut entries = std::collections::BTreeMap::<String, Vec<u8>>::new();
         let mut registry = Registry::default();
@@ -97,20 +97,15 @@ fn declared_members_run_first_and_an_older_release_meets_only_the_guard() {
                 registry.add_entry(DEPLOYMENTS, key, value);
             }
         }
+        for key in ["~chain on in", "!chain on in to m"] {
+            registry.add_entry(DEPLOYMENTS, key, &entries["z"]);
+        }
         for name in ["y", "b"] {
             registry.declare(&named(name, on), ModuleHash([1; 32]));
         }
         let chain = registry.chain(&definition(on)).into_iter();
         let names = Vec::from_iter(chain.map(|member| member.definition.name));
         assert_eq!(names, ["y", "b", "z", "0", "m"]);
-
-        let chosen = match on == Place::Ingest {
-            true => entries.values().next_back(),
-            false => entries.values().next(),
-        };
-        let guard = Deployment::decode(chosen.unwrap()).unwrap();
-        assert!(guard.definition.shares_chain_with(&definition(on)));
-        assert_eq!(guard.module, ModuleHash([0; 32]));
     }
 }
 

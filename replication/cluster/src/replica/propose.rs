@@ -94,7 +94,7 @@ impl<H: Host> Replica<H> {
             ProducerCheck::Append if header.is_transactional() => {
                 let granted = self.check_grant(header, conditions.is_client);
                 granted.map_err(Refusal::Producer)?;
-                self.check_format().map(|()| Admission::New)
+                Ok(Admission::New)
             }
             ProducerCheck::Append => Ok(Admission::New),
             ProducerCheck::Duplicate { base_offset, .. }

@@ -78,8 +78,6 @@ impl<H: Host> Replica<H> {
         if self.grant_of(producer_id).is_some_and(|one| one.0 == epoch) {
             return Ok(None);
         }
-        // The coordinator's response usually takes longer.
-        drop(self.check_format());
         if self.log.open_transaction(producer_id).is_none() && !self.log.has_room_for_transaction()
         {
             return Err(Refusal::Producer(ProducerFault::TooManyTransactions));
@@ -174,7 +172,6 @@ impl<H: Host> Replica<H> {
             });
         };
         let batch = control.to_batch(marker.producer_id, marker.epoch, now_ms);
-        self.check_format()?;
         if !self.log.has_room_in_reserve(batch.len()) {
             return Err(Refusal::Log(AppendError::NoRoom));
         }
@@ -219,29 +216,6 @@ impl<H: Host> Replica<H> {
         if let Some(listener) = self.with_grants(|grants| grants.listener.clone()) {
             listener(marker);
         }
-    }
-
-    /// Older releases must refuse the data directory before it gets a transactional batch. Until
-    /// they do, this starts the change and asks the caller to retry.
-    pub(super) fn check_format(&self) -> Result<(), Refusal> {
-        if self.log.is_format_raised() {
-            return Ok(());
-        }
-        self.spawn(|this| async move { drop(this.raise_format().await) });
-        Err(Refusal::Log(AppendError::NoRoom))
-    }
-
-    /// Makes older releases refuse the data directory; a writer awaits it to avoid a retry.
-    ///
-    /// # Errors
-    /// The disk has failed.
-    pub async fn raise_format(&self) -> Result<(), AppendError> {
-        self.log.raise_format().await.map_err(|error| {
-            if self.shared.may_warn() {
-                tracing::error!(%error, "failed to mark the data directory for transactions");
-            }
-            AppendError::Poisoned(error)
-        })
     }
 
     /// Tells the log which markers no truncation and no crash can take back.

@@ -122,7 +122,6 @@ impl<H: Host> Replica<H> {
         // A sole voter does not stop when it fails. The entries after a refused one fail likewise.
         let appended = match self.failure() {
             Some(error) => Err(error),
-            None if self.needs_newer_format(entry) => return false,
             None if self.is_next(entry) => self.log.append_with(entry.clone(), urgency).map(drop),
             None => {
                 let index = first_index(entry);
@@ -146,14 +145,6 @@ impl<H: Host> Replica<H> {
                 true
             }
         }
-    }
-
-    /// Whether this is the first transactional batch in the data directory.
-    fn needs_newer_format(&self, entry: &Entry) -> bool {
-        let is_transactional =
-            |bytes| BatchHeader::decode(bytes).is_ok_and(|one| one.is_transactional());
-        !self.log.is_format_raised()
-            && matches!(entry, Entry::Batch { bytes, .. } if is_transactional(bytes))
     }
 
     /// Whether an entry gets the index and the offsets here that it has on the leader.
@@ -197,18 +188,14 @@ impl<H: Host> Replica<H> {
             Entry::Batch { bytes, .. } => bytes.len(),
             Entry::Side { .. } => 0,
         };
-        let (now, needs_newer_format) = (self.shared.now(), self.needs_newer_format(&entry));
+        let now = self.shared.now();
         self.with_writes(|writes| {
             writes.blocked_since.get_or_insert(now);
             writes.queue.push_front(Write::Entry(entry));
         });
         // What was written so far may be committed.
         self.settle();
-        if needs_newer_format {
-            if let Err(error) = self.raise_format().await {
-                self.fail(&error);
-            }
-        } else if self.log.has_room(size_bytes) {
+        if self.log.has_room(size_bytes) {
             // The journal refused although there is space; it frees a buffer with its next commit.
             self.shared.clock.sleep(Duration::from_millis(1)).await;
         } else if let Some(Err(error)) = self.wait_room(size_bytes).await {

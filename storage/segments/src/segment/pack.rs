@@ -327,8 +327,5 @@ pub async fn remove_packed_file<D: Disk>(
     directory: &str,
     base_offset: i64,
 ) -> Result<(), DiskError> {
-    if !disk.is_format_raised() {
-        return Ok(());
-    }
     remove_if_there(disk, &file_path(directory, base_offset, FileKind::Packed)).await
 }

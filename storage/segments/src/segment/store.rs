@@ -412,7 +412,7 @@ impl<D: Disk> SegmentStore<D> {
             return Ok(cached.clone());
         }
         let source = match self.open_file(directory, base_offset, FileKind::Log).await {
-            Err(missing @ DiskError::NotFound { .. }) if self.0.disk.is_format_raised() => {
+            Err(missing @ DiskError::NotFound { .. }) => {
                 match Box::pin(self.open_packed(directory, base_offset, FileKind::Packed)).await {
                     Err(SegmentError::Disk(DiskError::NotFound { .. })) => Err(missing.into()),
                     other => other,

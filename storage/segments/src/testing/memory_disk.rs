@@ -42,7 +42,6 @@ pub struct MemoryDisk {
     /// Writes that wait for that.
     held_count: Rc<Cell<usize>>,
     read_hold: Rc<Cell<ReadHold>>,
-    is_format_raised: Rc<Cell<bool>>,
     unreadable: Rc<RefCell<BTreeMap<String, std::ops::Range<u64>>>>,
 }
 
@@ -71,7 +70,6 @@ impl MemoryDisk {
             held: Rc::default(),
             held_count: Rc::default(),
             read_hold: Rc::default(),
-            is_format_raised: Rc::default(),
             unreadable: Rc::default(),
         }
     }
@@ -272,18 +270,6 @@ impl Disk for MemoryDisk {
 
     fn alignment_bytes(&self) -> u32 {
         512
-    }
-
-    fn is_format_raised(&self) -> bool {
-        self.is_format_raised.get()
-    }
-
-    async fn raise_format(&self) -> Result<(), DiskError> {
-        if !self.is_format_raised() {
-            self.begin_change(Operation::Other("raise the format"), ".")?;
-            self.is_format_raised.set(true);
-        }
-        Ok(())
     }
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<MemoryFile, DiskError> {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 
-use crate::disk::{Disk, DiskError};
+use crate::disk::DiskError;
 use crate::disk_budget::DeviceSpace;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, key, new_log, read_all};
@@ -125,7 +125,7 @@ fn reads_by_offset_and_time_and_the_scrub_see_no_difference() {
 }
 
 #[test]
-fn records_that_do_not_shrink_stay_and_the_format_with_them() {
+fn records_that_do_not_shrink_stay() {
     let disk = MemoryDisk::new();
     let (mut harness, log, _) = filled(&disk, Some(Random::new(1)));
     let operations = disk.operation_count();
@@ -134,7 +134,6 @@ fn records_that_do_not_shrink_stay_and_the_format_with_them() {
         Ok(vec![PackOutcome::Skipped; 2])
     );
     assert_eq!(disk.operation_count(), operations);
-    assert!(!disk.is_format_raised());
 }
 
 #[test]
@@ -158,7 +157,6 @@ fn a_power_cut_at_any_step_of_packing_and_truncating_loses_nothing() {
         );
         let files = files(&disk, &harness);
         assert_eq!(files.len(), log.segment_count(), "{operations}: {files:?}");
-        assert!(disk.is_format_raised() || files.iter().all(|one| one == "log"));
         append(&log, reading(0, None));
         harness.run(log.write_back()).unwrap();
         if is_done {

@@ -83,9 +83,6 @@ impl Stored {
         for path in self.0.paths() {
             disk.set_content(&path, &self.0.content(&path).unwrap());
         }
-        if self.0.is_format_raised() {
-            block_on(disk.raise_format()).unwrap();
-        }
         disk
     }
 

@@ -264,8 +264,6 @@ impl History {
             self.harness.run(install.append(piece)).unwrap();
         }
         self.harness.run(install.finish(&manifest)).unwrap();
-        let has_transactions = self.log.has_transactions();
-        assert!(self.log.is_format_raised() || !has_transactions, "[format]");
         (self.written).truncate(usize::try_from(self.committed_end).unwrap());
         self.start_next_term();
     }

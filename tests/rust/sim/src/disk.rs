@@ -169,7 +169,6 @@ impl SimDisk {
         state.inode_next = world.inode_next;
         state.unreadable = world.unreadable.clone();
         state.bad_blocks = world.bad_blocks.clone();
-        state.is_format_raised = world.is_format_raised;
         for number in world.names.values() {
             if let Some(inode) = world.inodes.get(number) {
                 state.inodes.insert(*number, Inode::of(inode.safe.clone()));
@@ -195,7 +194,6 @@ impl SimDisk {
         state.inode_next = world.inode_next;
         state.unreadable = world.unreadable.clone();
         state.bad_blocks = world.bad_blocks.clone();
-        state.is_format_raised = world.is_format_raised;
         state.change_next = world.change_next;
         for (&number, inode) in &world.inodes {
             state.inodes.insert(number, left(inode, &mut random));
@@ -388,19 +386,6 @@ impl Disk for SimDisk {
 
     fn alignment_bytes(&self) -> u32 {
         self.alignment_bytes
-    }
-
-    fn is_format_raised(&self) -> bool {
-        self.world.borrow().is_format_raised
-    }
-
-    async fn raise_format(&self) -> Result<(), DiskError> {
-        if !self.is_format_raised() {
-            self.start();
-            self.take_time(0, true).await;
-            self.world.borrow_mut().is_format_raised = true;
-        }
-        Ok(())
     }
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<SimFile, DiskError> {

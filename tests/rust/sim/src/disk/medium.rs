@@ -28,7 +28,6 @@ pub(super) struct World {
     pub(super) unreadable: BTreeSet<u64>,
     /// Inode and number of the blocks of 4 KiB that fail each read until they are written.
     pub(super) bad_blocks: BTreeSet<(u64, usize)>,
-    pub(super) is_format_raised: bool,
     pub(super) read_faults: Vec<ReadFault>,
     pub(super) model: Option<DiskModel>,
     pub(super) queue: Queue,
@@ -81,7 +80,6 @@ impl World {
             is_exhausted: false,
             unreadable: BTreeSet::new(),
             bad_blocks: BTreeSet::new(),
-            is_format_raised: false,
             read_faults: Vec::new(),
             model: None,
             queue: Queue::default(),
