@@ -25,12 +25,12 @@ use runtime::data_directory::{
     discard_if_unused, require_intact_marker, require_known_features,
 };
 use runtime::sys::process::StopSignals;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 use uuid::Uuid;
 
 use self::rebuild::store_rejection;
 pub(super) use self::rebuild::{record_rejection, restart_for_rebuild, restart_if_outdated};
-use self::visitor::{JOIN_TIMEOUT, Visitor};
+use self::visitor::{JOIN_TIMEOUT, Round, Visitor};
 use super::advertised;
 use super::not_started::{NotStarted, refused, usage};
 use super::prepare::Sizes;
@@ -168,19 +168,26 @@ impl Visitor<'_> {
         self.claimant = Some(claimant);
         // In these cases the seeds are least likely to be enough.
         let awaits_callers = locked.doubt().is_some() || self.cluster.seeds.len() == 1;
-        let rejection = loop {
+        let is_upgrading = locked
+            .progress()
+            .is_some_and(|progress| progress.is_upgrading);
+        let (rejection, round) = loop {
             let round = self.round(&visit);
             let all = || round.seeds.iter().chain(&round.callers);
             let rejection = all().find_map(|seed| rejection_in(seed.response.as_ref().ok()?));
             // A member starts in spite of a foreign seed: its links refuse that node.
             let is_checked = all().any(|seed| seed.cluster_id() == Some(&identity.cluster_id));
-            if rejection.is_some() || is_checked || !awaits_callers || round.has_heard_all {
-                break rejection;
+            let must_hear_all = is_upgrading || (awaits_callers && !is_checked);
+            if rejection.is_some() || !must_hear_all || round.has_heard_all {
+                break (rejection, round);
             }
             self.wait_for_callers();
         };
         self.claimant = None;
         let Some(rejection) = rejection else {
+            if is_upgrading {
+                self.refuse_old_members(identity, &round)?;
+            }
             return Ok(None);
         };
         store_rejection(locked.root(), &rejection);
@@ -188,6 +195,30 @@ impl Visitor<'_> {
             RejectionAction::Rebuild => Ok(Some(rejection.reason)),
             RejectionAction::Exit | RejectionAction::Bar => Err(self.refusal(&rejection.reason)),
         }
+    }
+
+    /// Ends the first start after an upgrade if a running member is older than 0.7.0. One that does
+    /// not respond now is checked when it gets its links.
+    fn refuse_old_members(&mut self, identity: &Identity, round: &Round) -> Result<(), NotStarted> {
+        let responses = round.seeds.iter().chain(&round.callers);
+        for (address, seed) in round.addresses.iter().zip(responses) {
+            if seed.cluster_id() != Some(&identity.cluster_id) {
+                continue;
+            }
+            self.stay_responsive();
+            match self.endpoint.runs_old_release(identity, address) {
+                Ok(true) => {
+                    return Err(self.refusal(&format!(
+                        "the member at {address} runs a release before 0.7.0; upgrade the cluster \
+                         through 0.7 first, or stop all its nodes and upgrade them together. \
+                         Nothing was changed"
+                    )));
+                }
+                Ok(false) => {}
+                Err(error) => debug!(%address, %error, "failed to learn the release of a member"),
+            }
+        }
+        Ok(())
     }
 
     /// Waits until a single node's directory may become the founder of its own cluster.

@@ -110,6 +110,7 @@ impl Controller {
         let is_accepted = is_linked || !has_moved && self.snapshot().nodes().len() < 2;
         let is_stored = self.store_progress(shard, |progress| {
             progress.starts += u64::from(is_linked || progress.starts == 0);
+            progress.is_upgrading = false;
             if is_accepted {
                 progress.origin = Origin::Original;
             }

@@ -31,7 +31,7 @@ use super::limits::{
 use super::link::Link;
 use super::resolver::needs_name_server;
 use super::time::Clocks;
-use super::{Endpoint, leaders, session, until, within};
+use super::{Endpoint, leaders, release, session, until, within};
 use crate::health;
 use crate::shard::{Shard, ShardId};
 
@@ -338,7 +338,7 @@ pub(super) async fn receive(
         loop {
             let (beat, wall_ms) = within(BEAT_LINK_IDLE_MAX, read_beat(&mut link)).await?;
             let is_revoked = endpoint.revocation_count(&card.host) > revocation_count;
-            if is_revoked || is_barred(shard, card.node) {
+            if is_revoked || is_barred(shard, card.node) || release::is_old(shard, card) {
                 return Ok(());
             }
             let changes = liveness

@@ -32,7 +32,7 @@ use super::limits::{
 use super::link::Link;
 use super::rejections::{self, invalid};
 use super::session::Session;
-use super::{Endpoint, beats, claimants, inbound, poll_until, tls, tunnel, within};
+use super::{Endpoint, beats, claimants, inbound, poll_until, release, tls, tunnel, within};
 use crate::admission::{Admission, Applicant};
 use crate::route::CONTROLLER_KEY;
 use crate::shard::Shard;
@@ -256,6 +256,9 @@ async fn admit(
 ) -> Result<Option<Rc<Session>>, (Refusal, Option<Rejection>)> {
     let (peers, card) = (shard.peers(), &greeting.card);
     own.negotiate(card).map_err(|refusal| (refusal, None))?;
+    if release::is_old(shard, card) {
+        return Err((Refusal::Version, release::rejection(shard)));
+    }
     let has_catalog = || shard.state().try_catalog().is_some();
     poll_until(LINK_SETUP_WAIT, has_catalog).await;
     let catalog = shard.state().try_catalog();

@@ -20,12 +20,14 @@ use storage::disk::Clock;
 
 use super::link::Encoded;
 use super::outbound::{self, Outbound};
-use super::raft_id;
+use super::{beats, raft_id, release};
 use crate::shard::Shard;
 
 /// One period in which a node is up.
 pub(super) struct Session {
     pub(super) card: NodeCard,
+    /// On shard 0: it is known to run release 0.7.0 or later.
+    pub(super) is_supported: Cell<bool>,
     pub(super) closed: Step,
     pub(super) is_draining: Cell<bool>,
     /// Present while all links to the node work.
@@ -66,6 +68,7 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
     let node = card.node;
     let session = Rc::new(Session {
         card,
+        is_supported: Cell::new(false),
         closed: Step::default(),
         is_draining: Cell::new(false),
         outbound: RefCell::default(),
@@ -79,6 +82,9 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
         .state()
         .groups()
         .set_peer_draining(raft_id(node), false);
+    if shard.id() == beats::SHARD {
+        task::spawn(release::check(Rc::clone(shard), Rc::clone(&session)));
+    }
     task::spawn(outbound::run(Rc::clone(shard), session));
 }
 

@@ -41,7 +41,14 @@ pub(super) struct Measured(RefCell<BTreeMap<Reader, Ends>>);
 
 /// The payload of the response is the node's [`Ends`].
 #[derive(Clone, Serialize, Deserialize)]
-struct EndsCall(Reader);
+pub(crate) struct EndsCall(Reader);
+
+impl EndsCall {
+    /// A call that only finds out whether it is served. The upload has no stored start.
+    pub(crate) fn probe() -> Self {
+        Self(Reader::new(ReaderKind::Upload, ""))
+    }
+}
 
 impl Call for EndsCall {
     const ID: u16 = 194;
@@ -50,6 +57,9 @@ impl Call for EndsCall {
 
 pub(super) fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, EndsCall(reader), _| async move {
+        if reader.kind == ReaderKind::Upload {
+            return ((), Bytes::new());
+        }
         let encoded = to_postcard(&ends_of_node(&shard, &reader).await);
         ((), Bytes::from(encoded))
     });

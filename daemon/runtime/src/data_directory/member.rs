@@ -16,6 +16,11 @@ use super::{
 };
 use crate::io::blocking::sync_directory;
 
+/// The reason with which a cluster rejects a release before 0.7.0. That release stores it in
+/// `sluice.refused`, so it never changes.
+pub const OLD_RELEASE_REFUSAL: &str =
+    "this release is too old for its cluster; install the release that the other nodes run";
+
 /// Refuses a directory whose marker is acceptable and whose other files are not.
 pub(super) fn check(
     path: &Path,
@@ -43,10 +48,12 @@ pub(super) fn check(
     Err(DataDirectoryError::Member { path, reason })
 }
 
-/// Whether `sluice.refused` is meant only for old releases. Releases up to 0.7.0 used it as a guard
-/// against a rollback, beside `sluice.no-rollback`.
+/// Whether `sluice.refused` is meant only for old releases. Releases up to 0.7.0 also used it as a
+/// guard against a rollback, beside `sluice.no-rollback`.
 fn is_old_refusal(root: &Path) -> bool {
-    is_present(&root.join(NO_ROLLBACK))
+    let reason = read_small_file(&root.join(REFUSED)).ok().flatten();
+    reason.is_some_and(|reason| reason.trim_end() == OLD_RELEASE_REFUSAL)
+        || is_present(&root.join(NO_ROLLBACK))
 }
 
 /// Removes a refusal that is meant only for old releases.

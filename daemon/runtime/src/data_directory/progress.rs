@@ -32,6 +32,8 @@ pub struct Progress {
     pub incarnation: Option<Uuid>,
     /// A copy stays one until the cluster has accepted it.
     pub origin: Origin,
+    /// Release 0.7.0 or an older one ran last, and this one has not reached a majority since.
+    pub is_upgrading: bool,
 }
 
 /// Where the files of a data directory come from.
@@ -142,6 +144,7 @@ impl Progress {
             self.incarnation.map(|one| format!("incarnation={one}\n")),
             file.map(|file| format!("file={file}\n")),
             (self.origin != Origin::Original).then(|| "copied=true\n".to_owned()),
+            (!self.is_upgrading).then(|| "upgraded=true\n".to_owned()),
         ];
         with_checksum(&lines.into_iter().flatten().collect::<String>())
     }
@@ -162,6 +165,7 @@ impl Progress {
             is_recovering: field("recovering=") == Some("true"),
             incarnation: field("incarnation=").and_then(|text| text.parse().ok()),
             origin: field("copied=").map_or(Origin::Original, |_| Origin::UsedCopy),
+            is_upgrading: field("upgraded=").is_none(),
         };
         Ok((progress, field("file=").and_then(FileIdentity::parse)))
     }
@@ -178,6 +182,7 @@ mod tests {
         is_recovering: true,
         incarnation: Some(Uuid::from_u128(9)),
         origin: Origin::Original,
+        is_upgrading: false,
     };
 
     #[test]
@@ -197,7 +202,7 @@ mod tests {
         let copy = Progress { origin, ..PROGRESS };
         let old = "starts=3\ncontroller.offset=17\nrecovering=true\n";
         let added = "incarnation=00000000-0000-0000-0000-000000000009\nfile=12 34\ncopied=true\n";
-        let text = with_checksum(&format!("{old}{added}"));
+        let text = with_checksum(&format!("{old}{added}upgraded=true\n"));
         assert_eq!(copy.encode(file), text);
         assert_eq!(Progress::decode(&text).unwrap(), (copy, file));
         let (progress, file) = Progress::decode(&with_checksum(old)).unwrap();
@@ -205,6 +210,7 @@ mod tests {
             (progress.starts, progress.incarnation, file),
             (3, None, None)
         );
+        assert!(progress.is_upgrading);
     }
 
     #[test]

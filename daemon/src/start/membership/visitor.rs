@@ -195,7 +195,7 @@ impl<'a> Visitor<'a> {
         self.wait_for("a running cluster to contact this node, if there is one".to_owned());
     }
 
-    fn stay_responsive(&mut self) {
+    pub(super) fn stay_responsive(&mut self) {
         end_if_told(self.signals);
         if !self.is_wait_announced && self.started.elapsed() >= ADMIN_DELAY {
             self.is_wait_announced = true;

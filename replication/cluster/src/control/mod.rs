@@ -45,6 +45,6 @@ pub use rebuild::{Rebuild, RebuildRequest, plan_rebuild};
 pub use recovery::plan_recovery;
 pub use roles::{plan_roles, roles, witness_obstacle};
 pub use tolerance::{Group, Tolerance};
-pub use upgrade::{next_protocol_version, offered_versions, version_refusal};
+pub use upgrade::{may_stop_old_node, next_protocol_version, offered_versions, version_refusal};
 pub use visit::{Candidate, Claim, Incarnation, JoinRequest, Visit, VisitResponse};
 pub use voters::{ControllerMembers, NODES_MAX, controller_members};

@@ -101,6 +101,19 @@ fn a_stored_or_configured_version_below_3_holds_nothing_back() {
 }
 
 #[test]
+fn only_a_majority_of_supported_voters_stops_an_old_node() {
+    let may_stop = |catalog: &Catalog, supported: &[i32]| {
+        may_stop_old_node(catalog.view(), 1, |node| supported.contains(&node))
+    };
+    assert!(may_stop(&cluster(3), &[2, 3]));
+    assert!(!may_stop(&cluster(3), &[3]));
+    assert!(may_stop(&pair(NodeRole::Standby), &[1]));
+    assert!(!may_stop(&pair(NodeRole::Standby), &[2]));
+    assert!(!may_stop(&pair(NodeRole::Partner), &[1]));
+    assert!(!may_stop(&Catalog::new(), &[2]));
+}
+
+#[test]
 fn a_standby_gets_every_topic_and_neither_votes_nor_leads() {
     let mut catalog = pair(NodeRole::Standby);
     assert_eq!(factors(&catalog), [2; 4]);
