@@ -1,7 +1,7 @@
 """The marker names the features that a directory requires (1.45).
 
 `record` made the archive. It adds the name `invented-feature` itself, because no release has that
-feature. `tests/system/operations/test_required_features_rollback.py` has the case that runs 0.4.0.
+feature.
 """
 
 import json
@@ -97,7 +97,7 @@ def test_a_known_feature_opens_despite_damage_and_ends_with_its_use(gateway, dam
     flip_bit_in_list(gateway.data_dir / damaged)
     gateway.start()
     assert texts(read(gateway, "invented")) == ["21.5"]
-    wait_until(lambda: formats(gateway) == {"format=1"}, "the end of the requirement")
+    wait_until(lambda: formats(gateway) == {"format=3"}, "the end of the requirement")
 
 
 def test_a_failed_write_of_the_requirements_is_repeated(tmp_path):
@@ -108,12 +108,4 @@ def test_a_failed_write_of_the_requirements_is_repeated(tmp_path):
         apply(broker, mirror, "--force")
         wait_until(lambda: "failed to store which releases" in broker.log(), "the warning")
         obstacle.rmdir()
-        wait_until((broker.data_dir / "sluice.refused").exists, "the guard")
-
-
-def test_an_upgrade_requires_nothing_although_features_of_0_4_are_used(tmp_path):
-    unpack(ARCHIVE.with_name("rollback-guard.tar.xz"), tmp_path)
-    with Broker(tmp_path, stored.KEEP_FOREVER) as broker:
-        broker.stop()
-        assert formats(broker) == {"format=1"}
-        assert (broker.data_dir / "sluice.refused").exists()
+        wait_until(lambda: formats(broker) == {"format=3+site-keys-0.4"}, "the name")

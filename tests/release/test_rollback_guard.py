@@ -1,6 +1,7 @@
 """A directory with the guard against a rollback (1.44) opens in later releases.
 
-`record` made the archive. It is not run again: the point is that the bytes are old.
+`record` made the archive with release 0.4.0. It is not run again: the point is that the bytes
+are old.
 """
 
 import tarfile
@@ -33,9 +34,11 @@ def test_later_releases_open_a_guarded_directory_and_remove_the_guard(tmp_path, 
     if is_damaged:
         refused.write_bytes(bytes(refused.stat().st_size))
     with Broker(tmp_path, stored.KEEP_FOREVER) as gateway:
-        wait_until(lambda: "unredacted of bridge cloud" in refused.read_text(), "the reason")
+        assert not refused.exists() and not refused.with_suffix(".no-rollback").exists()
+        marker = gateway.data_dir / "sluice.meta"
+        wait_until(lambda: "format=3+site-keys-0.4\n" in marker.read_text(), "the name")
         gateway.cli("site", "rollback")
         gateway.stop()
-        assert not refused.exists() and not refused.with_suffix(".no-rollback").exists()
+        assert "format=3\n" in marker.read_text()
         refused.write_text("refused for every release\n")
         assert gateway.try_start() == 2

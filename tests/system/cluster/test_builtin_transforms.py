@@ -1,45 +1,11 @@
 """Built-in transforms during an upgrade and over changes of leadership."""
 
-import pytest
-
 from support import free_port, wait_until
 from support.kafka import batch
 from support.leadership import lead_from_preferred, wait_for_version
-from support.old_releases import old_binary
 from support.producers import records_of
-from support.transforms import deploy_builtin, is_stored, texts
+from support.transforms import deploy_builtin, texts
 from support.two_gateways import WitnessedCluster
-
-REDACT = "--var FIELDS=ssn,snn -i raw --on ingest"
-
-
-@pytest.mark.parametrize("cause", ["pinned", "e69becd"])
-def test_a_built_in_is_refused_until_every_node_is_upgraded(make_cluster, cause):
-    cluster = make_cluster(start=False)
-    first, _, last = cluster.nodes
-    first.settings["cluster.protocol.version"] = 2
-    if cause == "e69becd":
-        last.program = old_binary("e69becd")
-    cluster.start()
-    cluster.create_topic("raw")
-    refused = deploy_builtin(first, "private", "redact", REDACT, check=False)
-    assert refused.returncode == 1 and "protocol version 3" in refused.stderr
-    assert all(node.admin_json("/transforms")["silent_nodes"] == [] for node in cluster.nodes)
-    del first.settings["cluster.protocol.version"]
-    for node in (first, last):
-        node.stop()
-        node.program = None
-        cluster.start(node)
-    wait_for_version(cluster, 3)
-    cluster.wait_until_in_sync("raw")
-    deploy_builtin(first, "private", "redact", REDACT)
-    cluster.leader("raw").kill()
-    cluster.produce("raw", 0, batch(records_of(['{"ssn":"secret-value"}'] * 100)))
-    assert texts(cluster.read("raw")) == ['{"ssn":null}'] * 100
-    for node in cluster.live():
-        [warning] = node.admin_json("/transforms")["transforms"][0]["warnings"]
-        assert "`snn`" in warning
-    assert not any(is_stored(node, "secret-value") for node in cluster.nodes)
 
 
 def test_deadband_forgets_a_partition_that_another_node_has_led(make_cluster):

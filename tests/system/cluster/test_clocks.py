@@ -9,7 +9,6 @@ from support import mqtt_client, wait_until
 from support.cluster import Cluster
 from support.kafka import EARLIEST, Connection, Record, batch
 from support.mqtt5_client import Client5
-from support.old_releases import old_binary
 from support.timeline import HOUR, Timeline
 from support.two_gateways import WitnessedCluster, roles, wait_for_health
 from support.wall_clock import WallClock
@@ -270,21 +269,3 @@ def test_a_primary_that_starts_without_its_standby_expires_after_an_hour(make_si
     timeline.skip(HOUR)
     wait_for_retention(cluster, primary)
     assert values(cluster, "orders") == [b"kept"]
-
-
-def test_a_rolling_upgrade_stays_healthy_and_expires_once_a_majority_sends_clocks(make_site):
-    cluster = make_site()
-    first, second, third = cluster.nodes
-    first.settings["cluster.protocol.version"] = 2
-    second.program = third.program = old_binary("e69becd")
-    cluster.start()
-    wait_for_health(first, healthy=True, time_agreed=False, clocks_unreported=[2, 3])
-    assert "older release" in first.status_text()
-    expired = add_expired(cluster, first)
-    time.sleep(20 * CHECK_SECONDS)
-    assert values(cluster, expired) == [b"old"]
-    second.stop()
-    second.program = None
-    cluster.start(second)
-    wait_until_deleted(first, expired)
-    wait_for_health(third, healthy=True)

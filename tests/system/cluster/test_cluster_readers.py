@@ -6,7 +6,6 @@ import time
 from support import wait_until
 from support.forwarding import numbered
 from support.kafka import Record, batch
-from support.old_releases import old_binary
 from support.producers import publish
 from support.readers import (
     FAST_RETENTION,
@@ -21,10 +20,10 @@ from support.readers import (
 )
 
 
-def make_site(make_cluster, tables, program=None):
+def make_site(make_cluster, tables):
     site = make_cluster(3, FAST_RETENTION, start=False)
     for node in site.nodes:
-        node.tables, node.program = tables, program
+        node.tables = tables
     return site
 
 
@@ -99,18 +98,6 @@ def test_replicas_that_never_had_the_mirror_hold_for_it(make_cluster):
     first.kill()
     wait_for_readers(site.leader(TOPIC), "orphaned_records", mirror=1)
     assert count(site.leader(TOPIC)) == 1
-
-
-def test_retention_continues_while_an_older_release_leads_the_state(make_cluster):
-    table = mirror_table()
-    site = make_site(make_cluster, table, old_binary("42fb9c4d"))
-    site.start()
-    site.create_topic(TOPIC, 1)
-    site.cli("produce", TOPIC, stdin="1\n")
-    for node in site.others(site.leader("__sluice_mirror")):
-        restart(site, node, table)
-        run_retention(node)
-        assert count(node) == 1
 
 
 def test_a_new_topic_is_held_by_a_leader_whose_topics_are_mistyped(make_cluster):

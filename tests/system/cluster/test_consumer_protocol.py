@@ -268,22 +268,3 @@ def test_a_rebalance_continues_at_the_next_coordinator(make_cluster):
         old.resume()
         first.connection = kafka
         assert first.send(epoch=before.members[first.id][0], owned=everything) in RETRIABLE
-
-
-def test_the_protocol_waits_until_every_node_is_upgraded(make_cluster):
-    cluster = make_cluster(start=False)
-    held = cluster.nodes[0]
-    held.settings["cluster.protocol.version"] = 2
-    cluster.start()
-    with Connection(cluster.coordinator("g").bootstrap) as kafka:
-        assert Member(kafka, "g", topics=["t"]).send() == UNSUPPORTED_VERSION
-        assert 69 not in {one.api_key for one in kafka.ask("ApiVersions", 0).api_keys}
-    held.stop()
-    del held.settings["cluster.protocol.version"]
-    cluster.start(held)
-
-    def joins():
-        with Connection(cluster.coordinator("g").bootstrap) as kafka:
-            return Member(kafka, "g", topics=["t"]).send() == 0
-
-    wait_until(joins, "a member")

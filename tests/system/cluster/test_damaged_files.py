@@ -239,12 +239,9 @@ def test_a_torn_write_on_every_node_needs_no_operator(make_cluster, tmp_path, lo
     assert all("may have lost acknowledged records" in node.log() for node in cluster.nodes[:2])
 
 
-@pytest.mark.parametrize("settings", [{}, {"cluster.protocol.version": 2}], ids=["new", "pinned"])
-def test_a_leader_recognises_a_follower_that_has_less_than_it_acknowledged(
-    make_cluster, tmp_path, settings
-):
+def test_a_leader_recognises_a_follower_that_has_less_than_it_acknowledged(make_cluster, tmp_path):
     """All files go back in place to an image from the same run, so the node cannot know."""
-    cluster = make_cluster(settings=settings)
+    cluster = make_cluster()
     site = Site(cluster, tmp_path / "image")
     cluster.create_topic(TOPIC)
     site.victim = victim = cluster.others(cluster.leader(TOPIC))[0]

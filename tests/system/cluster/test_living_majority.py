@@ -9,7 +9,6 @@ import pytest
 
 from support.damage import damage
 from support.kafka import Record, batch
-from support.old_releases import old_binary
 from support.rebuilds import wait_until_whole
 from support.torn_writes import RING, tear, wait_for_contacts
 from support.waiting import wait_until
@@ -201,29 +200,3 @@ def test_the_removal_of_a_dead_node_ends_the_wait(make_cluster):
     advised_command(suspect, [dead])
     site.living[0].cli("cluster", "remove", dead.node_id)
     site.assert_serves()
-
-
-def test_a_mixed_cluster_recovers_and_a_rollback_outdates_the_contacts(make_cluster):
-    cluster = make_cluster(start=False)
-    old, new, third = cluster.nodes
-    old.program = old_binary("42fb9c4d")
-    cluster.start()
-    site = Site(cluster)
-    for node in (old, new):
-        kill(node)
-        tear(node)
-        cluster.start(node)
-        wait_until_whole(cluster)
-    kill(third)
-    site.assert_serves()
-    kill(old, new)
-    old.program, new.program = None, old.program
-    cluster.start(old, new)
-    site.assert_serves()
-    cluster.start(third)
-    wait_until_whole(cluster)
-    kill(new, third)
-    tear(new)
-    new.program = None
-    new.spawn()
-    advised_command(new, [third])

@@ -18,7 +18,7 @@ def test_http_subscribers_and_bridges_read_from_every_node(make_cluster, old_ids
         for node_id, node in enumerate(site.nodes, 1):
             listen(node)
             node.tables = bridge_table(cloud.port)
-            node.program = old_binary("42fb9c4d") if node_id in old_ids else None
+            node.program = old_binary() if node_id in old_ids else None
         site.start()
         for owner in (1, 2, 3):
             site.create_topic(f"t{owner}", replicas=[owner])

@@ -173,30 +173,6 @@ def test_a_standby_is_replaced_by_a_standby(make_cluster):
     cluster.assert_replicas_identical("events")
 
 
-@pytest.mark.parametrize("is_pinned", [False, True])
-def test_a_node_that_dies_before_the_upgrade_is_complete_is_replaced(make_cluster, is_pinned):
-    cluster = make_cluster(settings={"cluster.protocol.version": 1})
-    cluster.create_topic("events")
-    cluster.produce("events", 0, LARGE)
-    *survivors, dead = cluster.nodes
-    dead.kill()
-    del dead.settings["cluster.protocol.version"]
-    if is_pinned:
-        replace(cluster, dead)
-    for node in survivors:
-        node.stop()
-        del node.settings["cluster.protocol.version"]
-        cluster.start(node)
-    assert report(survivors[0])["protocol_version"] == 1
-    if is_pinned:
-        wait_until(lambda: cluster.brokers() == {1, 2, 1001}, "all links")
-        cluster.cli("cluster", "remove", 3)
-    else:
-        replace(cluster, dead)
-    wait_until_whole(cluster)
-    cluster.assert_replicas_identical("events")
-
-
 def test_a_replacement_that_dies_before_it_is_filled_is_replaced_too(make_cluster):
     cluster = make_cluster(settings={RATE: 100_000})
     cluster.create_topic("events")

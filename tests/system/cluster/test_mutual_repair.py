@@ -9,7 +9,6 @@ import pytest
 from support.cluster import Cluster
 from support.cluster_mirror import mirror_table, single_centre
 from support.kafka import Connection, Record, batch
-from support.old_releases import old_binary
 from support.repair import (
     CONTROLLER,
     NO_SCRUB,
@@ -252,26 +251,15 @@ def test_the_only_replica_in_a_cluster_steps_over_damage(make_cluster, damage):
     assert lost(node) == RECORDS + 1 - len(expected)
 
 
-@pytest.mark.parametrize("leader_release", ["this", "last"])
-def test_a_log_is_repaired_when_a_copy_does_not_fit_beside_it(make_cluster, leader_release):
+def test_a_log_is_repaired_when_a_copy_does_not_fit_beside_it(make_cluster):
     settings = {**SCRUB, "storage.bytes.max": "16M", "storage.pack": "off"}
-    cluster = make_cluster(settings=settings, start=False)
+    cluster = make_cluster(settings=settings)
     follower = cluster.nodes[2]
-    if leader_release == "last":
-        for node in cluster.others(follower):
-            node.program = old_binary("42fb9c4d")
-    cluster.start()
     cluster.create_topic(TOPIC, replicas=[1, 2, 3])
     produce(cluster, range(150))
     wait_until(lambda: len(follower.stored_batches(TOPIC, 0)) == 150, "the follower's records")
     before = files(follower)
     flip_batch(follower)
-    if leader_release == "last":
-        wait_until(lambda: "no reachable replica has" in follower.log(), "the repair to wait")
-        upgraded = cluster.nodes[1]
-        upgraded.stop()
-        upgraded.program = follower.program
-        upgraded.spawn()
     wait_for_repair(follower)
     wait_until_whole(cluster)
     assert files(follower) == before

@@ -4,7 +4,6 @@ import pytest
 
 from support.kafka import Record, batch
 from support.named_cluster import NAMES, SUBNET, NamedCluster
-from support.old_releases import old_binary
 from support.two_gateways import wait_for_health
 
 FAULTS = {
@@ -89,19 +88,6 @@ def test_a_wiped_node_joins_without_names(site):
     site.wipe(site.nodes[2])
     site.start()
     assert_serves(site)
-
-
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("own_name", ["listen"])
-def test_addresses_that_a_rollback_left_stale_do_no_harm(site):
-    third = site.nodes[2]
-    third.stop()
-    site.move(third, f"{SUBNET}.13")
-    site.set_names(NAMES | {"gw3": f"{SUBNET}.13"})
-    for program in (old_binary("42fb9c4d"), None):
-        for node in site.nodes:
-            node.program = program
-        restart(site)
 
 
 def test_a_single_node_listens_where_its_name_last_resolved(make_cluster):

@@ -80,7 +80,7 @@ def stream(node, names, acknowledged, is_over):
 def test_no_message_overtakes_a_lost_or_refused_one(make_cluster, older):
     cluster = make_cluster(settings=SETTINGS | {"shards": 2}, start=False)
     for index in older:
-        cluster.nodes[index].program = old_binary("42fb9c4d")
+        cluster.nodes[index].program = old_binary()
     cluster.start()
     cluster.create_topic("events", 3)
     names, acknowledged, is_over = itertools.count(), {}, threading.Event()

@@ -46,32 +46,6 @@ def test_a_node_that_waits_during_a_promotion_becomes_the_standby(make_cluster):
     assert values(cluster, "t") == [b"one", b"two"]
 
 
-@pytest.mark.parametrize("is_replaced", [True, False])
-def test_a_dead_node_does_not_hold_back_the_version_that_it_needs_to_leave(
-    make_cluster, is_replaced
-):
-    cluster = make_cluster(4, start=False)
-    first, *_, last = cluster.nodes
-    first.settings["cluster.protocol.version"] = 1
-    cluster.start()
-    cluster.create_topic("t", replicas=[4, 2, 3])
-    send(cluster, "t", b"one")
-    last.kill()
-    first.stop()
-    del first.settings["cluster.protocol.version"]
-    cluster.start(first)
-    wait_for_health(first, nodes_down=[4])
-    assert first.admin_json("/cluster")["protocol_version"] == 1
-    if is_replaced:
-        cluster.wipe(last)
-        cluster.start(last)
-    else:
-        first.cli("cluster", "remove", "4")
-    wait_for_members(first, dict.fromkeys([1, 2, 3, 5] if is_replaced else [1, 2, 3], "data"))
-    assert first.admin_json("/cluster")["protocol_version"] == 3
-    assert values(cluster, "t") == [b"one"]
-
-
 @pytest.mark.parametrize("is_dead", [True, False])
 def test_a_witness_is_removed_and_another_one_joins(make_cluster, tmp_path, is_dead):
     cluster = make_cluster(kind=WitnessedCluster)

@@ -10,7 +10,6 @@ import pytest
 from support import Broker, wait_until
 from support.cluster import Cluster
 from support.mqtt_client import Client, Closed
-from support.old_releases import old_binary
 from support.secure import table
 from support.site_settings import apply, export, refusal, reload, reloadable
 from support.transforms import read, read_until
@@ -181,16 +180,3 @@ def test_nodes_reload_one_after_the_other(tmp_path, centre):
             assert reload(node) is None
             wait_until(lambda it=node: ("differ" in problems(it)) == (it.index < 2), "the health")
         assert_flow(sensors, centre, "t")
-
-
-def test_nothing_is_applied_while_a_member_has_the_last_release(tmp_path, centre):
-    site = Cluster(tmp_path / "site")
-    first, _, old = site.nodes
-    old.program = old_binary("42fb9c4d")
-    with site:
-        assert "upgrade it" in refusal(first, settings(centre, "t"))
-        old.stop()
-        assert "upgrade it" in refusal(first, settings(centre, "t"))
-        old.program = None
-        site.start()
-        assert apply(first, settings(centre, "t"))["nodes_in_force"] == [1, 2, 3]

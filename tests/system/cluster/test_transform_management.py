@@ -17,7 +17,7 @@ output.topics = ["out"]
 THIN = "-i raw --on ingest --var DEADBAND=1"
 
 
-def test_a_chain_waits_for_the_upgrade_and_a_table_continues_a_deployment(make_cluster):
+def test_a_chain_forms_beside_the_last_release_and_a_table_continues_a_deployment(make_cluster):
     def assert_copied(value):
         cluster.produce("raw", 0, batch(records_of([f'{{"value":{value},"who":"Ada"}}'] * 2)))
         expected.append(f'{{"value":{value},"who":null}}')
@@ -26,19 +26,17 @@ def test_a_chain_waits_for_the_upgrade_and_a_table_continues_a_deployment(make_c
 
     cluster, expected = make_cluster(start=False), []
     first, _, last = cluster.nodes
-    last.program = old_binary("809d1856")
+    last.program = old_binary()
     cluster.start()
     cluster.create_topic("raw")
     wait_for_version(cluster, 3)
     deploy_builtin(first, "copy", "keep", "-i raw -o out --var FIELDS=value,who")
     deploy_builtin(first, "hide", "redact", "-i raw --on ingest --var FIELDS=who")
-    refused = deploy_builtin(first, "thin", "deadband", THIN, check=False)
-    assert refused.returncode == 1 and "needs release 0.4.0" in refused.stderr
+    deploy_builtin(first, "thin", "deadband", THIN)
     last.stop()
     last.program = None
     cluster.start(last)
     cluster.wait_until_in_sync("raw")
-    deploy_builtin(first, "thin", "deadband", THIN)
     assert_copied(10)
     for node in cluster.nodes:
         node.kill()

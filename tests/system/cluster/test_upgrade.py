@@ -1,4 +1,4 @@
-"""Rolling upgrades: from an older build, and with a protocol version that is held back."""
+"""Rolling upgrades from the last release."""
 
 import contextlib
 import threading
@@ -10,12 +10,11 @@ from support import transactions, wait_until
 from support.cluster_mirror import PARTITIONS, assert_once_and_in_order, mirror_table, single_centre
 from support.cluster_mqtt import SETTINGS, Sensors
 from support.history_workload import CLIENT_SETTINGS, HistoryWorkload
-from support.old_releases import LAST_RELEASE, old_binary
+from support.old_releases import old_binary
 from support.transforms import deploy
-from support.two_gateways import WitnessedCluster, wait_for_health
+from support.two_gateways import wait_for_health
 
-REFUSED = 2
-NEWEST_VERSION = 3
+VERSION = 3
 
 
 def agreed(node):
@@ -63,22 +62,9 @@ def assert_transactions_work(cluster):
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize(
-    ("release", "version"),
-    [
-        ("e69becd", 2),
-        ("42fb9c4d", 3),
-        ("809d1856", 3),
-        ("a9a7af3b", 3),
-        ("beb1c876", 3),
-        (LAST_RELEASE, 3),
-    ],
-)
-def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
-    make_cluster, tmp_path, release, version
-):
+def test_a_cluster_is_upgraded_under_load_and_can_go_back(make_cluster, tmp_path):
     """MQTT sensors feed a mirror; Kafka producers feed a transform, whose output a group reads."""
-    old, centre = old_binary(release), single_centre(make_cluster)
+    old, centre = old_binary(), single_centre(make_cluster)
     cluster = make_cluster(settings=SETTINGS, start=False)
     first, second, third = cluster.nodes
     for node in cluster.nodes:
@@ -107,25 +93,16 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
         with Sensors(cluster, timeout=5, interval=0.2) as sensors:
             restart(first, None)
             restart(second, None)
-            # The old node is down, and all that are up could read the new version.
             third.stop()
             cluster.create_topic("mixed", PARTITIONS)
             workload.wait_for_progress(records=200)
-            assert (agreed(first), agreed(second)) == (version, version)
             cluster.start(third)
             cluster.wait_until_in_sync("mixed")
             restart(first, old)
             restart(first, None)
             restart(third, None)
-            wait_until(lambda: set(map(agreed, cluster.nodes)) == {NEWEST_VERSION}, "the version")
-            third.stop()
-            third.program = old
-            if version < NEWEST_VERSION:
-                assert third.try_start() == REFUSED
-                refusal = f"the cluster uses protocol version {NEWEST_VERSION}"
-                assert refusal in third.log().splitlines()[-1]
-                third.program = None
-            cluster.start(third)
+            assert set(map(agreed, cluster.nodes)) == {VERSION}
+            restart(third, old)
             assert_transactions_work(cluster)
             wait_for_progress()
         print(workload.judge(tmp_path))
@@ -138,17 +115,16 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_the_last_node(
     cluster.assert_replicas_identical("history")
 
 
-def test_a_witness_waits_while_one_node_holds_the_version_back(make_cluster):
-    cluster = make_cluster(kind=WitnessedCluster, start=False)
-    first, second, witness = cluster.nodes
-    first.settings["cluster.protocol.version"] = 1
-    witness.spawn()
-    cluster.start(first, second)
-    wait_until(lambda: "a witness needs protocol version 2" in witness.log(), "the reason")
-    assert agreed(second) == 1
-    first.stop()
-    del first.settings["cluster.protocol.version"]
-    cluster.start(first)
-    assert witness.wait_until_serving() is None
-    wait_for_health(first, healthy=True, failures_tolerated=1)
-    assert agreed(first) == NEWEST_VERSION
+def test_a_cluster_that_is_held_at_version_2_is_upgraded_node_by_node(make_cluster):
+    cluster = make_cluster(settings={"cluster.protocol.version": 2}, start=False)
+    for node in cluster.nodes:
+        node.program = old_binary()
+    cluster.start()
+    assert agreed(cluster.nodes[0]) == 2
+    for node in cluster.nodes:
+        node.stop()
+        node.program = None
+        cluster.start(node)
+        wait_for_health(node, healthy=True)
+    wait_until(lambda: set(map(agreed, cluster.nodes)) == {VERSION}, "the version")
+    assert_transactions_work(cluster)

@@ -335,7 +335,7 @@ def test_a_centre_that_returns_with_fewer_partitions_gets_all_records(tmp_path):
 def test_each_node_verifies_while_one_runs_the_last_release(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         cluster = Cluster(tmp_path)
-        cluster.nodes[0].program = old_binary("809d1856")
+        cluster.nodes[0].program = old_binary()
         for node in cluster.nodes:
             node.tables += f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n'
         with cluster:

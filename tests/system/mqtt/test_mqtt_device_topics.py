@@ -9,7 +9,6 @@ from support.cluster_mqtt import connect, home
 from support.crowds import MEMORY_BYTES, memory_used, peak_bytes
 from support.kafka import Connection
 from support.mqtt_client import PUBACK, Client
-from support.old_releases import old_binary
 from support.producers import publish
 from support.rules import Gateway, change, receive, session
 
@@ -200,14 +199,3 @@ def test_the_next_home_finds_the_commands(make_cluster):
             assert new_payloads(device, 1, [b"first"]) == [b"second"]
         else:
             assert sorted(new_payloads(device, 2)) == [b"first", b"second"]
-
-
-def test_a_session_has_all_its_cursors_while_a_node_runs_release_0_3_0(make_cluster):
-    cluster = make_cluster(settings=BY_CLIENT, start=False)
-    cluster.nodes[-1].program = old_binary("809d1856")
-    cluster.start()
-    for number in range(DEVICES):
-        send(connect(cluster.nodes[0], f"sensor{number}"), f"plant/d{number}/reading", "1")
-    device = connect(cluster.nodes[0], "d0", clean=False)
-    assert device.subscribe(1, ("plant/d0/command", 1)) == [1]
-    assert memory_used(home(cluster), "mqtt_sources") > 0

@@ -13,7 +13,6 @@ from support.broker_process import free_port
 from support.forwarding import LimitedBroker, bridge_table
 from support.kafka import Connection, batch
 from support.mqtt_client import Client
-from support.old_releases import old_binary
 from support.producers import produce, records_of
 from support.secure import Site, secret_file, table
 from support.site_settings import apply, export, origins, refusal, reload, reloadable
@@ -187,19 +186,6 @@ def test_a_change_needs_alter_and_is_audited(tmp_path):
         login += ["--username=ada", f"--password-file={site.password_file}"]
         apply(site, redaction("x"), *login)
         assert "ada" in str(site.audited(detail="revision 1: add transform private"))
-
-
-def test_the_last_release_refuses_applied_settings(gateway):
-    del gateway.settings["site.files.dir"]
-    with gateway:
-        apply(gateway, redaction("x"))
-        gateway.stop()
-        gateway.program = old_binary("42fb9c4d")
-        assert gateway.try_start() is not None
-        assert "newer release" in gateway.log()
-        gateway.program = None
-        gateway.start()
-        assert "revision 1" in export(gateway)
 
 
 def test_a_daemon_reloads(gateway):

@@ -61,7 +61,7 @@ def test_nodes_of_both_releases_ask_each_other_for_schemas(centre, tmp_path):
     for node in cluster.nodes:
         node.tables += centre.mirror()
     old, new = cluster.nodes[:2]
-    old.program = old_binary("42fb9c4d")
+    old.program = old_binary()
     with cluster:
         for number, (asked, asking) in enumerate([(old, new), (new, old)], 1):
             topic, schema = f"t{number}", avro(f"f{number}")

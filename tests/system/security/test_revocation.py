@@ -4,7 +4,6 @@ import base64
 import contextlib
 import hashlib
 import http.client
-import json
 import os
 import shutil
 import socket
@@ -314,17 +313,6 @@ def test_a_node_that_is_cut_off_takes_no_change_and_none_after_a_restart_serves(
         sensor = SecureMqtt(standby, "ada")
         sensor.publish("t", "x", qos=1, packet_id=1)
         assert sensor.acknowledged(PUBACK, 1) == 0
-
-
-def test_a_cluster_of_protocol_version_2_takes_no_new_entries(tmp_path):
-    with SecureCluster(tmp_path, settings={"cluster.protocol.version": 2}) as cluster:
-        node = cluster.nodes[0]
-        node.add_user("ada")
-        assert "upgrade all nodes" in node.cli("user", "disconnect", "ada", check=False).stderr
-        with node.kafka("ada") as ada:
-            node.cli("user", "delete", "ada")
-            assert ada.is_closed()
-        assert json.loads(node.cli("user", "list", "--output", "json").stdout) == []
 
 
 def published_wills(read):

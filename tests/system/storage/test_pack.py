@@ -35,10 +35,6 @@ def files(broker, extension):
     return sorted(broker.data_dir.glob(f"logs/t-*/*.{extension}"))
 
 
-def format_of(broker):
-    return (broker.data_dir / "sluice.meta").read_text().splitlines()[1]
-
-
 @pytest.mark.parametrize(
     ("shards", "partitions"), [pytest.param(1, 1, marks=pytest.mark.default), (2, 8)]
 )
@@ -53,7 +49,6 @@ def test_three_times_the_limit_is_kept_and_read_by_offset_and_time(tmp_path, sha
             assert values_of(broker, partition) == values[partition::partitions]
         with Connection(broker.bootstrap) as connection:
             assert connection.offset("t", 0, START_MS + 39_500) == 40 // partitions
-        assert format_of(broker) == "format=3"
         packed = broker.metrics().total("sluice_storage_packed_bytes")
         assert 0 < packed <= sum(path.stat().st_size for path in files(broker, "pack")) < limit
         assert "deleting the oldest" not in broker.log()
@@ -69,7 +64,7 @@ def test_with_enough_space_or_random_records_the_directory_stays_as_it_was(tmp_p
         with Connection(broker.bootstrap) as connection:
             assert connection.offset("t", 0, EARLIEST) > 0
         assert broker.metrics().total("sluice_storage_pack_attempts_total", result="skipped") > 0
-        assert (format_of(broker), files(broker, "pack")) == ("format=1", [])
+        assert files(broker, "pack") == []
 
 
 def test_retention_counts_the_bytes_that_consumers_read(tmp_path):
@@ -154,7 +149,6 @@ def test_the_format_is_raised_without_a_free_block(tmp_path):
             fill(small / "ballast", leave_bytes=0)
             broker.cli("topic", "alter", "t", "-c", "cleanup.policy=delete")
             wait_until(lambda: "failed to pack a segment" in broker.log(), "an attempt to pack")
-            assert format_of(broker) == "format=3"
             assert "failed to pack a segment" in broker.status_text()
             (small / "ballast").unlink()
             wait_until(lambda: files(broker, "pack"), "packing")

@@ -6,7 +6,6 @@ import pytest
 
 from support import Broker, free_port, registry, wait_until
 from support.damage import damage, used_bytes
-from support.old_releases import old_binary
 from support.producers import produce
 from support.transforms import read, texts
 
@@ -90,16 +89,6 @@ def test_a_directory_without_copies_gets_them_at_its_first_start(gateway):
     for pattern in (LOG, "sluice.meta"):
         spoil(gateway, pattern)
     assert_whole(gateway)
-
-
-def test_a_copy_that_a_rollback_has_outdated_revives_no_user(gateway):
-    gateway.program = old_binary("42fb9c4d")
-    gateway.start()
-    gateway.cli("user", "delete", "stays")
-    gateway.stop()
-    gateway.program = None
-    spoil(gateway, LOG)
-    assert_refused(gateway, "no intact, current copy")
 
 
 def test_a_copy_that_could_not_be_written_revives_no_user(gateway, fault_disk):

@@ -14,7 +14,6 @@ from wire import ATTRIBUTES, TRANSACTIONAL, Wire, changed
 
 COORDINATOR_NOT_AVAILABLE, NOT_ENOUGH_REPLICAS, TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 15, 19, 53
 INVALID_PRODUCER_ID_MAPPING, CONCURRENT_TRANSACTIONS = 49, 51
-NEW_APIS = {24, 25, 26, 27, 28}
 LAST_EPOCH = 32766
 LIMITS = "sluice_limit_reached_total"
 
@@ -41,38 +40,6 @@ def produce_fields(producer, topic, sequence, value=b"v"):
 
 def code_of(response):
     return response.responses[0].partition_responses[0].error_code
-
-
-def test_transactions_wait_for_protocol_version_3(make_cluster):
-    cluster = make_cluster(start=False)
-    pinned = cluster.nodes[0]
-    pinned.settings["cluster.protocol.version"] = 2
-    cluster.start()
-    cluster.create_topic("t")
-
-    def advertised(node):
-        software = {"client_software_name": "test", "client_software_version": "1"}
-        response = cluster.ask("ApiVersions", 3, node, **software)
-        features = {one.name: one.max_version_level for one in response.finalized_features or []}
-        return {one.api_key for one in response.api_keys} & NEW_APIS, features
-
-    for node in cluster.nodes:
-        assert advertised(node) == (set(), {})
-        refusal = cluster.ask("FindCoordinator", 3, node, key="id", key_type=1)
-        assert refusal.error_code == TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        assert "protocol version 3" in refusal.error_message
-    wanted = [{"name": "__transaction_state"}]
-    cluster.ask("Metadata", 9, topics=wanted, allow_auto_topic_creation=True)
-    assert not cluster.partitions("__transaction_state")
-    del pinned.settings["cluster.protocol.version"]
-    pinned.stop()
-    cluster.start(pinned)
-    wait_until(lambda: all(advertised(node)[0] == NEW_APIS for node in cluster.nodes), "the APIs")
-    assert advertised(pinned)[1]["transaction.version"] == 2
-    with Transactor(cluster.bootstrap, "id") as producer:
-        producer.write("t", ["upgraded"])
-        producer.commit()
-        assert committed(producer, cluster, "t") == ["upgraded"]
 
 
 @both_versions

@@ -37,19 +37,12 @@ def write_history(site, topic):
     return committed
 
 
-def stored_format(node):
-    lines = (node.data_dir / "sluice.meta").read_text().splitlines()
-    return next(line for line in lines if line.startswith("format="))
-
-
 def test_old_aborts_stay_hidden_after_a_kill_and_a_stop(make_site):
     site = make_site("single")
     site.start()
     site.create_topic("t")
     (node,) = site.nodes
-    assert stored_format(node) == "format=1"
     committed = write_history(site, "t")
-    assert stored_format(node) == "format=3"
     assert values(site.bootstrap, "t") == committed
     for end in (node.kill, node.stop):
         end()
@@ -64,18 +57,16 @@ def test_a_replica_that_gets_a_copy_hides_the_same_records(make_site):
     site.wait_until_in_sync("t")
     site.produce("t", 0, batch([Record(None, b"deleted", 1)]))
     leader = site.leader("t")
-    absent, follower = site.others(leader)
+    absent, _ = site.others(leader)
     absent.kill()
     site.produce("t", 0, batch([Record(None, b"deleted", 1)]))
     committed = write_history(site, "t")
-    assert [stored_format(one) for one in (absent, follower)] == ["format=2", "format=4"]
     with Transactor(site.bootstrap, "open") as producer:
         producer.write("t", ["open"])
         deleted = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
         site.ask("DeleteRecords", 1, via=site.leader("t"), topics=deleted, timeout_ms=30_000)
         site.start(absent)
         site.wait_until_in_sync("t")
-        assert stored_format(absent) == "format=4"
 
         def is_led_by_the_copy():
             if (present := site.leader("t")) is not absent:

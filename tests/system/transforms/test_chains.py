@@ -2,11 +2,10 @@
 
 import pytest
 
-from support import Broker, wait_until
+from support import Broker
 from support.kafka import Connection, batch
 from support.mirrored_transforms import ON_MIRROR, mirrored
 from support.mqtt_client import Client
-from support.old_releases import old_binary
 from support.producers import produce, records_of
 from support.site_settings import apply
 from support.transforms import deploy_builtin, is_stored, read, read_until, texts
@@ -102,28 +101,3 @@ def test_a_will_passes_the_whole_chain_before_it_is_stored(tmp_path):
         assert not is_stored(broker, "secret")
         broker.start()
         assert read_until(broker, "mqtt", *redacted("null")) == redacted("null")
-
-
-@pytest.mark.parametrize("is_applied", [False, True])
-def test_the_last_release_lets_no_record_pass_half_a_chain(broker, is_applied):
-    deploy_builtin(broker, "thin", "deadband", f"{ON_INGEST} {DEADBAND}")
-    if is_applied:
-        apply(broker, table("hide", "redact", 'FIELDS = "who"'))
-    else:
-        deploy_builtin(broker, "hide", "redact", f"{ON_INGEST} {REDACT}")
-    produce(broker, "raw", [reading(1)])
-    broker.stop()
-    broker.program = old_binary("809d1856")
-    broker.start()
-    wait_until(lambda: "needs release 0.4.0" in broker.cli("transform", "list").stdout, "the guard")
-    assert try_produce(broker, [reading(2)]).error_code == REQUEST_TIMED_OUT
-    assert not is_stored(broker, "secret")
-
-    broker.program = None
-    broker.start()
-    broker.cli("transform", "delete", "thin")
-    broker.stop()
-    broker.program = old_binary("809d1856")
-    broker.start()
-    produce(broker, "raw", [reading(3)])
-    assert texts(read(broker, "raw")) == redacted(1, 3)

@@ -130,7 +130,7 @@ def test_any_node_finds_and_disconnects_a_client_and_lists_its_refusals(tmp_path
 def test_clients_and_plots_are_shown_beside_nodes_of_the_last_release(tmp_path):
     cluster = Cluster(tmp_path)
     for node in cluster.nodes:
-        node.program = old_binary("809d1856")
+        node.program = old_binary()
     with cluster:
         cluster.create_topic("mqtt")
         sensor(cluster.nodes[0], "pump", [("pump", str(number)) for number in range(9)]).close()
