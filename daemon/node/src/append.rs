@@ -35,8 +35,10 @@ use crate::shard::{CallAnswer, Shard, ShardId};
 /// Produce version whose rules apply to batches that the broker builds.
 pub const OWN_API_VERSION: i16 = 9;
 
-/// A partition and the shard that owns it.
+/// A partition and the shard that owns it on this node. Other crates cannot make one up: a
+/// partition that may be elsewhere has only a name, such as a [`storage::LogKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Location {
     /// The owner.
     pub shard: ShardId,

@@ -31,11 +31,7 @@ pub fn append(
     };
     append_fenced(
         shard,
-        Location {
-            shard: 0,
-            topic_id: place.topic_id(),
-            index: place.index(),
-        },
+        place.key(),
         FencedWriter {
             term,
             author,

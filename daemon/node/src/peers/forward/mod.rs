@@ -211,16 +211,12 @@ pub fn append_to_leader(
 /// in the order of its log.
 pub fn append_fenced(
     shard: &Rc<Shard>,
-    location: Location,
+    key: LogKey,
     writer: FencedWriter,
     batch: Bytes,
     urgency: Urgency,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
-    let key = LogKey {
-        topic_id: location.topic_id.0,
-        partition: location.index,
-    };
     let waiting = Waiting {
         shard: Rc::clone(shard),
         author: writer.author,
