@@ -21,7 +21,7 @@ use tier::key::LogId;
 use crate::backoff::random;
 use crate::backup::SaveState;
 use crate::leaders::{key_of, tiered_logs};
-use crate::limits::{CALL_TIMEOUT, CURSOR_DELAY, FLUSH_PATIENCE, FLUSH_TICK, LINK_PATIENCE};
+use crate::limits::{CALL_TIMEOUT, CURSOR_DELAY, FLUSH_PATIENCE, FLUSH_TICK};
 use crate::{TierService, site};
 
 /// The result of a flush.
@@ -157,20 +157,12 @@ impl FlushLog {
     }
 }
 
-/// What keeps a shard from uploading.
+/// What keeps the node from uploading.
 pub(crate) fn obstacle(shard: &Shard) -> Option<String> {
-    let (service, now) = (shard.service::<TierService>(), shard.clock().now());
-    let error = service
-        .fenced
-        .borrow()
-        .clone()
-        .or_else(|| service.store_error.borrow().clone());
-    let is_held = service
-        .waiting_since
-        .get()
-        .is_some_and(|since| now > since + LINK_PATIENCE);
+    let bucket = crate::bucket_state::get();
+    let (error, is_held) = (bucket.failure(), bucket.is_held_back(shard.clock().now()));
     let held = is_held.then(|| "the limits of the link hold uploads back".to_owned());
-    error.map(|error| error.to_string()).or(held)
+    error.map(ToString::to_string).or(held)
 }
 
 impl FlushedLog {

@@ -7,6 +7,7 @@
 mod backoff;
 mod backup;
 mod branch;
+mod bucket_state;
 mod downloads;
 mod flush;
 mod jobs;
@@ -47,9 +48,7 @@ use tracing::{error, warn};
 pub use self::flush::Flushed;
 pub use self::jobs::{JobResult, claim, flush};
 pub use self::lateness::Late;
-use self::limits::{
-    CACHE_PARTS, FOOTERS_BYTES_MAX, LINK_PATIENCE, MEMORY_PARTS, UPLOAD_PARTS, WARNING_INTERVAL,
-};
+use self::limits::{CACHE_PARTS, FOOTERS_BYTES_MAX, MEMORY_PARTS, UPLOAD_PARTS, WARNING_INTERVAL};
 pub use self::site::owned_site;
 pub use self::status::{PartitionStatus, TierStatus, status};
 use self::store::Bucket;
@@ -64,7 +63,6 @@ pub struct TierService {
     upload_bytes: usize,
     footers: Footers,
     suspects: Suspects,
-    silence: RefCell<tier::silence::Silence>,
     cache: RefCell<ReadCache>,
     download_wanted: Notify,
     searches: searches::Searches,
@@ -84,14 +82,8 @@ pub struct TierService {
     late: RefCell<Option<Late>>,
     /// On shard 0 of the controller, the state of its claim for this run.
     claim: RefCell<site::ClaimState>,
-    /// Why the site is not this broker's, as of the last verification.
-    fenced: RefCell<Option<TierError>>,
     /// On shard 0 of the controller, how its state objects fare.
     backup: RefCell<backup::BackupStatus>,
-    /// Why the last request failed.
-    store_error: RefCell<Option<TierError>>,
-    /// Since when an upload has been waiting for the link.
-    waiting_since: Cell<Option<Duration>>,
     next_warning_at: Cell<Duration>,
     counters: status::Counters,
 }
@@ -148,7 +140,6 @@ impl TierService {
             upload_bytes: part * UPLOAD_PARTS,
             footers: Footers::new(part.min(FOOTERS_BYTES_MAX)),
             suspects: Suspects::default(),
-            silence: RefCell::default(),
             cache: RefCell::new(ReadCache::new(part * CACHE_PARTS)),
             download_wanted: Notify::default(),
             searches: searches::Searches::default(),
@@ -162,10 +153,7 @@ impl TierService {
             wants_positions: Cell::new(false),
             late: RefCell::default(),
             claim: RefCell::default(),
-            fenced: RefCell::default(),
             backup: RefCell::default(),
-            store_error: RefCell::default(),
-            waiting_since: Cell::default(),
             next_warning_at: Cell::default(),
             counters: status::Counters::default(),
         })
@@ -317,11 +305,11 @@ impl RemoteLog for TierService {
     }
 
     fn is_fenced(&self) -> bool {
-        self.fenced.borrow().is_some()
+        bucket_state::is_fenced()
     }
 
     fn is_silent(&self) -> bool {
-        self.silence.borrow().is_silent(self.clock.now())
+        bucket_state::get().silence.is_silent(self.clock.now())
     }
 
     fn is_in_doubt(&self, partition: &Partition) -> bool {
@@ -350,14 +338,11 @@ impl RemoteLog for TierService {
         let led = self.led(log_id(partition, tiering.series));
         // It is asked when space is short.
         self.upload_signal.borrow().signal();
-        !self.is_fenced()
+        let bucket = bucket_state::get();
+        bucket.failure().is_none()
+            && !bucket.is_held_back(now)
             && led.is_none_or(|led| {
                 led.error.borrow().is_none() && !led.objects.borrow().is_eviction_failing
             })
-            && self.store_error.borrow().is_none()
-            && self
-                .waiting_since
-                .get()
-                .is_none_or(|since| now < since + LINK_PATIENCE)
     }
 }

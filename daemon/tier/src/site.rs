@@ -94,12 +94,12 @@ pub(crate) async fn verify(shard: &Rc<Shard>) -> Result<Option<Owned>, TierError
         }
     };
     let result = verified.await;
-    let service = shard.service::<TierService>();
+    let mut bucket = crate::bucket_state::get();
     match &result {
-        Ok(Some(_)) => drop(service.fenced.take()),
+        Ok(Some(_)) => bucket.set_fenced(None),
         Ok(None) => {}
-        Err(error @ TierError::Fenced(_)) => drop(service.fenced.replace(Some(error.clone()))),
-        Err(error) => drop(service.store_error.replace(Some(error.clone()))),
+        Err(error @ TierError::Fenced(_)) => bucket.set_fenced(Some(error.clone())),
+        Err(error) => bucket.error = Some(error.clone()),
     }
     result
 }

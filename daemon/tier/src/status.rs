@@ -213,10 +213,9 @@ pub async fn status(shard: &Rc<Shard>) -> TierStatus {
 
 fn of_shard(shard: &Shard) -> TierStatus {
     let service = shard.service::<TierService>();
-    let (mut fenced, mut error) = (
-        service.fenced.borrow().clone(),
-        service.store_error.borrow().clone(),
-    );
+    let bucket = crate::bucket_state::get();
+    let (mut fenced, mut error) = (bucket.fenced().cloned(), bucket.error.clone());
+    drop(bucket);
     match service.claim.borrow().clone() {
         ClaimState::Failed(cause @ TierError::Fenced(_)) => fenced = Some(cause),
         ClaimState::Failed(cause) => error = Some(cause),

@@ -15,10 +15,10 @@ use storage::disk::Clock;
 use tier::limits::OBJECT_BYTES_MIN;
 use tier::store::{Request, Response, Store, TierError};
 
-use crate::TierService;
 use crate::limits::{
     BUSY_TICK, LINK_COURTESY, LINK_PATIENCE, MONTH_FRACTION, REQUEST_SECONDS, THREADS,
 };
+use crate::{TierService, bucket_state};
 
 /// What all shards have used of `tier.rate.bytes.per.second`.
 static RATE: SharedRate = SharedRate::new();
@@ -124,13 +124,11 @@ impl ShardStore {
         until.checked_sub(now).filter(|left| !left.is_zero())
     }
 
-    async fn wait_for_link(&self, service: &TierService, bucket: &Bucket) -> Result<(), TierError> {
+    async fn wait_for_link(&self, bucket: &Bucket) -> Result<(), TierError> {
         let began = self.shard.clock().now();
         while let Some(mut pause) = self.closed_for(bucket) {
             if self.is_background {
-                service
-                    .waiting_since
-                    .set(service.waiting_since.get().or(Some(began)));
+                bucket_state::get().waiting_since.get_or_insert(began);
                 if self.link().is_some_and(|link| link.is_busy()) {
                     pause += LINK_COURTESY;
                 }
@@ -142,7 +140,7 @@ impl ShardStore {
             task::sleep(pause.min(BUSY_TICK + LINK_COURTESY)).await;
         }
         if self.is_background {
-            service.waiting_since.set(None);
+            bucket_state::get().waiting_since = None;
         }
         Ok(())
     }
@@ -171,13 +169,12 @@ impl ShardStore {
             Request::Put(..) | Request::List { .. } | Request::Delete(_) => None,
         };
         if let Some(key) = read_key.as_ref().filter(|_| self.avoids_hanging) {
-            let error = service
+            let error = bucket_state::get()
                 .silence
-                .borrow()
                 .recent_error(service.clock.now(), key);
             error.map_or(Ok(()), Err)?;
         }
-        self.wait_for_link(service, bucket).await?;
+        self.wait_for_link(bucket).await?;
         // The body counts before it leaves, so that nothing else takes the link meanwhile.
         let body_bytes = match &request {
             Request::Put(_, body) => body.len() as u64,
@@ -191,14 +188,13 @@ impl ShardStore {
         });
         let began = service.clock.now();
         if self.is_background {
-            service.silence.borrow_mut().handle_sent(began);
+            bucket_state::get().silence.handle_sent(began);
         }
         let (result, traffic) = performed.await;
         if self.is_background {
             let (times, error) = ((began, service.clock.now()), result.as_ref().err());
-            service
+            bucket_state::get()
                 .silence
-                .borrow_mut()
                 .handle_ended(times, read_key, error);
         }
         self.charge(
@@ -220,12 +216,12 @@ impl Store for ShardStore {
             Err(TierError::Local(_)) => {}
             Ok(_)
             | Err(TierError::Missing(_) | TierError::Corrupt { .. } | TierError::Fenced(_)) => {
-                service.store_error.replace(None);
+                bucket_state::get().error = None;
             }
             Err(error) => {
                 service.counters.failures.update(|count| count + 1);
                 let concerns_all = !is_for_stored_object || matches!(error, TierError::NoBucket(_));
-                if concerns_all && service.store_error.replace(Some(error.clone())).is_none() {
+                if concerns_all && bucket_state::get().error.replace(error.clone()).is_none() {
                     // The upload task finds out when the store is back.
                     service.upload_signal.borrow().signal();
                 }

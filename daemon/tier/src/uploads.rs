@@ -32,7 +32,7 @@ use crate::backoff::{Backoff, Refusals, random};
 use crate::limits::{BUSY_TICK, COMMIT_TIMEOUT, IDLE_TICK, UPLOAD_TIME};
 use crate::site::{self, Owned};
 use crate::store::{ShardStore, request_bytes_max};
-use crate::{Led, TierService, log_id, lost};
+use crate::{Led, TierService, bucket_state, log_id, lost};
 
 struct Lane {
     led: Rc<Led>,
@@ -84,8 +84,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         if service.is_stale.replace(false) {
             uploads.follow_changes(&mut lanes).await;
         }
-        let has_trouble =
-            service.store_error.borrow().is_some() || service.fenced.borrow().is_some();
+        let has_trouble = bucket_state::get().failure().is_some();
         if has_trouble {
             uploads.owned().await;
         }
@@ -260,10 +259,11 @@ impl Uploads {
     /// The claim, if it was verified recently and the store has not failed since.
     async fn owned(&mut self) -> Option<Rc<Owned>> {
         let (shard, service) = (&self.shard, self.shard.service::<TierService>());
-        if service.wants_verification.take() {
+        let is_well = bucket_state::get().failure().is_none();
+        // Another shard may have found that the store is back, and appends then wait for uploads.
+        if service.wants_verification.take() || is_well {
             self.backoff = Backoff::default();
         }
-        let is_well = service.store_error.borrow().is_none() && service.fenced.borrow().is_none();
         self.owned
             .take_if(|(_, until)| !is_well || shard.clock().now() >= *until);
         if self.owned.is_none() && self.backoff.left(shard).is_none() {
@@ -419,7 +419,7 @@ impl Uploads {
         };
         service.warn("upload or expire records", Some(partition), &error);
         if matches!(error, TierError::Fenced(_)) {
-            service.fenced.replace(Some(error.clone()));
+            bucket_state::get().set_fenced(Some(error.clone()));
         }
         led.error.replace(Some(error));
         lane.backoff.handle_failure(&self.shard);

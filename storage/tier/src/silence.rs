@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::limits::{HANGING_KEYS_MAX, HANGING_PAUSE, SILENCE_MIN};
 use crate::store::TierError;
 
-/// The background requests of one shard.
+/// The background requests of one process.
 #[derive(Debug, Default)]
 pub struct Silence {
     /// When each running request began.

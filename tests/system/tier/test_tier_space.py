@@ -24,6 +24,21 @@ def test_eviction_keeps_space_free_for_an_outage(tmp_path, bucket):
         assert produce_until_refused(broker, 8000, 8800) == 8800
 
 
+@pytest.mark.default
+def test_a_closed_link_stops_intake_on_no_shard(tmp_path, bucket):
+    hour = (time.gmtime().tm_hour + 6) % 24
+    settings = bucket.settings | BUDGET | {"shards": 2, "memory": "400M", "tier.link": "hq"}
+    with Broker(tmp_path / "centre") as centre:
+        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = ["alarms"]\n'
+        with Broker(tmp_path / "gateway", settings, table) as gateway:
+            tiered.create(gateway, "t")
+            upload(gateway, 0, 400)
+        table += f'windows = ["{hour:02}:00-{hour:02}:30"]\n'
+        with Broker(tmp_path / "gateway", settings, table) as gateway:
+            produce_all(lambda: gateway, 400, 8000)
+            assert tiered.offset(gateway, "t", EARLIEST_LOCAL) > 400
+
+
 @pytest.mark.timed
 def test_a_silent_bucket_does_not_keep_other_topics_waiting_for_space(tmp_path, bucket):
     released, waits = threading.Event(), []
