@@ -10,42 +10,85 @@ use std::time::Duration;
 use node::limits::{AUTO_DISK_LIMIT_PARTS, PEER_CAPACITY_TIME};
 use node::partition::Partition;
 use node::shard::Shard;
+use storage::DiskError;
 use storage::disk::Clock;
 use storage::disk_budget::DeviceSpace;
+use tracing::warn;
+
+async fn device_space(shard: &Shard) -> Result<DeviceSpace, DiskError> {
+    let (free_bytes, total_bytes) = shard.disk().space().await?;
+    Ok(DeviceSpace {
+        free_bytes,
+        total_bytes,
+        reserve: shard.config().storage_reserve_bytes,
+    })
+}
+
+/// The device as one shard may use it: the shards share what is free above the reserve.
+pub(super) async fn device_share(shard: &Shard) -> Result<DeviceSpace, DiskError> {
+    let mut space = device_space(shard).await?;
+    let (reserve, shards) = (space.reserve_bytes(), u64::from(shard.shard_count()).max(1));
+    let own = space.free_bytes.saturating_sub(reserve).div_euclid(shards);
+    space.free_bytes = space.free_bytes.min(reserve) + own;
+    Ok(space)
+}
+
+/// Tells the shard's budget what the device has.
+pub(super) async fn update_budget(shard: &Shard) {
+    match device_share(shard).await {
+        Ok(space) => {
+            let engine = shard.storage();
+            engine.disk_budget().set_device_space(space);
+            if engine.stats().disk_full && engine.disk_budget().available_bytes() > 0 {
+                engine.handle_space_freed();
+            }
+        }
+        Err(error) => warn!(%error, "failed to read free disk space"),
+    }
+}
+
+/// With `auto`, a shard's share of the free bytes above the reserve.
+pub(super) async fn free_bytes(shard: &Shard) -> Option<u64> {
+    if !shard.config().is_storage_bytes_max_auto {
+        return None;
+    }
+    let space = device_share(shard).await.ok()?;
+    Some(space.free_bytes.saturating_sub(space.reserve_bytes()))
+}
 
 /// The bytes that other programs and the reserve leave to the logs, and the size of the device.
 async fn measure(shard: &Shard) -> Option<(u64, u64)> {
     let used_bytes = shard.process().disk_use.bytes();
-    let (free_bytes, total_bytes) = shard.disk().space().await.ok()?;
-    let space = DeviceSpace {
-        free_bytes,
-        total_bytes,
-        reserve: shard.config().storage_reserve_bytes,
-    };
+    let space = device_space(shard).await.ok()?;
     // Segments that were deleted meanwhile must not count twice.
     let used_bytes = used_bytes.min(shard.process().disk_use.bytes());
-    let left = used_bytes.saturating_add(free_bytes);
-    Some((left.saturating_sub(space.reserve_bytes()), total_bytes))
+    let left = used_bytes.saturating_add(space.free_bytes);
+    Some((
+        left.saturating_sub(space.reserve_bytes()),
+        space.total_bytes,
+    ))
 }
 
-/// `storage.bytes.max`. With `auto`, it is between 75 % and all of what other programs leave now.
-pub(super) async fn limit_bytes(shard: &Shard) -> u64 {
-    let (config, disk_use) = (shard.config(), &shard.process().disk_use);
-    let mut bound = u64::MAX;
+/// What the logs should take: `storage.bytes.max`. With `auto`, it is between 75 % and all of what
+/// other programs leave now, and the limit rises with it.
+pub(super) async fn target_bytes(shard: &Shard) -> u64 {
+    let config = shard.config();
+    let initial_bytes = config.storage_bytes_max.unwrap_or(u64::MAX);
     if config.is_storage_bytes_max_auto
         && let Some((left, total_bytes)) = measure(shard).await
     {
-        disk_use.raise_limit(left.div_euclid(4) * 3);
-        bound = left.max(total_bytes.div_euclid(AUTO_DISK_LIMIT_PARTS));
+        let share = left.div_euclid(4) * 3;
+        shard.process().disk_use.raise_limit(share);
+        let bound = left.max(total_bytes.div_euclid(AUTO_DISK_LIMIT_PARTS));
+        return initial_bytes.max(share).min(bound);
     }
-    let limit = disk_use.limit_bytes(config.storage_bytes_max);
-    limit.map_or(bound, |bytes| bytes.min(bound))
+    initial_bytes
 }
 
 /// What this node can store, by its limit and by its device.
 pub(super) async fn own_bytes(shard: &Shard) -> u64 {
     let left = measure(shard).await.map_or(0, |(left, _)| left);
-    limit_bytes(shard).await.min(left)
+    target_bytes(shard).await.min(left)
 }
 
 /// What the other nodes have reported of their [`own_bytes`], and when.

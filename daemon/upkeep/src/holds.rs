@@ -6,9 +6,6 @@ use node::partition::Partition;
 use node::readers::ReaderKind;
 use node::shard::Shard;
 
-/// A device is nearly full once the logs take this many times its free space: 95 %.
-const NEARLY_FULL_RATIO: u64 = 19;
-
 /// First offset whose tombstone must stay, or else a destination would keep the deleted key.
 pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i64> {
     if may_delete_elsewhere(shard, partition) {
@@ -38,17 +35,24 @@ fn may_delete_elsewhere(shard: &Shard, partition: &Partition) -> bool {
         && rules.may_delete_elsewhere(&topic.name, topic.partitions.len(), &mut names)
 }
 
-/// Whether this node's device is so full that orphans stop holding retention.
-pub(super) fn is_nearly_full(shard: &Shard) -> bool {
-    let budget = shard.storage().disk_budget();
-    budget.device_bytes().saturating_mul(NEARLY_FULL_RATIO) <= budget.used_bytes()
+/// Whether expired records stop waiting for an operator, because new ones need their space.
+/// `seen_count` is the count of arrivals at the last call. With `auto`, the disk limit sees to that.
+pub(super) fn needs_space(shard: &Shard, seen_count: &mut u64) -> bool {
+    let count = shard.process().disk_use.nearly_full_arrival_count();
+    std::mem::replace(seen_count, count) != count
+        && shard.storage().disk_budget().is_nearly_full()
+        && !shard.config().is_storage_bytes_max_auto
 }
 
-/// The offset below which orphans stop holding retention: if the device of a replica is nearly
-/// full, the end of the oldest segment. One segment at a time keeps as much as fits.
-pub(super) fn orphans_yield_below(shard: &Shard, partition: &Partition) -> Option<i64> {
+/// The offset below which orphans stop holding retention: if this or another replica
+/// [`needs_space`], the end of the oldest segment. One segment at a time keeps as much as fits.
+pub(super) fn orphans_yield_below(
+    shard: &Shard,
+    partition: &Partition,
+    needs_space: bool,
+) -> Option<i64> {
     let reported = &super::room_orders(shard).on_nearly_full_peers;
-    if !reported.borrow_mut().remove(&partition.local_log().key()) && !is_nearly_full(shard) {
+    if !reported.borrow_mut().remove(&partition.local_log().key()) && !needs_space {
         return None;
     }
     let segments = partition.local_log().segments();

@@ -138,9 +138,9 @@ pub(super) fn pass(shard: &Rc<Shard>, starts: Vec<(LogKey, i64)>) {
     }
 }
 
-/// Tells the leaders of this shard's logs if the device is nearly full, with or without a limit.
-pub(super) fn report_if_nearly_full(shard: &Rc<Shard>) {
-    if shard.config().is_witness || !super::holds::is_nearly_full(shard) {
+/// Tells the leaders of this shard's logs that the device is nearly full.
+pub(super) fn report_nearly_full(shard: &Rc<Shard>) {
+    if shard.config().is_witness {
         return;
     }
     let partitions = shard.state().partitions().all();

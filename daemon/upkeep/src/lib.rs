@@ -20,7 +20,6 @@ mod leader_holds;
 mod log_start_requests;
 mod loss_metrics;
 mod pack;
-mod permanent;
 mod retention;
 mod room;
 mod scrub;

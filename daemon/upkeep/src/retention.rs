@@ -26,7 +26,6 @@ use node::shard::Shard;
 use node::site::routes;
 use runtime::task;
 use storage::disk::Clock;
-use storage::disk_budget::DeviceSpace;
 use storage::retention::{
     LogFacts, RetentionRules, RollRules, WallClock, is_retained, is_roll_due, plan_retention,
     segment_age_ms,
@@ -36,7 +35,7 @@ use storage::{ChangeError, DiskError, LogKey, SegmentFacts};
 use tracing::{error, info, warn};
 
 use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts};
-use super::{ages, holds};
+use super::{ages, capacity, holds};
 
 /// Runs until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
@@ -46,6 +45,8 @@ pub(super) async fn run(shard: Rc<Shard>) {
         memos: BTreeMap::new(),
         full_round_at: Duration::ZERO,
         is_device_short: false,
+        needs_space: false,
+        arrival_count: 0,
     };
     let now = keeper.shard.clock().now();
     keeper.full_round_at = now + keeper.check_interval;
@@ -58,7 +59,7 @@ pub(super) async fn run(shard: Rc<Shard>) {
             keeper.full_round_at = keeper.full_round_at.min(now + RETENTION_FIRST_CHECK_DELAY);
         }
     }
-    keeper.measure().await;
+    capacity::update_budget(&keeper.shard).await;
     loop {
         keeper.pause().await;
         if keeper.shard.is_stopping() {
@@ -105,6 +106,9 @@ struct Keeper {
     full_round_at: Duration,
     /// The device was short of room at the last look.
     is_device_short: bool,
+    /// [`holds::needs_space`] after the last round, and its count.
+    needs_space: bool,
+    arrival_count: u64,
 }
 
 impl Keeper {
@@ -145,8 +149,11 @@ impl Keeper {
             let here = |key: &LogKey| partitions.iter().any(|one| one.local_log().key() == *key);
             self.memos.retain(|key, _| here(key));
         }
-        self.measure().await;
-        super::leader_holds::report_if_nearly_full(&self.shard);
+        capacity::update_budget(&self.shard).await;
+        self.needs_space = holds::needs_space(&self.shard, &mut self.arrival_count);
+        if self.needs_space {
+            super::leader_holds::report_nearly_full(&self.shard);
+        }
         if self.shard.id() == CONTROLLER_SHARD {
             self.tell_short_device().await;
             // A replica does not see the appends that wait for space in front of it.
@@ -187,7 +194,7 @@ impl Keeper {
         if has_grown || is_full_round {
             self.roll_if_due(partition, now, has_grown).await?;
         }
-        let yielded_end = holds::orphans_yield_below(&self.shard, partition);
+        let yielded_end = holds::orphans_yield_below(&self.shard, partition, self.needs_space);
         if (is_full_round || yielded_end.is_some()) && !is_follower(partition) {
             self.remove_expired(partition, yielded_end.unwrap_or(0))
                 .await?;
@@ -404,34 +411,6 @@ impl Keeper {
         segments
     }
 
-    /// Tells the budget what the device has; the shards of the broker share what is free.
-    async fn measure(&self) {
-        match self.device_space().await {
-            Ok(space) => {
-                let engine = self.shard.storage();
-                engine.disk_budget().set_device_space(space);
-                if engine.stats().disk_full && engine.disk_budget().available_bytes() > 0 {
-                    engine.handle_space_freed();
-                }
-            }
-            Err(error) => warn!(%error, "failed to read free disk space"),
-        }
-    }
-
-    async fn device_space(&self) -> Result<DeviceSpace, DiskError> {
-        let (free_bytes, total_bytes) = self.shard.disk().space().await?;
-        let mut space = DeviceSpace {
-            free_bytes,
-            total_bytes,
-            reserve: self.shard.config().storage_reserve_bytes,
-        };
-        let reserve = space.reserve_bytes();
-        let shards = u64::from(self.shard.shard_count()).max(1);
-        let own = free_bytes.saturating_sub(reserve).div_euclid(shards);
-        space.free_bytes = free_bytes.min(reserve) + own;
-        Ok(space)
-    }
-
     /// Ends the process when a disk was mounted over the data directory: what the operator means is
     /// there, and the next start serves it.
     async fn end_if_replaced(&self) {
@@ -454,7 +433,7 @@ impl Keeper {
 
     /// Says once that the device is nearly full.
     async fn tell_short_device(&mut self) {
-        let Ok(space) = self.device_space().await else {
+        let Ok(space) = capacity::device_share(&self.shard).await else {
             return;
         };
         let ahead_bytes = space.reserve_bytes() + (space.reserve_bytes() >> 2);

@@ -16,7 +16,8 @@ use std::time::Duration;
 use node::controller::CONTROLLER_SHARD;
 use node::deletion::log_start_requests::wait_for_start;
 use node::limits::{
-    HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL,
+    DEVICE_PLAN_PAUSE, HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE,
+    ROOM_TOLD_INTERVAL,
 };
 use node::partition::Partition;
 use node::refusals::STORAGE_BYTES_MAX;
@@ -26,7 +27,9 @@ use runtime::task;
 use storage::cache::LogSlot;
 use storage::disk::Clock;
 use storage::disk_budget::RoomWanted;
-use storage::room::{BudgetLog, BudgetPlan, Unmirrored, plan_room};
+use storage::room::{
+    BudgetLog, BudgetPlan, DeviceBackoff, Space, Unmirrored, is_permanent, plan_room,
+};
 use storage::{ChangeError, LogKey, SegmentFacts};
 use tracing::warn;
 
@@ -62,6 +65,9 @@ impl RoomOrders {
 
 /// Makes room for the writers of a shard until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
+    if shard.id() == CONTROLLER_SHARD {
+        shard.process().disk_use.spare().load(shard.disk()).await;
+    }
     if shard.config().storage_bytes_max.is_none() {
         return;
     }
@@ -72,7 +78,8 @@ pub(super) async fn run(shard: Rc<Shard>) {
             () = room.wait_wanted() => true,
         };
         // What is over the budget goes whether or not somebody writes.
-        if is_wanted || shard.id() == CONTROLLER_SHARD {
+        let has_arrivals = shard.storage().disk_budget().has_arrivals();
+        if is_wanted || has_arrivals || shard.id() == CONTROLLER_SHARD {
             room.make().await;
         }
     }
@@ -89,6 +96,7 @@ struct RoomMaker {
     /// What went since the log said so.
     untold: RefCell<Gone>,
     capacities: Capacities,
+    device_backoff: RefCell<DeviceBackoff>,
 }
 
 /// Records that went.
@@ -119,6 +127,7 @@ impl CarriedOut {
 }
 
 /// A log of some shard.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Candidate {
     shard: ShardId,
     slot: LogSlot,
@@ -133,6 +142,8 @@ struct Candidate {
     yielding_from: Option<i64>,
     delete: bool,
     is_tiered: bool,
+    is_permanent: bool,
+    has_queued_appends: bool,
     unmirrored: Unmirrored,
 }
 
@@ -172,6 +183,7 @@ impl RoomMaker {
             gone_told_at: Cell::default(),
             untold: RefCell::default(),
             capacities: Capacities::new(shard),
+            device_backoff: RefCell::default(),
         }
     }
 
@@ -200,9 +212,13 @@ impl RoomMaker {
                 made.await
             }
         };
+        if wanted.device_bytes > 0 {
+            capacity::update_budget(&self.shard).await;
+            self.retry_at.set(self.now() + DEVICE_PLAN_PAUSE);
+        }
         if !is_made {
             self.retry_at.set(self.now() + ROOM_RETRY_PAUSE);
-        } else if wanted.refused_bytes_max > 0 {
+        } else if wanted.refused_bytes_max > 0 || wanted.device_bytes > 0 {
             engine.handle_space_freed();
         }
     }
@@ -218,13 +234,22 @@ impl RoomMaker {
         let answers = orders.answers.take();
         let mut is_made = false;
         let mut failed = BTreeSet::new();
-        let limit_bytes = capacity::limit_bytes(&self.shard).await;
+        let target_bytes = capacity::target_bytes(&self.shard).await;
+        let free_bytes = capacity::free_bytes(&self.shard).await;
+        let space = || self.space(target_bytes, free_bytes);
+        let spare = self.shard.process().disk_use.spare();
+        let goal_bytes = space().device_goal_bytes(wanted);
+        spare.set_goal(goal_bytes.saturating_sub(free_bytes.unwrap_or(u64::MAX)));
         for _ in 0..PLANS_MAX {
-            if !pack::must_delete(&self.shard, limit_bytes, wanted.ahead_bytes).await {
+            let before = space();
+            let excess_bytes = before.excess_bytes(wanted);
+            if excess_bytes == 0
+                || !pack::must_delete(&self.shard, before.used_bytes, excess_bytes).await
+            {
                 is_made = true;
                 break;
             }
-            let Some((plan, candidates)) = self.plan(limit_bytes, wanted, &failed).await else {
+            let Some((plan, candidates)) = self.plan(space, wanted, &failed).await else {
                 is_made = true;
                 break;
             };
@@ -232,7 +257,12 @@ impl RoomMaker {
                 self.tell_short(plan.unmet_bytes);
                 break;
             }
+            let failure_count = spare.failure_count();
             is_made |= self.carry_out(&plan, &candidates, &mut failed).await;
+            if wanted.device_bytes > 0 && before.device_bytes.is_some() && !plan.remove.is_empty() {
+                let is_kept = spare.failure_count() == failure_count;
+                (self.device_backoff.borrow_mut()).handle_deletion(self.now(), is_kept);
+            }
         }
         for answer in answers {
             answer.send(&self.shard, is_made);
@@ -240,21 +270,30 @@ impl RoomMaker {
         is_made
     }
 
+    /// The space now, given the last measurement of the device.
+    fn space(&self, target_bytes: u64, free_bytes: Option<u64>) -> Space {
+        let disk_use = &self.shard.process().disk_use;
+        let limit_bytes = disk_use.limit_bytes(self.shard.config().storage_bytes_max);
+        let free_bytes = free_bytes.filter(|_| self.device_backoff.borrow().allows(self.now()));
+        Space {
+            used_bytes: disk_use.bytes(),
+            limit_bytes: limit_bytes.unwrap_or(u64::MAX),
+            target_bytes,
+            device_bytes: free_bytes.map(|bytes| bytes + disk_use.spare().bytes()),
+        }
+    }
+
     /// A plan whose slots are the places of the candidates; `None` when nothing has to go. What
     /// `failed` stays.
     async fn plan(
         &self,
-        limit_bytes: u64,
+        space: impl Fn() -> Space,
         wanted: RoomWanted,
         failed: &BTreeSet<(ShardId, LogSlot)>,
     ) -> Option<(BudgetPlan, Vec<Candidate>)> {
-        let process = self.shard.process();
-        if process.disk_use.bytes().saturating_add(wanted.ahead_bytes) <= limit_bytes {
-            return None;
-        }
         let reported = leader_holds::ask(&self.shard, &self.capacities).await;
-        let larger = self.capacities.larger_nodes(&self.shard, limit_bytes);
-        let used_bytes = process.disk_use.bytes();
+        let space = space();
+        let larger = (self.capacities).larger_nodes(&self.shard, space.target_bytes);
         let shards = 0..self.shard.shard_count();
         let asked: Vec<_> = shards
             .map(|shard| {
@@ -280,9 +319,11 @@ impl RoomMaker {
             unmirrored: one.unmirrored,
             yielding_from: one.yielding_from,
             is_tiered: one.is_tiered,
+            is_permanent: one.is_permanent,
+            awaits_space: one.has_queued_appends || one.segments.buffered_bytes > 0,
         });
         let logs: Vec<BudgetLog<'_>> = logs.collect();
-        let plan = plan_room(&logs, used_bytes, limit_bytes, wanted)?;
+        let plan = plan_room(&logs, space, wanted)?;
         Some((plan, candidates))
     }
 
@@ -385,7 +426,6 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted, larger: &[i32]) -> Vec<Cand
         .has_refusals
         .set(wanted.refused_bytes_max > 0 || eviction::is_stalling(shard));
     let partitions = shard.state().partitions().all();
-    let exempt = super::permanent::exempt_logs(shard, &partitions);
     let candidate = |partition: &Rc<Partition>| Candidate {
         shard: shard.id(),
         slot: partition.local_log().slot(),
@@ -395,11 +435,12 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted, larger: &[i32]) -> Vec<Cand
         segments: super::ages::aged(shard, partition, partition.local_log().segments()).0,
         bounds: eviction::bounds(shard, partition),
         delete: partition.config().cleanup_policy.is_delete
-            && !exempt.contains(&partition.local_log().slot())
             && !is_kept_whole(partition)
             && !eviction::is_blocked(shard, partition)
             && is_sound(partition),
         is_tiered: partition.tier_state().is_some(),
+        is_permanent: is_permanent(&partition.config()),
+        has_queued_appends: partition.has_queued_appends(),
         unmirrored: holds::when_full(shard, partition),
         yielding_from: partition.holds(shard).yielding_from(),
     };

@@ -14,13 +14,23 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::disk::Shortage;
 use crate::limits::{
-    DISK_RESERVE_BYTES_MIN, DISK_RESERVE_DIVISOR, PREALLOCATION_BYTES_MIN, SEGMENT_BYTES_MAX,
+    DEVICE_HEADROOM_BYTES_MIN, DISK_RESERVE_BYTES_MIN, DISK_RESERVE_DIVISOR,
+    PREALLOCATION_BYTES_MIN, SEGMENT_BYTES_MAX,
 };
 use crate::notify::Changes;
+use crate::spare::SpareFile;
+
+/// A device is nearly full once the logs take this many times its free space: 95 %.
+const NEARLY_FULL_RATIO: u64 = 19;
+
+/// The space that is made ahead of new records on a full device: half a segment.
+pub fn device_headroom_bytes(limit_bytes: u64) -> u64 {
+    (limit_bytes >> 7).max(DEVICE_HEADROOM_BYTES_MIN)
+}
 
 /// Space of the device that holds the data directory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +61,32 @@ impl DeviceSpace {
 pub struct DiskUse {
     used: Arc<AtomicU64>,
     raised_limit: Arc<AtomicU64>,
+    is_auto: Arc<AtomicBool>,
+    nearly_full_arrivals: Arc<AtomicU64>,
+    spare: Arc<SpareFile>,
 }
 
 impl DiskUse {
+    /// Applies `storage.bytes.max = "auto"`, after each shard has counted its logs: a full device
+    /// asks for space as the limit does. A start on a disk that another program has filled finds a
+    /// low limit, which must not cost the stored records.
+    pub fn set_auto(&self, initial_bytes: u64) {
+        self.is_auto.store(true, Ordering::Relaxed);
+        if self.bytes() > initial_bytes {
+            self.raise_limit(self.bytes() + self.bytes().div_euclid(15));
+        }
+    }
+
+    /// Rises when records arrive, on any shard, while the device is nearly full.
+    pub fn nearly_full_arrival_count(&self) -> u64 {
+        self.nearly_full_arrivals.load(Ordering::Relaxed)
+    }
+
+    /// The space that is kept for new records.
+    pub fn spare(&self) -> &SpareFile {
+        &self.spare
+    }
+
     /// Raises the limit of all shards to at least `bytes`.
     pub fn raise_limit(&self, bytes: u64) {
         self.raised_limit.fetch_max(bytes, Ordering::Relaxed);
@@ -87,6 +120,10 @@ pub struct RoomWanted {
     pub refused_bytes_max: u64,
     /// What lets writers go on for a while.
     pub ahead_bytes: u64,
+    /// Records have arrived while less than that was left.
+    pub has_arrivals: bool,
+    /// What arriving records need of a device that is short of space; 0 when none have found it so.
+    pub device_bytes: u64,
 }
 
 impl RoomWanted {
@@ -99,6 +136,8 @@ impl RoomWanted {
             refused_bytes_min: refused.min().unwrap_or(0),
             refused_bytes_max: self.refused_bytes_max.max(other.refused_bytes_max),
             ahead_bytes: self.ahead_bytes.max(other.ahead_bytes),
+            has_arrivals: self.has_arrivals || other.has_arrivals,
+            device_bytes: self.device_bytes.max(other.device_bytes),
         }
     }
 }
@@ -191,16 +230,52 @@ impl DiskBudget {
             wanted.set(wanted.get().and(RoomWanted {
                 refused_bytes_min: bytes,
                 refused_bytes_max: bytes,
-                ahead_bytes: 0,
+                ..RoomWanted::default()
             }));
             self.0.room_wanted.notify();
         }
     }
 
-    /// Waits until the byte budget has refused somebody, or comes to less than a 32nd.
+    /// Notes that records arrive, whether or not they are accepted. `bytes` includes all that waits
+    /// to be written. `is_device_full` says that a write has failed for lack of space.
+    pub fn note_arrival(&self, bytes: u64, is_device_full: bool) {
+        let (all, device_bytes) = (self.0.all.borrow(), self.device_bytes());
+        if is_device_full || device_bytes.saturating_mul(NEARLY_FULL_RATIO) <= all.bytes() {
+            all.nearly_full_arrivals.fetch_add(1, Ordering::Relaxed);
+        }
+        let Some(limit) = self.limit_bytes() else {
+            return;
+        };
+        let mut wanted = self.0.room_wanted_bytes.get();
+        wanted.has_arrivals |= self.limit_left_bytes() < bytes + (limit >> 4);
+        let is_short = is_device_full || device_bytes < bytes + device_headroom_bytes(limit);
+        if is_short && bytes > wanted.device_bytes && all.is_auto.load(Ordering::Relaxed) {
+            wanted.device_bytes = bytes;
+            self.0.room_wanted.notify();
+        }
+        self.0.room_wanted_bytes.set(wanted);
+    }
+
+    /// Whether records have arrived near the limit since [`DiskBudget::take_room_wanted`].
+    pub fn has_arrivals(&self) -> bool {
+        self.0.room_wanted_bytes.get().has_arrivals
+    }
+
+    /// Whether the logs of this shard take 95 % of what the device has for them.
+    pub fn is_nearly_full(&self) -> bool {
+        self.device_bytes().saturating_mul(NEARLY_FULL_RATIO) <= self.used_bytes()
+    }
+
+    /// The space that is kept for new records.
+    pub fn spare(&self) -> Arc<SpareFile> {
+        Arc::clone(&self.0.all.borrow().spare)
+    }
+
+    /// Waits until the byte budget has refused somebody or comes to less than a 32nd, or until
+    /// arriving records find the device short.
     pub async fn wait_room_wanted(&self) {
         let seen = self.0.room_wanted.seen();
-        if self.0.refused_bytes.get() == 0 {
+        if self.0.refused_bytes.get() == 0 && self.0.room_wanted_bytes.get().device_bytes == 0 {
             self.0.room_wanted.after(seen).await;
         }
     }
@@ -246,7 +321,7 @@ impl DiskBudget {
         let taken = &self.0.taken_since_measured_bytes;
         let left = match (uses_reserve, self.0.device.get()) {
             (true, Some(space)) => space.free_bytes.saturating_sub(taken.get()),
-            _ => self.device_bytes(),
+            _ => self.above_reserve_bytes(),
         };
         if bytes <= left {
             taken.set(taken.get().saturating_add(bytes));
@@ -319,8 +394,13 @@ impl DiskBudget {
         }
     }
 
-    /// Bytes of the device above the reserve, whatever the byte budget says.
+    /// Bytes of the device above the reserve and in the spare file, whatever the byte budget says.
     pub fn device_bytes(&self) -> u64 {
+        let spare_bytes = self.0.all.borrow().spare.bytes();
+        self.above_reserve_bytes().saturating_add(spare_bytes)
+    }
+
+    fn above_reserve_bytes(&self) -> u64 {
         match self.0.device.get() {
             Some(space) => space
                 .free_bytes
@@ -439,6 +519,7 @@ mod tests {
             refused_bytes_min: 2 * MIB,
             refused_bytes_max: 30 * MIB,
             ahead_bytes: 30 * MIB,
+            ..RoomWanted::default()
         };
         assert_eq!(budget.take_room_wanted(), wanted, "or one as it is");
         // What the device refuses is not for the byte budget to make up for.
@@ -454,6 +535,35 @@ mod tests {
         assert_eq!(ahead(), 4 * MIB);
         let nothing = DiskBudget::new(None).take_room_wanted();
         assert_eq!(nothing, RoomWanted::default());
+    }
+
+    #[test]
+    fn only_records_that_arrive_while_space_is_short_ask_for_it() {
+        let (all, budget) = (DiskUse::default(), DiskBudget::new(Some(64 * MIB)));
+        budget.share(&all);
+        let arrive = |free_bytes| {
+            budget.set_device_space(DeviceSpace {
+                free_bytes,
+                total_bytes: 1024 * MIB,
+                reserve: Some(0),
+            });
+            budget.note_arrival(100, false);
+            let wanted = budget.take_room_wanted();
+            (wanted.has_arrivals, wanted.device_bytes)
+        };
+        assert_eq!(
+            arrive(0),
+            (false, 0),
+            "the owner's limit ignores the device"
+        );
+        all.set_auto(64 * MIB);
+        assert_eq!([arrive(MIB), arrive(0)], [(false, 0), (false, 100)]);
+        budget.adopt(61 * MIB);
+        assert_eq!(arrive(99 * MIB), (true, 0));
+        assert_eq!(all.nearly_full_arrival_count(), 2);
+        budget.adopt(89 * MIB);
+        all.set_auto(64 * MIB);
+        assert_eq!(all.limit_bytes(Some(64 * MIB)), Some(160 * MIB));
     }
 
     #[test]

@@ -52,6 +52,7 @@ pub mod retention;
 pub mod scrub;
 pub mod segment;
 pub mod shared_disk;
+pub mod spare;
 #[cfg(any(test, feature = "testing"))]
 #[allow(
     clippy::unwrap_used,

@@ -28,6 +28,16 @@ pub const BACKLOG_READ_DELAY: Duration = Duration::from_secs(1);
 /// Time between such reads while a reader catches up; the reported age is stale by that much.
 pub const BACKLOG_READ_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Least space that is made ahead of new records on a full device; otherwise it is half a segment.
+pub const DEVICE_HEADROOM_BYTES_MIN: u64 = 512 * 1024;
+
+/// What the spare file gives up for a directory or a small file that has found no free block.
+pub const SPARE_METADATA_BYTES: u64 = 16 * 1024;
+
+/// The longest pause before records are deleted again on a device whose free space another program
+/// takes faster than the spare file. The pause starts at a second, and doubles.
+pub const SPARE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
+
 /// Largest single preallocation in bytes: a reservation of 32 MiB and more was measured to take
 /// half a second on some file systems.
 pub const PREALLOCATION_BYTES_MAX: u32 = 16 * 1024 * 1024;

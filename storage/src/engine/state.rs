@@ -199,6 +199,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// Whether an append of `bytes` finds room in the buffers, the journal's queue and its ring;
     /// of all three a part is left to logs that use the reserve, as of the disk.
     pub(crate) fn has_room(&self, bytes: usize, uses_reserve: bool) -> bool {
+        if !uses_reserve && bytes > 0 {
+            self.note_arrival(bytes);
+        }
         if !uses_reserve && (self.disk_full.get() || !self.has_space(bytes)) {
             return false;
         }
@@ -210,6 +213,14 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let buffered = self.buffered_bytes.get();
         let fits = buffered == 0 || buffered + bytes <= self.buffer_limit(uses_reserve);
         fits && self.ring_has_room(uses_reserve) && self.journal.has_room(bytes)
+    }
+
+    /// Tells the budget that a new batch wants space. Nothing else costs undelivered records.
+    pub(crate) fn note_arrival(&self, bytes: usize) {
+        let waiting = self.buffered_bytes.get() + self.bulk_bytes.get();
+        let is_device_full = self.shortages.current() == Some(Shortage::Device);
+        let budget = self.store.budget();
+        budget.note_arrival((waiting + bytes) as u64, is_device_full);
     }
 
     /// Whether the device has room for `bytes` and for all that waits in append buffers: nothing

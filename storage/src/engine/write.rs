@@ -401,6 +401,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                     if !self.survives(log, error) || self.stopped() {
                         return;
                     }
+                    if is_blocked && !uses_reserve {
+                        self.note_arrival(0);
+                    }
                     self.pause_full().await;
                 }
             }
@@ -421,6 +424,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     pub(crate) async fn pause_full(&self) {
         let freed = self.space_freed.after(self.space_freed.seen());
         run_first(self.clock.sleep(limits::DISK_FULL_PAUSE), freed).await;
+        if self.shortages.current() == Some(Shortage::Device) {
+            self.store.release_spare(limits::SPARE_METADATA_BYTES).await;
+        }
     }
 
     /// Whether the write may be tried again; otherwise the log is stopped.

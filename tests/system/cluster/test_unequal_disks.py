@@ -140,4 +140,7 @@ def test_an_orphan_gives_way_to_a_full_follower_without_a_limit(make_cluster, tm
     def trimmed():
         return {one["partition"] for one in first.admin_json("/losses")["losses"]}
 
+    time.sleep(2)
+    assert not trimmed(), "no record has needed the space"
+    produce(cluster, [(None, b"new")])
     wait_until(lambda: trimmed() == {0, 1, 2}, "retention on all leaders")

@@ -82,9 +82,11 @@ def test_a_request_has_a_full_batch_for_each_of_many_partitions(tmp_path):
         assert kafka.is_closed()
 
 
-def test_the_disk_limit_spares_a_small_topic_with_unlimited_retention(tmp_path):
+@pytest.mark.parametrize("retention_ms", [-1, pytest.param(10**12, marks=pytest.mark.default)])
+def test_the_disk_limit_spares_a_small_topic(tmp_path, retention_ms):
     with Broker(tmp_path, LIMITED) as broker, Connection(broker.bootstrap) as kafka:
-        create(broker, "history", "-c", "segment.bytes=65536")
+        configs = ["-c", "segment.bytes=65536", "-c", f"retention.ms={retention_ms}"]
+        broker.cli("topic", "create", "history", *configs)
         create(broker, "readings")
         for _ in range(4):
             kafka.produce("history", 0, batch([Record(None, bytes(70_000), 1_600_000_000_000)]))

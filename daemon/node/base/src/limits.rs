@@ -97,6 +97,9 @@ pub const PEER_SHORTAGE_TIME: Duration = Duration::from_secs(60);
 /// A smaller backlog may be in flight, and is not worth compacting for space.
 pub const COMPACTED_BACKLOG_BYTES_MIN: u64 = 1024 * 1024;
 
+/// Least time between two plans for a full device, where each append asks for one.
+pub const DEVICE_PLAN_PAUSE: Duration = Duration::from_millis(250);
+
 /// Pause after an attempt to make room in which nothing could go.
 pub const ROOM_RETRY_PAUSE: Duration = Duration::from_secs(1);
 

@@ -37,6 +37,11 @@ pub(super) struct WaitingAppend {
 }
 
 impl Partition {
+    /// Whether new records wait to be appended.
+    pub fn has_queued_appends(&self) -> bool {
+        !self.queue.borrow().is_empty()
+    }
+
     /// Puts the append after those that wait; the first one starts the task that drains them.
     pub(super) fn enqueue(self: &Rc<Self>, mut append: QueuedAppend) {
         let size_bytes = u64::try_from(append.request.batch.len()).unwrap_or(u64::MAX);

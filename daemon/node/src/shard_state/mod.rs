@@ -147,7 +147,13 @@ impl ShardState {
                 warn!(log = ?log.key, topic = %log.name, damage = ?log.damaged, "log is corrupt");
             }
             let budget = opened.engine.disk_budget();
-            budget.share(&shard.process().disk_use);
+            let (config, disk_use) = (shard.config(), &shard.process().disk_use);
+            budget.share(disk_use);
+            if let Some(bytes) = config.storage_bytes_max
+                && config.is_storage_bytes_max_auto
+            {
+                disk_use.set_auto(bytes);
+            }
             if shard.shard_count() > 1 {
                 opened.engine.share_disk(&shard.process().shared_disk);
             }

@@ -1,7 +1,11 @@
-//! What the readers of a partition together keep from deletion: the strictest decides.
+//! The undelivered records of a partition. Retention, the disk limit and compaction all ask here.
 //!
-//! A *firm* hold has a `when_full` setting. The holds of orphans and transforms have none and
-//! *yield*: their records go for space before any that is held firmly, so they never stop appends.
+//! A record is *undelivered* while a reader has yet to pass it, while it is a dead letter of a mirror
+//! or bridge, and while the centre is known to have lost it. Retention waits for all of these.
+//!
+//! A *firm* hold has a `when_full` setting. The others *yield*: their records go for space before
+//! any that is held firmly, so they never stop appends. These are the holds of transforms and
+//! orphans, and those of the records that wait for an operator.
 
 use super::{ReaderKind, ReaderState};
 use crate::room::Unmirrored;
@@ -51,12 +55,8 @@ impl Holds {
                 continue;
             }
             if state.is_orphaned {
-                lower(
-                    &mut holds.keep_for_orphans,
-                    state.hold_from.min(state.keep_from),
-                );
-                lower(&mut holds.yielding, state.hold_from);
-                lower(&mut holds.orphaned, state.hold_from);
+                holds.add_orphaned(state.hold_from);
+                lower(&mut holds.keep_for_orphans, state.keep_from);
                 continue;
             }
             holds.add(state.hold_from, state.when_full);
@@ -69,6 +69,21 @@ impl Holds {
     pub fn add_local(&mut self, hold: LocalHold) {
         self.add(hold.first_offset, Some(hold.when_full));
         lower(&mut self.local, hold.first_offset);
+    }
+
+    /// Adds records that are sent only if an operator asks for it: dead letters, and what the
+    /// centre has lost. They are held like an orphan's, unless the topic itself limits their age.
+    /// `own_retention_ms` is `None` if the topic has the broker's, or an unlimited one.
+    pub fn add_awaiting_operator(&mut self, first_offset: i64, own_retention_ms: Option<i64>) {
+        if own_retention_ms.is_none() {
+            self.add_orphaned(first_offset);
+        }
+    }
+
+    fn add_orphaned(&mut self, offset: i64) {
+        lower(&mut self.keep_for_orphans, offset);
+        lower(&mut self.yielding, offset);
+        lower(&mut self.orphaned, offset);
     }
 
     /// Holds the whole log for readers that are not loaded. It yields once the load is overdue.

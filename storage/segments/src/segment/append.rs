@@ -223,6 +223,7 @@ impl<D: Disk> Segment<D> {
         }
         let result = match self.writer(Durability::OnSync).await {
             Ok(file) => {
+                self.store.release_spare(bytes).await;
                 self.store
                     .disk()
                     .resize(&file, Resize::Reserve(wanted))

@@ -6,6 +6,7 @@
 //!                   3. removal deletes the log last.
 
 use crate::disk::Disk;
+use crate::limits::SPARE_METADATA_BYTES;
 use crate::segment::error::SegmentError;
 use crate::segment::index_file::{note_batches, remove_index_files, write_index_files};
 use crate::segment::store::remove_log_files;
@@ -26,6 +27,9 @@ impl<D: Disk> Segment<D> {
         self.end_file().await?;
         self.index.borrow_mut().note_largest_timestamp();
         let index = self.index.borrow().clone();
+        // Both indexes together have 20 bytes for each 4 KiB.
+        let index_bytes = SPARE_METADATA_BYTES + u64::from(self.end_position() >> 7);
+        self.store.release_spare(index_bytes).await;
         write_index_files(self.store.disk(), &self.directory, &index).await?;
         Ok(self.close())
     }

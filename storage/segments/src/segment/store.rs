@@ -290,12 +290,27 @@ impl<D: Disk> SegmentStore<D> {
         directory: &Rc<str>,
         segment: &ClosedSegment,
     ) -> Result<(), DiskError> {
+        let spare = self.0.budget.spare();
+        // An open file keeps its blocks from other programs while the removal is flushed.
+        let opened = match spare.wants_space() {
+            true => Some(Box::pin(self.open_source(directory, segment.base_offset)).await),
+            false => None,
+        };
         self.forget(directory, segment.base_offset);
         remove_log_files(&self.0.disk, directory, segment.base_offset).await?;
         // Somebody may have opened it meanwhile; it would keep its blocks.
         self.forget(directory, segment.base_offset);
         self.0.budget.give_back(segment.stored_bytes());
+        if let Some(opened) = opened {
+            drop(opened);
+            Box::pin(spare.keep(&self.0.disk, segment.stored_bytes())).await;
+        }
         Ok(())
+    }
+
+    /// Frees up to `bytes` of the spare file for an allocation that follows at once.
+    pub async fn release_spare(&self, bytes: u64) {
+        self.0.budget.spare().release(&self.0.disk, bytes).await;
     }
 
     /// Drops the cached handle and index of a segment whose files changed (compaction, removal).
