@@ -229,6 +229,8 @@ pub(crate) struct Lane {
     pub(crate) refused: refusal::Refused,
     /// The centre may be one that the lane has left, and then lacks records.
     pub(crate) must_identify_centre: bool,
+    /// The present bootstrap addresses have led to the cluster of its progress.
+    pub(crate) has_reached_centre: bool,
     /// An acknowledgement has come since the tail check.
     pub(crate) is_proven: bool,
     pub(crate) adaptations: adaptations::Adaptations,
@@ -289,6 +291,7 @@ impl Lane {
             retry_at: None,
             refused: refusal::Refused::default(),
             must_identify_centre: false,
+            has_reached_centre: false,
             is_proven: false,
             adaptations: adaptations::Adaptations::default(),
             density: 1,

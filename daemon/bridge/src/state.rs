@@ -191,6 +191,11 @@ impl PositionStore for BridgeService {
             .collect()
     }
 
+    fn retry_position(&self, name: &str, letters: &Partition) -> Option<i64> {
+        let retries = self.retries.borrow();
+        Some(retries.get(&letters.topic_id())?.get(name)?.start)
+    }
+
     fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>> {
         Box::pin(async move {
             let mut positions = Vec::new();

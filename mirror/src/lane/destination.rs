@@ -50,7 +50,7 @@ impl Lane {
     /// Whether the progress is of another cluster.
     pub(crate) fn has_left(&self, cluster_id: &str) -> bool {
         let target = self.progress.target.as_ref();
-        target.is_some_and(|one| one.cluster_id != cluster_id) && !self.key.source.is_retry()
+        target.is_some_and(|one| one.cluster_id != cluster_id)
     }
 
     /// The latest destination with the configured name, in the given cluster or in any.
@@ -75,7 +75,7 @@ impl Lane {
             return;
         };
         let mut earlier = std::mem::take(&mut self.receipts.earlier);
-        let present = Destination {
+        let mut present = Destination {
             progress: Progress {
                 shared_epoch: None,
                 ..self.progress.clone()
@@ -85,6 +85,9 @@ impl Lane {
                 ..self.receipts.clone()
             },
         };
+        if self.has_reached_centre {
+            present.mark_as_replaced();
+        }
         if earlier.last() != Some(&present) {
             earlier.retain(|one| !one.is(Some(&target.cluster_id), &target.topic));
             if earlier.len() >= DESTINATIONS_MAX {

@@ -189,6 +189,25 @@ impl Lane {
         lost.reduce(|first, last| first.start..last.end)
     }
 
+    /// The first stored offset that the centre has lost. What went to a centre from which the site
+    /// has moved is missing here too, but is not lost.
+    pub(crate) fn first_known_lost(&self) -> Option<i64> {
+        let mut first = self.log_start_offset;
+        for earlier in self
+            .receipts
+            .earlier
+            .iter()
+            .filter(|earlier| !earlier.is_replaced())
+        {
+            let target = earlier.progress.target.as_ref();
+            if target.is_some_and(|target| self.has_left(&target.cluster_id)) {
+                first = first.max(earlier.progress.cursor);
+            }
+        }
+        let offsets = self.receipts.lost.iter().find(|lost| lost.end > first)?;
+        Some(offsets.start.max(first))
+    }
+
     /// The first offsets that neither the centre nor the source has any more.
     pub(crate) fn unrecoverable(&self) -> Option<Range<i64>> {
         let lost = self.receipts.lost.first()?;

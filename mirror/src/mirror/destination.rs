@@ -28,9 +28,12 @@ impl Mirror {
         };
         lane.must_identify_centre = false;
         if !lane.has_left(cluster_id) {
+            lane.has_reached_centre = true;
             return false;
         }
-        match lane.earlier(Some(cluster_id)).cloned() {
+        // The dead letters of a retry go to whichever centre is configured.
+        let earlier = lane.earlier(Some(cluster_id)).cloned();
+        match earlier.filter(|_| !lane.key.source.is_retry()) {
             None => lane.remember_destination(),
             Some(_) if lane.awaits_result() => return true,
             earlier @ Some(_) => {

@@ -48,6 +48,13 @@ impl Mirror {
             .collect()
     }
 
+    /// The first offset of a source that the centre is known to have lost. Retention waits for it.
+    #[must_use]
+    pub fn first_known_lost(&self, key: SourceKey) -> Option<i64> {
+        let lanes = self.lanes.range(lanes_of(key));
+        lanes.filter_map(|(_, lane)| lane.first_known_lost()).min()
+    }
+
     /// These offsets are durable in the list of losses.
     pub fn handle_loss_listed(&mut self, now: &Now, key: SourceKey, offsets: &Range<i64>) {
         for (key, lane) in self.lanes.range_mut(lanes_of(key)) {

@@ -32,9 +32,11 @@ pub enum LetterWriter {
     Mirror(String),
     /// A mirror of this gateway that has not left its name, as under release 0.1.0.
     AnyMirror,
+    /// The bridge of that name, which could not forward the message.
+    Bridge(String),
     /// Any downlink.
     Downlink,
-    /// A bridge, a transform, a client or another gateway.
+    /// A bridge that could not store a message, a transform, a client or another gateway.
     Other,
 }
 
@@ -43,6 +45,9 @@ impl LetterWriter {
     /// chosen the earlier ones.
     #[must_use]
     pub fn of(headers: RecordHeaders<'_>, incarnation: [u8; 8]) -> Self {
+        if let Some(name) = forwarding_bridge(headers) {
+            return Self::Bridge(name.to_owned());
+        }
         let Some(letter) = Letter::of(headers) else {
             return Self::Other;
         };
@@ -63,9 +68,17 @@ impl LetterWriter {
         match self {
             Self::Mirror(name) => name == mirror,
             Self::AnyMirror => true,
-            Self::Downlink | Self::Other => false,
+            Self::Bridge(_) | Self::Downlink | Self::Other => false,
         }
     }
+}
+
+fn forwarding_bridge(headers: RecordHeaders<'_>) -> Option<&str> {
+    let all = Vec::from_iter(headers);
+    let [bridge, error] = all.last_chunk()?;
+    let is_letter = bridge.key == BRIDGE_HEADER && error.key == ERROR_HEADER;
+    let place = str::from_utf8(bridge.value.filter(|_| is_letter)?).ok()?;
+    place.split_once('/').map(|(name, _)| name)
 }
 
 /// What the headers of a dead letter say.

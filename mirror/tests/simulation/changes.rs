@@ -130,6 +130,28 @@ fn what_a_new_centre_lacks_is_reported_until_the_old_one_returns() {
 }
 
 #[test]
+fn a_replaced_centre_has_lost_its_records_and_one_that_the_site_has_left_has_not() {
+    for (is_move, expected) in [(true, None), (false, Some(0))] {
+        let mut world = with_ten_records();
+        add_other_centre(&mut world);
+        if is_move {
+            world.reload(100, centre("other"));
+        } else {
+            world.centre = Centre::new(Random::new(1, 3), 3);
+            world.centre.cluster_id = "rebuilt".to_owned();
+            world.cut_once(1_000);
+        }
+        world.append(0, 10);
+        for _ in 0..2 {
+            world.run_until(world.now_ms + 60_000);
+            assert_eq!(world.mirror.status().lanes[0].centre_lost, Some(0..10));
+            assert_eq!(world.mirror.first_known_lost(World::key(0)), expected);
+            world.reload(100, |_| {});
+        }
+    }
+}
+
+#[test]
 fn records_that_expired_while_another_target_got_them_are_a_gap() {
     let mut world = with_ten_records();
     world.reload(100, target("other"));

@@ -87,6 +87,8 @@ pub enum Rejecter {
     },
     /// A mirror's downlink.
     Downlink(String),
+    /// A mirror or bridge that no longer forwards their topic.
+    Orphan(Reader),
 }
 
 /// Dead letters that nobody has asked to send again.
@@ -164,7 +166,7 @@ fn dead_letters(facts: &Facts) -> Option<Finding> {
     let all = || shards(facts).flat_map(|one| &one.dead_letters);
     let most = all().max_by_key(|one| one.records)?;
     let (mirrors, records) = (most.mirrors.join(" or "), count(most.records, "record"));
-    let topic = &most.topic;
+    let (mirror, topic) = (most.mirrors.first()?, &most.topic);
     let mut detail = format!(
         "mirror {mirrors} could not deliver {records}, now in a dead-letter topic: {topic}"
     );
@@ -172,8 +174,8 @@ fn dead_letters(facts: &Facts) -> Option<Finding> {
         detail = format!("{detail} (and {others} more topics)");
     }
     let advice = format!(
-        "fix the cause at the centre, then run `sluice mirror retry {}`; or trim {topic}",
-        most.mirrors.first()?
+        "fix the cause at the centre, then run `sluice mirror retry {mirror}`; or give them up \
+         with `sluice mirror forget {mirror} --topic {topic}`"
     );
     Some(Finding::warning("losses", detail).advise(advice))
 }
@@ -203,6 +205,13 @@ fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
             format!("downlink {name} could not store"),
             "check the settings of the local topic".to_owned(),
         ),
+        Rejecter::Orphan(reader) => (
+            format!("{reader}, which no longer forwards their topic, could not deliver"),
+            format!(
+                "restore its settings and retry them, or give them up with {}",
+                forget_command(reader, topic)
+            ),
+        ),
     };
     let records = count(offsets.end.abs_diff(offsets.start), "record");
     let detail = format!("{failure} {records}, now in its dead-letter topic {topic}");
@@ -212,6 +221,13 @@ fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
         offsets.end
     );
     (!offsets.is_empty()).then(|| Finding::warning("losses", detail).advise(advice))
+}
+
+fn forget_command(Reader { kind, name }: &Reader, topic: &str) -> String {
+    match *kind == ReaderKind::Bridge {
+        true => format!("`sluice mqtt forget {name} --topic {topic}`"),
+        false => format!("`sluice mirror forget {name} --topic {topic}`"),
+    }
 }
 
 fn late_readers(facts: &Facts) -> Vec<Finding> {

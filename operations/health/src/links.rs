@@ -172,8 +172,8 @@ pub(crate) fn bridge_letters(Bridge { name, forward, .. }: &Bridge) -> Option<Fi
     let letters = count(letters, "message");
     let detail = format!("bridge {name} could not forward {letters}, now in a dead-letter topic");
     let advice = format!(
-        "fix the cause in the header `_error` of each, or trim that topic; then run \
-         `sluice mqtt retry {name}`"
+        "fix the cause in the header `_error` of each, or give them up with `sluice mqtt forget \
+         {name} --topic TOPIC.dead-letter`; then run `sluice mqtt retry {name}`"
     );
     Some(Finding::warning("losses", detail).advise(advice))
 }
@@ -196,7 +196,15 @@ pub(crate) fn mirror(mirror: &Mirror) -> Vec<Finding> {
         let detail = format!(
             "the centre has lost records of topic {topic} that mirror {name} had delivered"
         );
-        findings.push(Finding::warning(&format!("centre {name}"), detail).advise(command));
+        let suffix = match command.starts_with("sluice mirror retry") {
+            true => ".dead-letter",
+            false => "",
+        };
+        let advice = format!(
+            "send them again with `{command}`, or give them up with `sluice mirror forget {name} \
+             --topic {topic}{suffix}`"
+        );
+        findings.push(Finding::warning(&format!("centre {name}"), detail).advise(advice));
     }
     findings.extend(downlink.map(|status| link(&format!("downlink {name}"), status)));
     findings

@@ -11,9 +11,11 @@ use super::output::{Format, Output, Table};
 
 const EXAMPLES: &str = "\
 Records that were not delivered are listed by `sluice losses`, and retention may then delete them.
+With --topic, this also gives up what the centre has lost of a topic, or deletes dead letters.
 
 Examples:
   sluice mirror forget headquarters --topic sensors
+  sluice mirror forget headquarters --topic alarms.dead-letter
   sluice mqtt forget cloud
   sluice transform forget celsius";
 

@@ -43,6 +43,27 @@ impl Runner {
         }
     }
 
+    /// An operator will not replay what the centre has lost of a source. Returns how much that is.
+    pub(crate) async fn give_up_lost(self: &Rc<Self>, key: SourceKey) -> u64 {
+        let Some(source) = self.sources.active(key) else {
+            return 0;
+        };
+        let mut lost = self.inspect(|mirror, _| mirror.lost_ranges(key));
+        // The lanes of one partition have overlapping ranges.
+        lost.sort_unstable_by_key(|offsets| offsets.start);
+        self.list_unreplayed(&source);
+        losses::flush(self.shard()).await;
+        let (mut records, mut counted_end) = (0, 0);
+        for offsets in lost {
+            self.input(|mirror, now| mirror.handle_loss_listed(now, key, &offsets));
+            records += (offsets.end - offsets.start.max(counted_end))
+                .max(0)
+                .unsigned_abs();
+            counted_end = counted_end.max(offsets.end);
+        }
+        records
+    }
+
     fn list_centre_loss(&self, source: &Source, offsets: std::ops::Range<i64>) {
         let mirror = Recipient::new(RecipientKind::Mirror, &self.config().name);
         source

@@ -28,14 +28,18 @@ struct Letters {
     runs: RefCell<VecDeque<(Range<i64>, LetterWriter)>>,
 }
 
+/// Whether mirrors, downlinks and bridges would write their dead letters to this partition.
+pub(crate) fn has_letters(partition: &Partition) -> bool {
+    partition.topic().ends_with(DEAD_LETTER_SUFFIX) && partition.index() == 0
+}
+
 impl LetterWriters {
     /// Examines the letters of a partition while this shard leads it.
     pub(crate) fn follow(&self, shard: &Rc<Shard>, partition: &Rc<Partition>) {
         let (topic_id, mut all) = (partition.topic_id(), self.0.borrow_mut());
-        let has_letters = partition.topic().ends_with(DEAD_LETTER_SUFFIX) && partition.index() == 0;
         let Some(leadership) = partition
             .leadership()
-            .filter(|_| has_letters && !all.contains_key(&topic_id))
+            .filter(|_| has_letters(partition) && !all.contains_key(&topic_id))
         else {
             return;
         };
@@ -61,6 +65,22 @@ impl LetterWriters {
         end.max(partition.first_offset()) >= partition.last_stable_offset()
     }
 
+    /// All stored offsets of a dead-letter partition, by writer. Those that are not examined yet
+    /// count for any mirror.
+    pub(crate) fn runs(&self, partition: &Partition) -> Vec<(Range<i64>, LetterWriter)> {
+        let (mut runs, mut next) = (Vec::new(), partition.first_offset());
+        if let Some(letters) = self.0.borrow().get(&partition.topic_id()) {
+            for (run, writer) in letters.runs.borrow().iter() {
+                runs.push((next..run.start, LetterWriter::AnyMirror));
+                runs.push((next.max(run.start)..run.end, writer.clone()));
+                next = next.max(run.end);
+            }
+        }
+        runs.push((next..partition.high_watermark(), LetterWriter::AnyMirror));
+        runs.retain(|(run, _)| !run.is_empty());
+        runs
+    }
+
     /// Counts the letters from `first_offset` on whose writer `is_wanted`. Those that are not
     /// examined yet count too.
     pub(crate) fn count(
@@ -69,19 +89,10 @@ impl LetterWriters {
         first_offset: i64,
         is_wanted: impl Fn(&LetterWriter) -> bool,
     ) -> i64 {
-        let offsets = first_offset.max(partition.first_offset())..partition.high_watermark();
-        let mut count = (offsets.end - offsets.start).max(0);
-        if let Some(letters) = self.0.borrow().get(&partition.topic_id()) {
-            for (run, _) in letters
-                .runs
-                .borrow()
-                .iter()
-                .filter(|(_, writer)| !is_wanted(writer))
-            {
-                count -= (run.end.min(offsets.end) - run.start.max(offsets.start)).max(0);
-            }
-        }
-        count
+        let runs = self.runs(partition).into_iter();
+        runs.filter(|(_, writer)| *writer == LetterWriter::AnyMirror || is_wanted(writer))
+            .map(|(run, _)| (run.end - run.start.max(first_offset)).max(0))
+            .sum()
     }
 }
 

@@ -4,7 +4,7 @@ pub(crate) mod centre_loss;
 mod clock;
 pub(crate) mod held_back;
 pub mod key_mapping;
-mod letter_writers;
+pub(crate) mod letter_writers;
 mod losses;
 pub(crate) mod naming;
 mod orders;
@@ -15,6 +15,7 @@ pub mod retry;
 pub(crate) mod runner;
 pub(crate) mod schemas;
 pub mod selection;
+pub(crate) mod undelivered;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

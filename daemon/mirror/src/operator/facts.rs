@@ -1,5 +1,7 @@
 //! What the mirrors of a shard contribute to the health checks.
 
+use std::collections::BTreeMap;
+
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, StatusTopic};
@@ -7,6 +9,7 @@ use health::keys::MisplacedKeys;
 use mirror::limits::KEY_LANES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
 use node::partition::Partition;
+use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 
 use crate::base::names::stored_name;
@@ -57,10 +60,58 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
     for partition in shard.state().partitions().all() {
         // The dead letters of transforms are not named after a topic.
         let source = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX);
-        if partition.is_ready() && source.is_some_and(|one| shard.catalog().topic(one).is_some()) {
+        let Some(source) = source.filter(|_| partition.is_ready()) else {
+            continue;
+        };
+        let has_source = shard.catalog().topic(source).is_some();
+        if has_source {
             add_dead_letters(forwarders, &partition, facts);
         }
+        add_orphaned_letters(shard, &partition, has_source, facts);
     }
+}
+
+/// Reports the dead letters that are held although their writer's own checks no longer show them.
+fn add_orphaned_letters(
+    shard: &Shard,
+    letters: &Partition,
+    has_source: bool,
+    facts: &mut Forwarding,
+) {
+    let (settings, mut counts) = (shard.settings(), BTreeMap::new());
+    let forwards = |name: &str| {
+        let mut mirrors = settings.mirrors.iter();
+        has_source
+            && mirrors.any(|config| config.name == name && source_of(config, letters).is_some())
+    };
+    let has_bridge = |name: &str| {
+        let mut bridges = settings.mqtt_bridges.iter();
+        bridges.any(|config| config.name == name && config.forward.is_enabled())
+    };
+    for (run, writer) in Forwarders::of(shard).undelivered_letters(shard, letters) {
+        let reader = match writer {
+            LetterWriter::Mirror(name) if !forwards(&name) => {
+                Reader::new(ReaderKind::Mirror, &name)
+            }
+            LetterWriter::Bridge(name) if !has_bridge(&name) => {
+                Reader::new(ReaderKind::Bridge, &name)
+            }
+            LetterWriter::Mirror(_)
+            | LetterWriter::Bridge(_)
+            | LetterWriter::AnyMirror
+            | LetterWriter::Downlink
+            | LetterWriter::Other => continue,
+        };
+        *counts.entry(reader).or_insert(0) += run.end - run.start;
+    }
+    let end = letters.high_watermark();
+    facts
+        .rejected
+        .extend(counts.into_iter().map(|(reader, count)| Rejected {
+            by: Rejecter::Orphan(reader),
+            topic: letters.topic().to_string(),
+            offsets: end - count..end,
+        }));
 }
 
 fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {

@@ -5,6 +5,7 @@ mod lifecycle;
 mod positions;
 mod rename;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ pub use self::lifecycle::{reconnect_to_centre, store_progress};
 use crate::base::{BaseState, state};
 use crate::downlink::{Downlinks, commands, replies, tables};
 use crate::forward::runner::Runner;
-use crate::forward::{Forwarders, naming, selection};
+use crate::forward::{Forwarders, letter_writers, naming, selection};
 use crate::link::connection::Host;
 use crate::operator::{OperatorState, control, facts, flows, metrics, replay, verify};
 
@@ -35,6 +36,8 @@ pub struct MirrorService {
     forwarders: Rc<Forwarders>,
     downlinks: Rc<Downlinks>,
     lifecycle: lifecycle::Lifecycle,
+    /// The shard has led dead letters. Bridges write them too, so they are examined without a mirror.
+    has_led_letters: Cell<bool>,
 }
 
 impl Service for MirrorService {
@@ -82,6 +85,9 @@ impl Service for MirrorService {
     ) -> Option<Loading> {
         if &**partition.topic() == MIRROR_TOPIC {
             self.base.state.lead(shard, partition, leadership);
+        }
+        if letter_writers::has_letters(partition) {
+            self.has_led_letters.set(true);
         }
         self.base.changed.notify();
         None
@@ -181,7 +187,7 @@ impl MirrorService {
     /// Gives every mirror and downlink the partitions that this shard leads and that it wants.
     async fn add_sources(&self, shard: &Rc<Shard>) {
         let runners = self.forwarders.running();
-        if runners.is_empty() {
+        if runners.is_empty() && !self.has_led_letters.get() {
             return;
         }
         for runner in runners {

@@ -16,7 +16,7 @@ use storage::room::Unmirrored;
 
 use super::MirrorService;
 use crate::base::{names, source_key, state};
-use crate::forward::selection;
+use crate::forward::{selection, undelivered};
 
 fn when_full(config: &MirrorConfig, priority: u8) -> Unmirrored {
     match config.drops_oldest {
@@ -83,6 +83,14 @@ impl PositionStore for MirrorService {
         self.forwarders
             .runner(name)?
             .position(source_key(partition))
+    }
+
+    fn first_awaiting_operator(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
+        self.forwarders.first_undelivered(shard, partition)
+    }
+
+    fn give_up(&self, shard: Rc<Shard>, reader: Reader, led: Rc<Partition>) -> StoreTask<u64> {
+        Box::pin(undelivered::give_up(shard, reader, led))
     }
 
     /// The dead letters that are being retried, and the records that are a downlink's cursor.

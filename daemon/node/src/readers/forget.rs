@@ -1,4 +1,6 @@
 //! Ends the holds of an orphaned reader, on all nodes. It can be repeated after any failure.
+//!
+//! In a named topic where the reader is no orphan, it gives up the records that await an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -8,10 +10,10 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::serialize::to_postcard;
 use runtime::task;
 use serde::{Deserialize, Serialize};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::load::{StoreRequest, call_store, reload};
-use super::{Reader, ReaderKind, store_of};
+use super::{Reader, ReaderKind, store_of, stores};
 use crate::limits::POSITIONS_CALL_TIMEOUT;
 use crate::losses::{self, Cause};
 use crate::partition::Partition;
@@ -116,6 +118,13 @@ pub fn forget<'a>(
                 "the positions in topic {topic} are not loaded"
             )));
         }
+        if orphaned.is_empty() && topic.is_some() {
+            let given_up = call(topic.clone(), Step::RecordLosses).on_cluster(shard);
+            let given_up = given_up.await?.orphaned;
+            if !given_up.is_empty() {
+                return Ok(given_up);
+            }
+        }
         let is_conflict =
             |(topic, _): &(String, i32)| orphaned.is_empty() || orphaned.contains_key(topic);
         if let Some((topic, node)) = selected.into_iter().find(is_conflict) {
@@ -199,7 +208,7 @@ impl ForgetCall {
         survey
     }
 
-    async fn on_shard(&self, shard: &Shard) -> Option<Survey> {
+    async fn on_shard(&self, shard: &Rc<Shard>) -> Option<Survey> {
         let (store, mut survey) = (store_of(shard, self.kind)?, Survey::default());
         let reader = store.reader(&self.stored_name)?;
         // A load that is under way may still bring the position.
@@ -239,6 +248,12 @@ impl ForgetCall {
                     let undelivered = state.position..partition.last_stable_offset();
                     partition.record_loss((&reader).into(), undelivered, Cause::Forgotten);
                 }
+                (Step::RecordLosses, None) if self.topic.is_some() && partition.is_ready() => {
+                    let records = give_up(shard, &reader, &partition).await;
+                    if records > 0 {
+                        *survey.orphaned.entry(topic).or_default() += records;
+                    }
+                }
                 (_, None) => survey
                     .unloaded
                     .extend(partition.awaits_load(shard, store).then_some(topic)),
@@ -249,6 +264,19 @@ impl ForgetCall {
         }
         Some(survey)
     }
+}
+
+/// Returns the number of records. Those of a bridge are known to the mirrors' store too.
+async fn give_up(shard: &Rc<Shard>, reader: &Reader, partition: &Rc<Partition>) -> u64 {
+    let mut records = 0;
+    for store in stores(shard) {
+        let task = store.give_up(Rc::clone(shard), reader.clone(), Rc::clone(partition));
+        match task.await {
+            Ok(count) => records += count,
+            Err(reason) => warn!(%reader, ?partition, reason, "failed to give up records"),
+        }
+    }
+    records
 }
 
 impl Partition {

@@ -66,6 +66,21 @@ pub trait PositionStore {
         Vec::new()
     }
 
+    /// The first record that waits for an operator: a dead letter, or one that the centre has lost.
+    fn first_awaiting_operator(&self, _shard: &Shard, _partition: &Partition) -> Option<i64> {
+        None
+    }
+
+    /// On the leader of a partition: gives up such records of a reader, and returns their number.
+    fn give_up(&self, _shard: Rc<Shard>, _reader: Reader, _led: Rc<Partition>) -> StoreTask<u64> {
+        Box::pin(std::future::ready(Ok(0)))
+    }
+
+    /// The offset below which a reader has sent its dead letters in this partition again.
+    fn retry_position(&self, _name: &str, _letters: &Partition) -> Option<i64> {
+        None
+    }
+
     /// The name under which a reader's positions are stored.
     fn stored_name(&self, name: &str) -> String {
         name.to_owned()
@@ -122,7 +137,8 @@ pub(crate) fn stores(shard: &Shard) -> impl Iterator<Item = &dyn PositionStore> 
     shard.services().filter_map(Service::position_store)
 }
 
-fn store_of(shard: &Shard, kind: ReaderKind) -> Option<&dyn PositionStore> {
+/// The store of one kind of reader.
+pub fn store_of(shard: &Shard, kind: ReaderKind) -> Option<&dyn PositionStore> {
     stores(shard).find(|store| store.kind() == kind)
 }
 
@@ -178,11 +194,21 @@ impl Partition {
             for hold in store.local_holds(shard, self) {
                 holds.add_local(hold);
             }
+            if let Some(first_offset) = store.first_awaiting_operator(shard, self) {
+                holds.add_awaiting_operator(first_offset, self.own_retention_ms(shard));
+            }
             if self.awaits_load(shard, store) {
                 holds.add_unloaded(self.first_offset(), load::is_overdue(shard, store.kind()));
             }
         }
         holds
+    }
+
+    /// `retention.ms`, if it is set on the topic itself and is not unlimited.
+    fn own_retention_ms(&self, shard: &Shard) -> Option<i64> {
+        let catalog = shard.catalog();
+        let is_own = (catalog.topic(self.topic())?.configs).contains_key("retention.ms");
+        self.config().retention_ms.filter(|_| is_own)
     }
 
     /// The upload's position is stored in the log itself.

@@ -4,6 +4,9 @@
 
 use super::{Progress, ProgressError, Reader, Receipts, Writer};
 
+/// The receipts of an earlier destination need no leader epoch, so that field carries the mark.
+const REPLACED_EPOCH: i32 = i32::MIN;
+
 /// The state of a lane when the name of its target or the centre changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
@@ -19,6 +22,16 @@ impl Destination {
         self.progress.target.as_ref().is_some_and(|target| {
             target.topic == topic && cluster_id.is_none_or(|id| id == target.cluster_id)
         })
+    }
+
+    /// Notes that another cluster has appeared at its address, so the site has not moved.
+    pub fn mark_as_replaced(&mut self) {
+        self.receipts.leader_epoch = REPLACED_EPOCH;
+    }
+
+    /// See [`Self::mark_as_replaced`].
+    pub fn is_replaced(&self) -> bool {
+        self.receipts.leader_epoch == REPLACED_EPOCH
     }
 
     pub(super) fn encode(&self, out: &mut Writer) {
