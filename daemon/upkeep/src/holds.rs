@@ -36,7 +36,7 @@ fn may_delete_elsewhere(shard: &Shard, partition: &Partition) -> bool {
 }
 
 /// Whether expired records stop waiting for an operator, because new ones need their space.
-/// `seen_count` is the count of arrivals at the last call. With `auto`, the disk limit sees to that.
+/// `seen_count` counts the arrivals up to the last call. With `auto`, the limit makes the space.
 pub(super) fn needs_space(shard: &Shard, seen_count: &mut u64) -> bool {
     let count = shard.process().disk_use.nearly_full_arrival_count();
     std::mem::replace(seen_count, count) != count

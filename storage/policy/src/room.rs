@@ -5,9 +5,9 @@
 //!
 //! Invariants        1. a log loses its oldest segments first, without a gap, and nothing at or
 //!                   above the high watermark. 2. undelivered records go after everything else, the
-//!                   least urgent first, only where their reader allows it, and only for new records
-//!                   or to keep the limit. 3. an active segment goes after the closed ones of its
-//!                   turn. 4. the smallest logs are spared.
+//!                   least urgent first, only where their reader allows it, and only for new
+//!                   records or to keep the limit. 3. an active segment goes after the closed ones
+//!                   of its turn. 4. the smallest logs are spared.
 
 #[cfg(test)]
 mod simulation;

@@ -36,7 +36,7 @@ pub struct MirrorService {
     forwarders: Rc<Forwarders>,
     downlinks: Rc<Downlinks>,
     lifecycle: lifecycle::Lifecycle,
-    /// The shard has led dead letters. Bridges write them too, so they are examined without a mirror.
+    /// Bridges write dead letters too, so these are examined even without a mirror.
     has_led_letters: Cell<bool>,
 }
 

@@ -1,7 +1,7 @@
 //! The undelivered records of a partition. Retention, the disk limit and compaction all ask here.
 //!
-//! A record is *undelivered* while a reader has yet to pass it, while it is a dead letter of a mirror
-//! or bridge, and while the centre is known to have lost it. Retention waits for all of these.
+//! A record is *undelivered* while a reader has yet to pass it, while it is a dead letter of a
+//! mirror or bridge, and while the centre is known to have lost it. Retention waits for all these.
 //!
 //! A *firm* hold has a `when_full` setting. The others *yield*: their records go for space before
 //! any that is held firmly, so they never stop appends. These are the holds of transforms and

@@ -145,7 +145,7 @@ struct Site {
     is_flooded: bool,
     /// Since the last plan.
     has_arrivals: bool,
-    /// Since the flood began or ended: the bytes that have arrived, and the undelivered ones deleted.
+    /// In this period: the bytes that have arrived, and the undelivered ones deleted.
     arrived_bytes: u64,
     lost_bytes: u64,
     /// The notable things that have happened.
