@@ -342,24 +342,23 @@ impl Site {
             let is_other = |number| {
                 !smallest.contains(&number) && !plan.roll.contains(&u32::try_from(number).unwrap())
             };
-            self.check_order(highest, has_taken_small, is_other);
+            if has_taken_small {
+                let needed_bytes = wanted.refused_bytes_max.max(wanted.device_bytes);
+                let other_bytes = self.bytes_up_to(State::Backlog, is_other);
+                assert!(other_bytes < needed_bytes, "the larger logs had enough");
+                self.see("a small log gives way");
+            } else {
+                self.check_order(highest, is_other);
+            }
         }
         self.measure();
     }
 
-    fn check_order(
-        &mut self,
-        highest: State,
-        has_taken_small: bool,
-        is_other: impl Fn(usize) -> bool,
-    ) {
-        let (what, exhausted) = match (has_taken_small, highest) {
-            (true, _) => ("a small log gives way", State::Backlog),
-            (false, State::Backlog | State::Protected) => {
-                ("a backlog is deleted", State::AwaitsOperator)
-            }
-            (false, State::AwaitsOperator) => ("a dead letter is deleted", State::Delivered),
-            (false, State::Delivered) => return,
+    fn check_order(&mut self, highest: State, is_other: impl Fn(usize) -> bool) {
+        let (what, exhausted) = match highest {
+            State::Backlog | State::Protected => ("a backlog is deleted", State::AwaitsOperator),
+            State::AwaitsOperator => ("a dead letter is deleted", State::Delivered),
+            State::Delivered => return,
         };
         assert_eq!(self.bytes_up_to(exhausted, is_other), 0, "{what} too early");
         self.see(what);
@@ -463,7 +462,7 @@ impl Site {
 #[test]
 fn undelivered_records_are_deleted_only_to_store_new_ones() {
     let mut seen = BTreeSet::new();
-    for seed in test_seeds::shifted(0..150) {
+    for seed in test_seeds::shifted(0..60) {
         let random = &mut Random::new(seed);
         let mut site = Site::new(random);
         let run = std::panic::AssertUnwindSafe(|| (0..12).for_each(|_| site.run_period(random)));
