@@ -14,6 +14,7 @@ use node::shard::Shard;
 use runtime::task;
 
 use crate::base::limits::{LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
+use crate::base::names;
 use crate::forward::Forwarders;
 
 /// The dead-letter topics that this shard leads, by their ids.
@@ -66,13 +67,22 @@ impl LetterWriters {
     }
 
     /// All stored offsets of a dead-letter partition, by writer. Those that are not examined yet
-    /// count for any mirror.
-    pub(crate) fn runs(&self, partition: &Partition) -> Vec<(Range<i64>, LetterWriter)> {
+    /// count for any mirror. A renamed mirror has its current name.
+    pub(crate) fn runs(
+        &self,
+        shard: &Shard,
+        partition: &Partition,
+    ) -> Vec<(Range<i64>, LetterWriter)> {
+        let names = names::load(shard);
         let (mut runs, mut next) = (Vec::new(), partition.first_offset());
         if let Some(letters) = self.0.borrow().get(&partition.topic_id()) {
             for (run, writer) in letters.runs.borrow().iter() {
                 runs.push((next..run.start, LetterWriter::AnyMirror));
-                runs.push((next.max(run.start)..run.end, writer.clone()));
+                let mut writer = writer.clone();
+                if let LetterWriter::Mirror(name) = &mut writer {
+                    *name = names.current(name).to_owned();
+                }
+                runs.push((next.max(run.start)..run.end, writer));
                 next = next.max(run.end);
             }
         }
@@ -85,11 +95,12 @@ impl LetterWriters {
     /// examined yet count too.
     pub(crate) fn count(
         &self,
+        shard: &Shard,
         partition: &Partition,
         first_offset: i64,
         is_wanted: impl Fn(&LetterWriter) -> bool,
     ) -> i64 {
-        let runs = self.runs(partition).into_iter();
+        let runs = self.runs(shard, partition).into_iter();
         runs.filter(|(_, writer)| *writer == LetterWriter::AnyMirror || is_wanted(writer))
             .map(|(run, _)| (run.end - run.start.max(first_offset)).max(0))
             .sum()

@@ -19,7 +19,6 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::{MIRROR_LOADING_TIMEOUT, MIRROR_STATE_RETRY, MIRROR_WATCH_PAUSE};
-use crate::base::names::stored_name;
 use crate::base::sources::Source;
 use crate::base::state::write_state;
 use crate::forward::Forwarders;
@@ -93,10 +92,11 @@ impl Forwarders {
             let before = retries.end.get().unwrap_or(0);
             let retry_key = SourceKey::retry_of(topic_id);
             let lost = runner.inspect(|mirror, _| mirror.replay_ranges(retry_key, Resend::Lost));
-            let name = stored_name(shard, &retry.mirror);
             let count_from = |first| {
                 self.letter_writers
-                    .count(&partition, first, |writer| writer.is_retried_by(&name))
+                    .count(shard, &partition, first, |writer| {
+                        writer.is_retried_by(&retry.mirror)
+                    })
             };
             let lost = lost.iter().flatten();
             let lost_counts = lost.map(|range| count_from(range.start) - count_from(range.end));

@@ -35,7 +35,7 @@ impl Forwarders {
         if !has_letters(partition) {
             return Vec::new();
         }
-        let mut runs = self.letter_writers.runs(partition);
+        let mut runs = self.letter_writers.runs(shard, partition);
         runs.retain_mut(|(run, writer)| {
             let position = self.retry_position(shard, partition, writer);
             run.start = run.start.max(position.unwrap_or(0));

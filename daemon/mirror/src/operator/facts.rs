@@ -12,7 +12,6 @@ use node::partition::Partition;
 use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 
-use crate::base::names::stored_name;
 use crate::forward::Forwarders;
 use crate::forward::retry::source_of;
 use crate::forward::selection::{TopicSelection, select};
@@ -127,7 +126,9 @@ fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
             let (count, end) = (
                 Forwarders::of(shard)
                     .letter_writers
-                    .count(&partition, 0, |writer| *writer == LetterWriter::Downlink),
+                    .count(shard, &partition, 0, |writer| {
+                        *writer == LetterWriter::Downlink
+                    }),
                 partition.high_watermark(),
             );
             facts.rejected.push(Rejected {
@@ -166,10 +167,11 @@ fn add_dead_letters(forwarders: &Forwarders, partition: &Partition, facts: &mut 
             return facts.not_started.push(name);
         };
         let first = retries.end.get().unwrap_or(0);
-        let stored = stored_name(runner.shard(), &name);
         let count = forwarders
             .letter_writers
-            .count(partition, first, |writer| writer.is_retried_by(&stored));
+            .count(runner.shard(), partition, first, |writer| {
+                writer.is_retried_by(&name)
+            });
         mirrors.extend((count > 0).then_some(name));
         records += count.unsigned_abs();
     }
