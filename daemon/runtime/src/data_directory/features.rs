@@ -107,4 +107,9 @@ pub static REQUIREMENTS: &[Requirement] = &[
         release: [0, 7, 0],
         condition: Condition::SiteKeys(&["start", "forward.start"]),
     },
+    Requirement {
+        name: "unchecked-topics",
+        release: [0, 8, 0],
+        condition: Condition::SiteKeys(&["unchecked.topics"]),
+    },
 ];
