@@ -67,16 +67,17 @@ pub struct Baseline {
 
 impl Baseline {
     /// The baseline of a site that starts without a stored one. If the site has run before, its
-    /// destinations are taken to be those of the last run.
+    /// destinations are taken to be those of the last run. A bridge leaves no trace in the catalog,
+    /// so it counts only after a release that stored no baseline for it.
     #[must_use]
-    pub fn assumed(site: &Site) -> Self {
+    pub fn assumed(site: &Site, may_predate_baselines: bool) -> Self {
         let catalog = &site.catalog;
         if catalog.user_topics_count() == 0 {
             return Self::default();
         }
         let has_run = |uplink: &Uplink| match uplink.destination {
             Destination::Mirror(_) => catalog.topic(MIRROR_TOPIC).is_some(),
-            Destination::Bridge(_) => true,
+            Destination::Bridge(_) => may_predate_baselines,
             Destination::Bucket | Destination::RetainedBackup => {
                 catalog.entries_changed_at(TIER_SPACE) > 0
             }
@@ -128,7 +129,8 @@ impl Baseline {
                     false => !redacted.is_in_key() && self.is_new(site, protection),
                 };
                 let is_older = self.tolerates(&uplink.destination, &topic, protection)
-                    || is_new && self.had_selected(uplink, &topic);
+                    || is_new && self.had_selected(uplink, &topic)
+                    || is_new && self.had_backed_up(uplink) && protection.is_between_topics(site);
                 // Another centre gets the new records, and not those that were already sent.
                 let is_unchanged =
                     || !self.has_moved(uplink) && !self.has_widened(site, uplink, &topic);
@@ -186,6 +188,13 @@ impl Baseline {
         let mut added = uplink.selection.clone();
         added.retain(|filter| !earlier.iter().any(|wide| covers(wide, filter)));
         !added.is_empty() && site.is_bridged(&added, topic)
+    }
+
+    /// Whether this is the backup of retained messages, and the site had its bucket before.
+    fn had_backed_up(&self, uplink: &Uplink) -> bool {
+        let mut earlier = self.selections.iter();
+        uplink.destination == Destination::RetainedBackup
+            && earlier.any(|(destination, _)| *destination == Destination::Bucket)
     }
 
     fn had_selected(&self, uplink: &Uplink, topic: &str) -> bool {

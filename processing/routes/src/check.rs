@@ -144,10 +144,13 @@ impl Exposure<'_> {
         self.destination.permission(&self.topic)
     }
 
-    fn advice(&self) -> String {
+    fn advice(&self, site: &Site) -> String {
         let remedy = match self.destination {
             _ if self.protection.redacted.is_in_key() => {
                 "use another field in the rule, and a new topic if records already have this one; "
+            }
+            Destination::Mirror(_) if self.protection.is_between_topics(site) => {
+                "list only the redacted topic in the mirror's topics; "
             }
             Destination::Mirror(_) => {
                 "declare the same redaction for that topic and mirror, or leave the topic out of \
@@ -383,7 +386,7 @@ impl Routes {
     fn refusal(&self, exposure: &Exposure<'_>) -> String {
         let (way, protection) = (exposure.way(&self.site), exposure.protection);
         let advice = match protection.redacted.is_in_key() || protection.is_in_force(&self.site) {
-            true => exposure.advice(),
+            true => exposure.advice(&self.site),
             false => format!(
                 "keep the redaction on topic {}; {}",
                 protection.source,
@@ -417,9 +420,13 @@ impl Routes {
                 false => format!("{}; further ways: {others}", next.refusal(first)),
             });
         }
-        let exposed = added
-            .iter()
-            .map(|exposure| format!("{}; {}", exposure.detail(&next.site), exposure.advice()));
+        let exposed = added.iter().map(|exposure| {
+            format!(
+                "{}; {}",
+                exposure.detail(&next.site),
+                exposure.advice(&next.site)
+            )
+        });
         let gaps = next.baseline.gaps.difference(&self.baseline.gaps);
         let broken = gaps.filter(|gap| gap.moved.is_none()).map(Gap::to_string);
         let warnings = exposed
@@ -536,7 +543,7 @@ impl Routes {
         let exposed = exposures.iter().take(LINES_MAX).map(|exposure| Warning {
             name: format!("transform {}", exposure.protection.transform),
             detail: exposure.detail(&self.site),
-            advice: exposure.advice(),
+            advice: exposure.advice(&self.site),
         });
         let gaps = self
             .baseline

@@ -79,7 +79,10 @@ pub(crate) fn protections(
             ));
         };
         for protection in of_values {
-            if has_field(&protection.topic) && protection.redacted.includes(&field.path) {
+            if has_field(&protection.topic)
+                && protection.redacted.includes(&field.path)
+                && !protection.is_between_topics(site)
+            {
                 protect(
                     &protection.topic,
                     &protection.transform,
@@ -87,7 +90,8 @@ pub(crate) fn protections(
                 );
             }
         }
-        // A redaction between topics protects no input, but its output is meant to leave.
+        // The input of a redaction between topics has the field in its values anyway. Its output is
+        // meant to leave.
         for transform in &site.transforms.definitions {
             let redacts = Redacted::by(transform)
                 .iter()

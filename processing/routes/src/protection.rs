@@ -120,7 +120,7 @@ pub(crate) struct Protection {
     pub(crate) transform: String,
     /// The input topic of the redaction.
     pub(crate) source: String,
-    /// The mirror of the redaction; `None` on ingest.
+    /// The mirror of the redaction; `None` on ingest and between topics.
     mirror: Option<String>,
     /// False while every record since the redaction began has passed it on ingest.
     pub(crate) has_originals: bool,
@@ -222,10 +222,14 @@ impl Protection {
     /// Whether the redaction with which it began is still in place.
     pub(crate) fn is_in_force(&self, site: &Site) -> bool {
         site.transforms.definitions.iter().any(|transform| {
-            transform.on != Place::Topic
-                && transform.input_topic == self.source
-                && Redacted::by(transform).contains(&self.redacted)
+            transform.input_topic == self.source && Redacted::by(transform).contains(&self.redacted)
         })
+    }
+
+    /// Whether it began with a redaction that writes to another topic, and leaves its input as is.
+    pub(crate) fn is_between_topics(&self, site: &Site) -> bool {
+        let mut transforms = site.transforms_on(Place::Topic, &self.source).into_iter();
+        transforms.any(|transform| transform.name == self.transform)
     }
 
     /// Whether a destination would get what is redacted if this protection ended.
@@ -371,8 +375,10 @@ pub(crate) fn of_input<'a>(
 /// The protections of the input topics of the site's redactions.
 fn of_redactions(previous: &Baseline, site: &Site) -> Vec<Protection> {
     let mut all = Vec::new();
-    let transforms = site.transforms.definitions.iter();
-    for transform in transforms.filter(|transform| transform.on != Place::Topic) {
+    // Of two redactions of one field, the first names the protection.
+    let (between_topics, in_place): (Vec<_>, Vec<_>) =
+        (site.transforms.definitions.iter()).partition(|transform| transform.on == Place::Topic);
+    for transform in in_place.into_iter().chain(between_topics) {
         let topic = &transform.input_topic;
         let exists = site.has_topic(topic);
         for redacted in Redacted::by(transform) {

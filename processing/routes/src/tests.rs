@@ -345,6 +345,43 @@ fn a_destination_that_is_older_than_the_redaction_goes_on_with_a_warning() {
 }
 
 #[test]
+fn the_input_of_a_redaction_between_topics_never_leaves_in_silence() {
+    let wanted = || redacting("topic clean").bucket("");
+    let mut gateway = Gateway::new(wanted().without("private"), "gate clean");
+    let warnings = gateway.apply(wanted()).unwrap().warnings;
+    assert!(
+        warnings[0].starts_with("mirror hq gets the field ssn of topic gate,"),
+        "{warnings:?}"
+    );
+    let routes = gateway.routes();
+    assert!(routes.admit(&mirror("hq"), "gate").is_ok() && routes.admits_retained("door/1"));
+    assert_eq!(gateway.warnings().len(), 2);
+    let refusal = gateway.apply(wanted().uplink(mirror("new"), "*", ""));
+    assert!(refusal.unwrap_err().starts_with("mirror new would get"));
+    for (selection, unredacted) in [("*", "gate"), ("clean", "")] {
+        let settled = wanted().uplink(mirror("hq"), selection, unredacted);
+        let settled = settled.uplink(mirror("new"), "clean", "").bucket("gate");
+        gateway.apply(settled).unwrap();
+        assert_eq!(gateway.warnings(), [""; 0], "{selection}");
+    }
+}
+
+#[test]
+fn a_bridge_that_starts_together_with_the_first_redaction_is_held_back() {
+    let bridge = Destination::Bridge("cloud".to_owned());
+    for place in ["ingest", "topic clean"] {
+        let gateway = Gateway::new(Wanted::default().rules("door/# -> gate"), "gate");
+        let both = redacting(place).uplink(bridge.clone(), "door/#", "");
+        let site = || gateway.site(&both).with_records(|_| true, None);
+        for may_predate_baselines in [false, true] {
+            let previous = Baseline::assumed(&site(), may_predate_baselines);
+            let admitted = Routes::new(&previous, site()).admit(&bridge, "gate");
+            assert_eq!(admitted.is_ok(), may_predate_baselines, "{place}");
+        }
+    }
+}
+
+#[test]
 fn readings_that_a_change_leaves_behind_are_a_warning_until_forwarded_or_accepted() {
     let listing = |topics| Wanted::default().uplink(mirror("hq"), topics, "");
     let moved = |topics| listing(topics).rules("plant/+/t -> temperatures untransformed=true");

@@ -101,7 +101,7 @@ def test_replicas_that_never_had_the_mirror_hold_for_it(make_cluster):
 
 
 def test_a_new_topic_is_held_by_a_leader_whose_topics_are_mistyped(make_cluster):
-    site = make_site(make_cluster, mirror_table() + TRANSFORM)
+    site = make_site(make_cluster, mirror_table() + f'unredacted = ["{TOPIC}"]\n' + TRANSFORM)
     first = site.nodes[0]
     first.tables = mirror_table(topic="mqt")
     site.start()

@@ -34,6 +34,7 @@ SETTINGS = {
     "log.retention.check.interval.ms": 500,
     "storage.scrub.interval.ms": 20_000,
     "storage.pack": "off",
+    "tier.unredacted": [HISTORY],
 }
 # At 130 MB, the code of a build without optimisation alone causes a warning.
 AMPLE_MEMORY_BYTES = 400_000_000
@@ -112,6 +113,8 @@ class Plant(Cluster):
         mirror = {"bootstrap": self.uplink.bootstrap, "topics": TOPICS, "site": "plant"}
         bridge = {"address": f"mqtt://127.0.0.1:{self.cloud.port}"}
         copy = {"builtin": "keep", "var.FIELDS": "number"}
+        # `keep` is a redaction, and the destinations are meant to get its inputs.
+        mirror["unredacted"] = bridge["unredacted"] = list(COPIES)
         return {
             ("mirror", MIRROR): mirror | {"partitions": "preserve", "linger.ms": 20},
             ("mqtt.bridge", BRIDGE): bridge | {"forward": [f"plant/{one}" for one in TOPICS]},

@@ -61,9 +61,9 @@ def variants(files):
     forward = {"retain": False, "message.max.bytes": "1M", "in.flight.max": 7, "keep.ms": 60_000}
     forward |= {"rate.messages.per.second": 9000, "rate.bytes.per.second": "9M"}
     forward |= {"properties": False, "time.property": "time", "start": "latest"}
-    tuning |= {"unredacted": [ALARMS], "headers": "text", "start": "latest"}
+    tuning |= {"unredacted": list(TOPICS), "headers": "text", "start": "latest"}
     session = {"client.id": "other", "keep.alive.seconds": 20, "protocol.version": "3.1.1"}
-    session |= {"unredacted": [ALARMS]}
+    session |= {"unredacted": list(TOPICS)}
     remote = {"address": f"mqtts://{closed}", "ssl.alpn": "mqtt", "filters": ["in/#"]}
     remote |= {"topic.prefix": "cloud/", "will.topic": "state", "will.retain": False}
     remote |= {"topic.strip": "in/"}

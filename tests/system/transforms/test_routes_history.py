@@ -187,3 +187,35 @@ def test_earlier_records_stay_protected_when_the_redaction_on_ingest_is_removed(
         assert "topic mqtt had records before its redaction" in refusal(gateway, forwarding)
         gateway.cli("topic", "delete", "mqtt")
         apply(gateway, forwarding)
+
+
+@pytest.mark.default
+def test_a_redaction_between_topics_warns_of_the_mirror_that_gets_its_input(tmp_path, centre):
+    with Broker(tmp_path / "gateway", {}, mirror(centre)) as gateway:
+        publish(gateway.mqtt_port, [MESSAGE])
+        read_until(centre, "hq.mqtt", ORIGINAL)
+        deploy_builtin(gateway, "pii", "redact", "-i mqtt -o clean --var FIELDS=ssn")
+        [warning] = findings(gateway, "transform pii")
+        assert "mirror hq gets the field ssn of topic mqtt" in warning
+        publish(gateway.mqtt_port, [MESSAGE])
+        wait_until(lambda: len(read(centre, "hq.mqtt")) == 2, "the second original")
+        assert "mirror new would get" in refusal(gateway, mirror(centre) + mirror(centre, "new"))
+        apply(
+            gateway, mirror(centre, unredacted=["mqtt"]) + mirror(centre, "new", topics=["clean"])
+        )
+        assert not findings(gateway, "transform pii")
+
+
+@pytest.mark.default
+@pytest.mark.parametrize("had_file", [True, False])
+def test_a_start_that_adds_a_bridge_and_a_redaction_holds_the_originals(tmp_path, centre, had_file):
+    gateway = Broker(tmp_path / "gateway")
+    gateway.has_config_file = had_file
+    with gateway:
+        publish(gateway.mqtt_port, [MESSAGE])
+        gateway.has_config_file = True
+        keys = {"name": "cloud", "address": f"127.0.0.1:{centre.mqtt_port}", "forward": ["#"]}
+        restart(gateway, table("mqtt.bridge", keys) + redaction("ingest"))
+        [warning] = findings(gateway, "transform ingest")
+        assert "is held back" in warning and "bridge cloud" in warning
+        assert not read(centre, "mqtt")

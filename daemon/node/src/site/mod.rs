@@ -80,6 +80,8 @@ pub struct SiteState {
     pub renewal: Mutex<fleet::renewal::Status>,
     /// Stands in for the stored baseline of the routes while there is none.
     assumed_routes: OnceLock<::routes::Baseline>,
+    /// The last run may be of a release before 0.4.0, the first to store a baseline of the routes.
+    may_predate_baselines: bool,
     /// The topic id and index of each open partition that has never had a record.
     empty_partitions: Mutex<BTreeSet<([u8; 16], i32)>>,
     /// The data directory.
@@ -94,6 +96,8 @@ impl SiteState {
     pub fn new(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
+            // That release was also the first to write this file.
+            may_predate_baselines: runtime::data_directory::read_settings(root).is_none(),
             ..Self::default()
         }
     }

@@ -144,8 +144,11 @@ pub(crate) fn note_partition(shard: &Shard, key: LogKey, is_empty: bool) {
 
 /// Notes what the last run is taken to have sent, before this run creates any topic.
 pub(super) fn load(shard: &Shard, catalog: &Arc<CatalogSnapshot>, settings: &Arc<Config>) {
-    let assume = || Baseline::assumed(&site_of(shard, settings, Arc::clone(catalog)));
-    shard.process().site.assumed_routes.get_or_init(assume);
+    let state = &shard.process().site;
+    state.assumed_routes.get_or_init(|| {
+        let site = site_of(shard, settings, Arc::clone(catalog));
+        Baseline::assumed(&site, state.may_predate_baselines)
+    });
 }
 
 /// The routes under the shard's settings and catalog.

@@ -65,10 +65,11 @@ fn read_if_owned_by(root: &Path, name: &str, user: u32) -> Option<SettingsEntrie
 /// The system's error. The previous file is then removed, so that it is never used again. If only
 /// its stamps are outdated, it stays, and there is no error.
 pub fn write_settings(root: &Path, entries: &SettingsEntries) -> io::Result<()> {
-    let previous = read_settings(root).unwrap_or_default();
-    if previous == *entries {
+    let previous = read_settings(root);
+    if previous.as_ref() == Some(entries) {
         return Ok(());
     }
+    let previous = previous.unwrap_or_default();
     replace_file(root, SETTINGS, encode(entries)).or_else(|error| {
         if without_stamps(&previous).eq(without_stamps(entries)) {
             return Ok(());
