@@ -325,3 +325,11 @@ def test_the_last_release_starts_only_without_the_applied_key(tmp_path):
         gateway.program = release
         gateway.start()
         assert Client(gateway.mqtt_port, "boiler", clean=False).code == 0
+
+
+@pytest.mark.default
+def test_a_name_that_is_only_claimed_is_no_user(tmp_path):
+    with Broker(tmp_path, SETTINGS) as broker:
+        Client(broker.mqtt_port, "pump", user="pump", password="a guess").disconnect()
+        expect(partial(records, broker), {"pump": ["connected", "client"]})
+        assert [json.loads(record.value).get("user") for record in records(broker)] == [None, None]

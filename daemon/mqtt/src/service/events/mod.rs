@@ -40,7 +40,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A failure that lasts this long is more than the election of a leader, and draws a warning.
 const FAILURE_WARNING_DELAY: Duration = Duration::from_secs(15);
 
-/// A user name that is only claimed may fill a whole CONNECT.
+/// The password file puts no limit on the length of a user name.
 const USER_CHARACTERS_MAX: usize = 256;
 
 /// One shard's part. All but the generation is used on [`SHARD`] only.
@@ -168,7 +168,7 @@ fn send(shard: &Rc<Shard>, connection: &MqttConnection, change: Change) {
     }
     let shortened = |user: &str| String::from_iter(user.chars().take(USER_CHARACTERS_MAX));
     let connection = Arc::new(Connection {
-        user: connection.user().as_deref().map(shortened),
+        user: connection.proven_user(shard).as_deref().map(shortened),
         address: connection.peer().to_string(),
         listener: connection.session.listener.config.name.clone(),
     });
