@@ -123,7 +123,7 @@ fn password_credentials(config: &MirrorConfig) -> Result<Credentials, String> {
     let mechanism = config.sasl_mechanism.ok_or_else(missing)?;
     let username = config.sasl_username.as_deref().ok_or_else(missing)?;
     let refused = |reason: &str| format!("sasl.password.file {}: {reason}", secret_path(file));
-    let password = read_password(file).map_err(|reason| refused(&reason))?;
+    let password = required_password("sasl.password.file", file)?;
     Credentials::new(mechanism, username, &password).map_err(refused)
 }
 

@@ -7,6 +7,7 @@ use super::Config;
 use super::ineffective;
 use super::load::DEFAULT_FILE;
 use super::mirror::MirrorConfig;
+use super::passwords;
 use super::security::read_password;
 use super::tls::file_set::FileSet;
 use super::value::is_blank;
@@ -21,6 +22,7 @@ pub fn warnings(config: &Config) -> Vec<String> {
         .flat_map(|one| &one.password_file);
     let files = of_mirrors.chain(of_bridges);
     lines.extend(files.filter_map(|file| stray_characters(file)));
+    lines.extend(config.mqtt_password_file.as_deref().and_then(without_users));
     lines.extend(FileSet::all(config).flat_map(|files| files.unusable_authorities()));
     lines.extend(
         config
@@ -29,6 +31,15 @@ pub fn warnings(config: &Config) -> Vec<String> {
             .filter_map(|name| doubtful_super_user(name)),
     );
     lines
+}
+
+/// A power cut or a mistaken redirection can leave a password file empty.
+fn without_users(file: &Path) -> Option<String> {
+    let (entries, _) = passwords::read(file).ok()?;
+    let file = file.display();
+    (entries.count() == 0).then(|| {
+        format!("mqtt.password.file: {file} is empty, so no client can log in with a password")
+    })
 }
 
 fn doubtful_super_user(name: &str) -> Option<String> {
