@@ -22,9 +22,11 @@ pytestmark = pytest.mark.skipif("x86-64" not in TARGETS, reason="containers are 
 
 CENTRE = "kafka.example.com"
 NUMBERS = {"gw1": 1, "gw2": 2, "gw3": 3, "panel": 3, "gw4": 4, CENTRE: 5, "gateway-7": 1}
-KAFKA_TOOLS = """
-kafka-configs.sh() { java -cp 'tests/.cache/kafka/libs/*' kafka.admin.ConfigCommand "$@"; }
-kafka-acls.sh() { java -cp 'tests/.cache/kafka/libs/*' org.apache.kafka.tools.AclCommand "$@"; }
+KAFKA_TOOLS = f"""
+kafka-configs.sh() {{
+  java -Djdk.net.hosts.file=hosts -cp '{ROOT}/tests/.cache/kafka/libs/*' \\
+    kafka.admin.ConfigCommand "$@"
+}}
 """
 
 
@@ -276,7 +278,7 @@ def test_the_cluster_guide(machine):
     expect_members(gateways[0], 3)
 
 
-def test_the_security_guide(machine):
+def test_the_security_guide(machine, tmp_path):
     one = machine("gateway-7")
     # "Give clients ca.pem"
     one.type("ln -s /etc/sluice/tls/ca.pem")
@@ -287,8 +289,13 @@ def test_the_security_guide(machine):
     ]:
         if block.startswith("kafka-"):
             # Kafka's tools run on this machine, in the container's network.
-            run(*one.network, "bash", "-ec", KAFKA_TOOLS + block, cwd=ROOT)
-        elif block == "sluice consume __sluice_audit\n":
+            [login] = blocks("docs/internals/behaviour/security.md", "properties")
+            (tmp_path / "admin.properties").write_text(login.text)
+            (tmp_path / "ca.pem").write_text((one.root / "etc/sluice/tls/ca.pem").read_text())
+            (tmp_path / "hosts").write_text("127.0.0.1 gateway-7\n")
+            script = KAFKA_TOOLS + block.replace("gw1", "gateway-7")
+            run(*one.network, "bash", "-ec", script, cwd=tmp_path)
+        elif block == "sudo sluice consume __sluice_audit\n":
             # It runs until it is interrupted.
             one.wait_for(f"(timeout --signal INT 2 {block.strip()} || true) | grep login")
         else:

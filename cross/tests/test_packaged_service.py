@@ -144,3 +144,15 @@ END
         assert consume("clean --group billing -n 4") == [{"n": n, "ssn": None} for n in range(1, 5)]
         assert consume("numbers -n 5") == [{"n": n} for n in range(5)]
         assert [one.service("NRestarts") for one in gateways] == ["0"] * 3
+
+
+def test_only_the_owner_administers_a_site_in_the_sandbox(network, tmp_path):
+    with Gateway(tmp_path / "gateway", network, 0) as gateway:
+        gateway.run("apt-get install -y /srv/new.deb")
+        gateway.run(f"cd /srv; sluice site init plant-7 --nodes gw1={gateway.host}")
+        gateway.run("sluice site join /srv/plant-7/gw1.tar; useradd -G sluice member")
+        assert gateway.run("stat -c '%a %U %G' /run/sluice/sluice.sock") == "660 sluice sluice"
+        for user in ("root", "sluice", "member"):
+            gateway.run(f"echo PASSWORD | runuser -u {user} sluice user create of-{user}")
+        refused = gateway.attempt("echo PASSWORD | runuser -u nobody sluice user create eve")
+        assert refused.returncode == 1 and "with sudo" in refused.stderr

@@ -28,7 +28,6 @@ services:
     <<: *sluice
     environment:
       SLUICE_MEMORY: 130M
-      SLUICE_ADMIN_REMOTE_CHANGES: "false"
       SLUICE_KAFKA_ADVERTISE: 127.0.0.1:9092
       SLUICE_MQTT_LISTEN: 0.0.0.0:1883
       SLUICE_MQTT_ANONYMOUS: "true"
@@ -45,7 +44,6 @@ services:
     <<: *sluice
     environment:
       SLUICE_MEMORY: 130M
-      SLUICE_ADMIN_REMOTE_CHANGES: "false"
       SLUICE_KAFKA_ADVERTISE: centre:9092
     ports:
       - 127.0.0.1:9645:9644

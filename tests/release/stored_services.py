@@ -5,7 +5,7 @@ import tempfile
 from pathlib import Path
 
 from support import Broker, free_port, wait_until
-from support.kafka import Connection, checked
+from support.kafka import Connection, OwnerConnection, checked
 from support.secure import PASSWORD, SecureConnection, table
 from support.stored import TRANSFORMED_PREFIX
 
@@ -73,7 +73,7 @@ def write(broker: Broker) -> None:
     broker.cli("acl", "create", "--user", "*", "--deny", "all", "--topic", RAW)
     entity = [{"entity_type": "user", "entity_name": "ada"}]
     ops = [{"key": "producer_byte_rate", "value": BYTE_RATE, "remove": False}]
-    with Connection(broker.bootstrap) as kafka:
+    with OwnerConnection(broker.bootstrap) as kafka:
         response = kafka.ask("AlterClientQuotas", 1, entries=[{"entity": entity, "ops": ops}])
     checked(response.entries[0])
 

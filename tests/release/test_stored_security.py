@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from support import stored
-from support.kafka import Connection, checked
+from support.kafka import OwnerConnection, checked
 from support.secure import (
     MOSQUITTO_HASHES,
     PASSWORD,
@@ -38,7 +38,7 @@ def record(directory):
         owned.disconnect()
         entity = [{"entity_type": "user", "entity_name": "ada"}]
         ops = [{"key": "producer_byte_rate", "value": 1000.0, "remove": False}]
-        with Connection(site.bootstrap) as operator:
+        with OwnerConnection(site.bootstrap) as operator:
             entries = [{"entity": entity, "ops": ops}]
             checked(operator.ask("AlterClientQuotas", 1, entries=entries).entries[0])
     with tarfile.open(ARCHIVE, "w:xz") as archive:
@@ -61,7 +61,7 @@ def test_users_rules_and_quotas_are_in_force(tmp_path):
         assert SecureMqtt(site, "ada", "owned").code == NOT_AUTHORIZED
         sensor = SecureMqtt(site, "ada")
         assert sensor.subscribe(1, ("plant/ada/a", 0), ("plant/bob/a", 0)) == [0, NOT_AUTHORIZED]
-        with Connection(site.bootstrap) as operator:
+        with OwnerConnection(site.bootstrap) as operator:
             (quota,) = operator.ask("DescribeClientQuotas", 1, components=[], strict=False).entries
         assert (quota.entity[0].entity_name, quota.values[0].value) == ("ada", 1000)
         assert site.audited(event="change", resource="User:ada")

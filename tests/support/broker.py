@@ -11,6 +11,7 @@ from typing import Any
 
 from .broker_process import free_port, wait_until_ready
 from .command import binary, environment, run_sluice
+from .local_socket import announced_path, connect
 from .metrics import Metrics
 from .waiting import PATIENCE_SECONDS
 
@@ -164,11 +165,18 @@ class Broker:
         """Standard output and standard error of all starts."""
         return self.log_file.read_text(encoding="utf-8", errors="replace")
 
-    def admin(self, method: str, path: str, body: bytes | None = None) -> tuple[int, str]:
-        """Sends a request to the admin listener and returns the status and the body."""
+    def admin(
+        self, method: str, path: str, body: bytes | None = None, *, as_owner: bool = True
+    ) -> tuple[int, str]:
+        """Sends a request to the admin listener and returns the status and the body.
+
+        As with a command, the owner's change goes through the local socket if there is one.
+        """
         connection = http.client.HTTPConnection(
             self.host, self.admin_port, timeout=PATIENCE_SECONDS
         )
+        if as_owner and method != "GET" and (local := announced_path(self.host, self.admin_port)):
+            connection.sock = connect(local)
         try:
             connection.request(method, path, body)
             response = connection.getresponse()

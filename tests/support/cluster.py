@@ -17,7 +17,7 @@ from support.loop_disk import LoopDisk
 
 from .broker import HOST, Broker
 from .command import binary, run_sluice
-from .kafka import LATEST, Connection, Record
+from .kafka import LATEST, Connection, OwnerConnection, Record
 from .network import CLIENTS, Network
 from .waiting import PATIENCE_SECONDS, wait_until
 
@@ -277,10 +277,11 @@ class Cluster:
 
     def ask(self, api: str, version: int, via: Node | None = None, **fields: Any) -> Any:
         """Sends one request to `via`, or to the first live node that responds."""
+        kind = OwnerConnection if "Alter" in api or api == "ElectLeaders" else Connection
         for node in [via] if via else self.live():
             with (
                 contextlib.suppress(OSError, AssertionError),
-                Connection(node.bootstrap, REQUEST_SECONDS) as connection,
+                kind(node.bootstrap, REQUEST_SECONDS) as connection,
             ):
                 return connection.ask(api, version, **fields)
         return None
@@ -410,7 +411,7 @@ class Cluster:
         """All records of a partition, from its leader, or from the next one after a handover."""
 
         def read_at_leader() -> list[list[Record]]:
-            with Connection(self.leader(topic, partition).bootstrap) as connection:
+            with OwnerConnection(self.leader(topic, partition).bootstrap) as connection:
                 try:
                     return [connection.read(topic, partition)]
                 except AssertionError as error:

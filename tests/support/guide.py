@@ -83,6 +83,7 @@ class Shell:
         for one in (self.cwd, self._programs):
             one.mkdir(parents=True)
         (self._programs / "sluice").symlink_to(binary())
+        self.provide("sudo", 'exec "$@"')
 
     def provide(self, name: str, script: str) -> None:
         """Puts a shell script in the place of a program, such as `sudo` or `systemctl`."""

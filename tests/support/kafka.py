@@ -1,5 +1,6 @@
 """Single Kafka requests without retries, encoded and decoded by kafka-python."""
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -8,12 +9,16 @@ from kafka.record.memory_records import MemoryRecords
 
 from wire import Wire
 
+from .local_socket import connect
 from .waiting import PATIENCE_SECONDS
 
 EARLIEST, LATEST = -2, -1
 NO_PRODUCER = (-1, -1, -1)
 TIMEOUT_MS = PATIENCE_SECONDS * 1000
 FETCH_BYTES = 1 << 20
+# ApiVersions 3 with the client software `sluice`, which alone learns of the socket.
+_API_VERSIONS = b"\0\x12\0\3\0\0\0\0\xff\xff\0\7sluice\x021\0"
+_ANNOUNCED = re.compile(rb"(/(?:dev/shm|run|tmp|var)/[ -~]*\.sock); id=")
 
 Headers = Sequence[tuple[str, bytes | None]]
 
@@ -130,3 +135,17 @@ def checked(response: Any) -> Any:
     if response.error_code != 0:
         raise AssertionError(f"error code {response.error_code}: {response}")
     return response
+
+
+class OwnerConnection(Connection):
+    """A Kafka connection that moves to the local socket if the broker wants proof."""
+
+    def __init__(self, bootstrap: str, seconds: float = PATIENCE_SECONDS) -> None:
+        super().__init__(bootstrap, seconds)
+        self.send_frame(_API_VERSIONS)
+        if announced := _ANNOUNCED.search(self.receive_frame() or b""):
+            self.socket.close()
+            self.socket = connect(announced[1].decode())
+            self.socket.sendall(b"KAFKA -1\n")
+            if self.socket.recv(1) != b"+":
+                raise ConnectionError(f"the local socket of {bootstrap} has refused")

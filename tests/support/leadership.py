@@ -1,7 +1,7 @@
 """Elections and protocol versions of a cluster."""
 
 from support import wait_until
-from support.kafka import Connection
+from support.kafka import OwnerConnection
 
 PREFERRED_LEADER_NOT_AVAILABLE, ELECTION_NOT_NEEDED = 80, 84
 
@@ -13,7 +13,7 @@ def wait_for_version(cluster, version):
 
 def elect(cluster, topic, via=None):
     wanted = [{"topic": topic, "partitions": [0]}]
-    with Connection((via or cluster.live()[0]).bootstrap) as connection:
+    with OwnerConnection((via or cluster.live()[0]).bootstrap) as connection:
         response = connection.ask("ElectLeaders", 2, election_type=0, topic_partitions=wanted)
     return response.replica_election_results[0].partition_result[0].error_code
 

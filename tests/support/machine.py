@@ -1,7 +1,8 @@
 """A machine with Sluice installed as by the package, on which a guide runs as it is written.
 
 It is a set of namespaces with its own name, ports, processes, /etc, /run and /var/lib. Commands run
-as root, and the broker as the user `sluice`. Needs root.
+as root, and the broker as the user `sluice`. In a guide, only `sudo sluice` sees the owner's
+socket. Needs root.
 """
 
 import re
@@ -23,15 +24,18 @@ from .waiting import PATIENCE_SECONDS, wait_until
 _PATH = f"/run/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:{UNPACKED_PROGRAMS}"
 _ONLY_READS = re.compile(
     r"(sudo )?sluice (consume|losses|(\w+ )?status|mqtt topics|\w+ list|cluster members)\b"
-    r"|sluice mirror verify |curl -s |grep "
+    r"|(sudo )?sluice mirror verify |curl -s |grep "
 )
 # The verdict of these commands depends on the clock and the disk of this machine.
 _MAY_FAIL = re.compile(r"sluice (fleet )?status\b")
 _REPEAT_SECONDS = 0.2
+_WITHOUT_SUDO = """
+exec unshare -m sh -c 'mount -t tmpfs none /run/sluice && exec /run/bin/sluice "$@"' sh "$@"
+"""
 # Runs in the machine's directory. The machine ends when its standard input closes.
 _BOOT = """
 mount -t tmpfs -o mode=755 run /run
-mkdir -p /run/bin /run/systemd/system
+mkdir -p /run/bin/user /run/sluice /run/systemd/system
 cp -a /etc /run/etc
 mount --bind /run/etc /etc
 mount --bind lib /var/lib
@@ -73,7 +77,8 @@ class Machine:
         )
         if self._init.stdout is None or self._init.stdout.readline() != b"booted\n":
             raise AssertionError(f"{name} did not boot")
-        self.provide("sudo", 'exec "$@"')
+        self.provide("sudo", 'PATH=${PATH#/run/bin/user:}; exec "$@"')
+        self.provide("user/sluice", _WITHOUT_SUDO)
         self.provide("journalctl", "cat /run/sluice.log")
         systemctl = Path(__file__).with_name("systemctl.py")
         self.provide("systemctl", f'exec "{sys.executable}" -IS "{systemctl}" "$@"')
@@ -144,7 +149,7 @@ class Machine:
         Commands that only read are repeated until the output appears, as a reader would do.
         """
         block = block.replaced(self._addresses)
-        text = f"exec 2>&1\n{block.text}"
+        text = f"exec 2>&1; PATH=/run/bin/user:$PATH\n{block.text}"
         if block.output is None:
             return self.run(text, answer)
         if not all(_ONLY_READS.match(command) for command in block.commands()):

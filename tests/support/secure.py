@@ -14,7 +14,7 @@ from support.mqtt_client import CONNACK, Client, packet, string
 
 from . import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
 from .cluster import Cluster, Node
-from .kafka import Connection, checked
+from .kafka import Connection, OwnerConnection, checked
 
 PASSWORD = "correct horse"
 AUDIT = "__sluice_audit"
@@ -121,7 +121,7 @@ class Site(Broker):
 
     def audit(self):
         """All records of the audit trail."""
-        with Connection(self.bootstrap) as operator:
+        with OwnerConnection(self.bootstrap) as operator:
             operator.ask("Metadata", 4, topics=[{"name": AUDIT}], allow_auto_topic_creation=True)
             return [json.loads(record.value) for record in operator.read(AUDIT)]
 
@@ -152,7 +152,7 @@ def set_quota(site, key, value, **entity):
         for kind, name in entity.items()
     ]
     ops = [{"key": key, "value": float(value or 0), "remove": value is None}]
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         checked(
             operator.ask("AlterClientQuotas", 1, entries=[{"entity": parts, "ops": ops}]).entries[0]
         )

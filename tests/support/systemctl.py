@@ -15,6 +15,7 @@ from pathlib import Path
 
 PID, READY, STATUS = (Path("/run", f"sluice.{name}") for name in ("pid", "ready", "status"))
 SOCKET = Path("/run/sluice.notify")
+RUNTIME = "/run/sluice"
 POLL_SECONDS = 0.02
 
 
@@ -27,7 +28,11 @@ def supervise() -> None:
     broker = subprocess.Popen(
         ["sluice", "start"],
         cwd="/var/lib/sluice",
-        env={"PATH": os.environ["PATH"], "NOTIFY_SOCKET": str(SOCKET)},
+        env={
+            "PATH": os.environ["PATH"],
+            "NOTIFY_SOCKET": str(SOCKET),
+            "RUNTIME_DIRECTORY": RUNTIME,
+        },
         user="sluice",
         group="sluice",
         extra_groups=[],
@@ -51,6 +56,8 @@ def start() -> None:
         return
     # ExecStartPre=
     subprocess.run(["chown", "-R", "sluice:", "/var/lib/sluice"], check=True)
+    # RuntimeDirectory=
+    subprocess.run(["install", "-d", "-o", "sluice", "-g", "sluice", RUNTIME], check=True)
     STATUS.write_text("")
     with Path("/run/sluice.log").open("ab") as log:
         command = [sys.executable, "-IS", __file__, "supervise"]

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from .installed import require
-from .kafka import LATEST, Connection
+from .kafka import LATEST, OwnerConnection
 from .waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -65,7 +65,7 @@ def listed(broker):
 
 def read(broker, topic, partition=0):
     """All records of a partition; none if its topic does not exist yet."""
-    with Connection(broker.bootstrap) as connection:
+    with OwnerConnection(broker.bootstrap) as connection:
         fields = {"topics": [{"name": topic}], "allow_auto_topic_creation": False}
         partitions = connection.ask("Metadata", 9, **fields).topics[0].partitions
         is_ready = partitions and all(one.leader_id >= 0 for one in partitions)

@@ -12,6 +12,7 @@ use runtime::stream::tls_error;
 use security::access::Access;
 use security::acl::{ANONYMOUS, Operation};
 use security::audit::{Event, Kind, shorten};
+use security::proof::{Policy, Proof, decide};
 use security::revocation::Grant;
 
 use super::limits::{ACCESS_DENIED, LOGIN_FAILED, TLS_HANDSHAKE};
@@ -25,6 +26,8 @@ pub struct Client {
     /// From where.
     pub peer: SocketAddr,
     user: OnceLock<Arc<str>>,
+    /// See [`Proof::Owner`].
+    is_owner: bool,
     /// The client id of its CONNECT, for the list of refused logins.
     pub mqtt_client_id: OnceLock<Arc<str>>,
     /// What its login depends on.
@@ -51,6 +54,7 @@ impl Client {
             listener,
             peer,
             user,
+            is_owner: false,
             mqtt_client_id: OnceLock::new(),
             grant: OnceLock::new(),
             chain: OnceLock::new(),
@@ -64,6 +68,7 @@ impl Client {
             listener,
             peer,
             user: OnceLock::from(Arc::<str>::from(user)),
+            is_owner: false,
             mqtt_client_id: OnceLock::new(),
             grant: OnceLock::new(),
             chain: OnceLock::new(),
@@ -78,6 +83,17 @@ impl Client {
             self.chain = OnceLock::from(Arc::new(chain));
         }
         self
+    }
+
+    /// Says whether it has the [`Proof::Owner`].
+    #[must_use]
+    pub fn with_owner_proof(self, is_owner: bool) -> Self {
+        Self { is_owner, ..self }
+    }
+
+    /// Whether it has the [`Proof::Owner`].
+    pub const fn is_owner(&self) -> bool {
+        self.is_owner
     }
 
     /// Whether ACLs apply to it.
@@ -134,9 +150,27 @@ impl Client {
 
     /// Its rights now. The result must not be kept.
     pub fn access(&self, shard: &Shard) -> Access {
-        if !self.is_restricted() {
-            return Access::Everything;
+        match self.is_restricted() {
+            true => decide(Proof::Login(self.rights_of_login(shard)), policy(false)),
+            false => self.access_without_login(false),
         }
+    }
+
+    /// Its rights on a listener without authentication, which need no shard. For the argument, see
+    /// [`Policy`].
+    ///
+    /// # Panics
+    /// If its listener authenticates.
+    pub fn access_without_login(&self, is_read_only_port: bool) -> Access {
+        assert!(!self.is_restricted(), "its listener has no login");
+        let proof = match self.is_owner {
+            true => Proof::Owner,
+            false => Proof::None,
+        };
+        decide(proof, policy(is_read_only_port))
+    }
+
+    fn rights_of_login(&self, shard: &Shard) -> Access {
         let catalog = shard.catalog();
         let Some(user) = self.user().filter(|_| !self.is_revoked(shard)) else {
             return Access::Nothing;
@@ -276,5 +310,12 @@ impl Client {
                 fields,
             },
         );
+    }
+}
+
+fn policy(is_read_only_port: bool) -> Policy {
+    Policy {
+        has_logins: super::proof::has_logins(),
+        is_read_only_port,
     }
 }

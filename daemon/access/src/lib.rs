@@ -15,6 +15,7 @@ pub mod limits;
 pub mod listener;
 pub mod loopback;
 mod password;
+pub mod proof;
 pub mod refused_logins;
 mod session;
 pub mod ticket;
@@ -109,6 +110,7 @@ impl Service for AccessService {
         let Some(shard) = self.shard.get().and_then(Weak::upgrade) else {
             return;
         };
+        proof::update(&shard);
         let changed_at = |space| shard.catalog().entries_changed_at(space);
         let version = changed_at(user::SPACE).max(changed_at(revocation::SPACE));
         if self.users_changed_at.replace(version) != version {
@@ -118,6 +120,7 @@ impl Service for AccessService {
 
     fn start(&self, shard: &Rc<Shard>) {
         self.shard.get_or_init(|| Rc::downgrade(shard));
+        proof::update(shard);
         // As the MQTT home, a node serves the logins of other nodes' listeners.
         let config = shard.config();
         if config.listeners.is_empty() && !config.has_audit_trail() && !shard.is_clustered() {

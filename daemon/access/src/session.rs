@@ -228,9 +228,10 @@ impl Session {
         name: Option<&str>,
     ) -> Result<(), ErrorCode> {
         let name = topic.map(|topic| &*topic.name).or(name);
-        let Some(name) = name.filter(|_| self.is_restricted()) else {
+        let Some(name) = name else { return Ok(()) };
+        if !self.is_restricted() && self.access(shard).allows(operation, Resource::topic(name)) {
             return Ok(());
-        };
+        }
         let version = shard.catalog().version();
         let decision = topic.map(|topic| (topic.topic_id, operation));
         let mut allowed = self.allowed.borrow_mut();

@@ -8,7 +8,7 @@
 //!                   2. on a listener without authentication no read waits for a shard.
 //!                   3. with authentication, a change is authorized by the rules that a majority
 //!                      has confirmed, and fails if they change before its body has arrived.
-//!                   4. without a login, `admin.remote.changes` decides, except on the socket.
+//!                   4. all rights come from `security::proof`, also those of orders.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -37,7 +37,6 @@ use security::limits::LOGIN_FRAME_BYTES_MAX;
 
 use super::Admin;
 use super::listener::Peer;
-use super::local_socket::LocalSocket;
 
 /// The routes for probes, which cannot log in and learn only whether the broker is well.
 const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
@@ -46,8 +45,11 @@ const NO_QUORUM: &str = "this node cannot reach a majority of the cluster, so it
     listeners take no changes; to recover or promote it, use admin.listen on its machine\n";
 
 const NO_REMOTE_CHANGES: &str = "this listener has no login, and takes no changes from other \
-    machines (admin.remote.changes = false); run the command on the gateway, or use an admin \
-    listener with a login\n";
+    machines (admin.remote.changes = false); run the command on the gateway, with sudo if any \
+    listener has a login, or use an admin listener with a login\n";
+
+const NO_PROOF: &str = "; this gateway has logins, so run the command on it with sudo, or log in \
+    at an admin listener that has authentication";
 
 /// The state of the layer of one listener.
 pub(super) struct Guard {
@@ -55,8 +57,6 @@ pub(super) struct Guard {
     control: Arc<Control>,
     /// Other machines reach it without a login, and `admin.remote.changes` is false.
     is_read_only: bool,
-    /// The name of the listener's Unix socket, if it has one.
-    local_socket: Option<HeaderValue>,
 }
 
 /// The client of a request, as an extension of that request.
@@ -87,17 +87,11 @@ enum Proof {
 }
 
 impl Guard {
-    pub(super) fn new(
-        listener: Arc<Listener>,
-        admin: &Admin,
-        is_open: bool,
-        socket: Option<&LocalSocket>,
-    ) -> Arc<Self> {
+    pub(super) fn new(listener: Arc<Listener>, admin: &Admin, is_open: bool) -> Arc<Self> {
         Arc::new(Self {
             listener,
             control: Arc::clone(&admin.control),
             is_read_only: is_open && !admin.process.config.admin_allows_remote_changes,
-            local_socket: socket.and_then(|socket| HeaderValue::from_str(socket.name()).ok()),
         })
     }
 
@@ -120,6 +114,15 @@ impl Guard {
         let known = login.await.ok()??;
         peer.admit().await;
         Some(known)
+    }
+
+    /// Records that an operation on the cluster is denied, and returns the response.
+    fn refuse(&self, caller: &Caller, operation: Operation) -> (StatusCode, String) {
+        if !self.is_read_only {
+            return caller.deny(operation, Resource::CLUSTER.to_string());
+        }
+        caller.report(|shard, client, request| client.report_remote_change(shard, request));
+        (StatusCode::FORBIDDEN, NO_REMOTE_CHANGES.to_owned())
     }
 
     /// Why the listener serves nobody yet.
@@ -191,10 +194,10 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let mut response = serve(Arc::clone(&guard), peer.clone(), request, next).await;
-    if let Some(name) = guard.local_socket.clone() {
-        response
-            .headers_mut()
-            .insert(admin_api::local_socket::HEADER, name);
+    if !guard.listener.config.authenticates()
+        && let Some(Ok(socket)) = access::proof::announcement().map(HeaderValue::try_from)
+    {
+        (response.headers_mut()).insert(config::local_socket::HEADER, socket);
     }
     // A browser keeps six idle connections, so three browsers would make all other clients wait.
     if peer.is_crowded() {
@@ -216,12 +219,16 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
         return (StatusCode::SERVICE_UNAVAILABLE, line).into_response();
     }
     let client = Client::new(Arc::clone(&guard.listener), peer.address);
+    let client = client.with_owner_proof(peer.is_owner);
     let proof = match guard.listener.takes_passwords() {
         true => password_of(request.headers()),
         false => Some(Proof::Certificate(peer.common_name.get().cloned())),
     };
     let known = match proof {
-        _ if !client.is_restricted() => Some((client, Access::Everything)),
+        _ if !client.is_restricted() => {
+            let access = client.access_without_login(guard.is_read_only);
+            Some((client, access))
+        }
         Some(proof) => guard.log_in(&peer, client, proof).await,
         None => None,
     };
@@ -242,10 +249,6 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
         request: format!("{} {path}", request.method()),
         detail: Arc::default(),
     };
-    if !is_read && guard.is_read_only && !peer.is_on_local_socket {
-        caller.report(|shard, client, request| client.report_remote_change(shard, request));
-        return (StatusCode::FORBIDDEN, NO_REMOTE_CHANGES).into_response();
-    }
     if !is_read && caller.client.is_restricted() {
         let Some(access) = guard.confirm_rights(caller.client.clone()).await else {
             return (StatusCode::SERVICE_UNAVAILABLE, NO_QUORUM).into_response();
@@ -258,8 +261,8 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
         true => Operation::Describe,
         false => Operation::Alter,
     };
-    if let Err(refusal) = caller.require(operation, Resource::CLUSTER) {
-        return refusal.into_response();
+    if !caller.access.allows(operation, Resource::CLUSTER) {
+        return guard.refuse(&caller, operation).into_response();
     }
     let mut change = (!is_read).then(|| PendingChange {
         caller: caller.clone(),
@@ -289,9 +292,10 @@ impl Caller {
     /// The signer of an order. No ACL applies, because orders can call only a fixed list of routes.
     pub(super) fn of_order(control: &Arc<Control>, signer: &str, order: &Order) -> Self {
         let (listener, nowhere) = (Listener::keyed("fleet"), SocketAddr::from(([0_u8; 4], 0)));
+        let client = Client::logged_in(listener, nowhere, signer).with_owner_proof(true);
         Self {
-            client: Client::logged_in(listener, nowhere, signer),
-            access: Access::Everything,
+            access: client.access_without_login(false),
+            client,
             control: Arc::clone(control),
             is_on_local_socket: false,
             request: format!("{} {}", order.method, order.path),
@@ -335,8 +339,12 @@ impl Caller {
 
     /// Records a denial, and returns the response that refuses the request.
     pub(crate) fn deny(&self, operation: Operation, resource: String) -> (StatusCode, String) {
+        let remedy = match self.client.is_restricted() {
+            true => "",
+            false => NO_PROOF,
+        };
         let line = format!(
-            "not authorized: this needs {} on {resource}\n",
+            "not authorized: this needs {} on {resource}{remedy}\n",
             operation.name()
         );
         self.report(move |shard, client, request| {

@@ -38,11 +38,12 @@ mod transport;
 
 use std::future::IntoFuture;
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 
 use ::access::Listener;
 use axum::Router;
+use axum::extract::connect_info::IntoMakeServiceWithConnectInfo;
 use axum::extract::{Extension, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
@@ -50,6 +51,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use bridge_service::Bridges;
 use config::Config;
+use config::local_socket::CLIENT_ADDRESS;
 use health::Finding;
 use health::certificates::Files;
 use node::shard::control::Control;
@@ -62,7 +64,7 @@ use tracing::{error, warn};
 
 pub use self::bundle_users::{BundleProblems, import_bundle_users};
 use self::listener::{AdminListener, Peer};
-use self::local_socket::LocalSocket;
+pub use self::local_socket::{HttpClients, LocalSocket};
 pub use self::mqtt::serve_mqtt_status;
 pub use self::orders::{OrderStatus, OwnFiles, take_orders};
 pub use self::page::keep_warning;
@@ -140,18 +142,34 @@ impl Admin {
 /// What the system says about the listener.
 pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -> io::Result<()> {
     socket.set_nonblocking(true)?;
-    process_info::set_cluster_id(&admin.process.identity.cluster_id);
-    let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
-    let local_socket = site.is_open().then(LocalSocket::bind).flatten();
-    let guard = access::Guard::new(
-        Arc::clone(&listener),
-        admin,
-        site.is_open(),
-        local_socket.as_ref(),
-    );
+    let routes = guarded_routes(&listener, socket.local_addr()?, admin);
     let served = Some((listener, Arc::clone(&admin.control)));
-    let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served)
-        .with_local_socket(local_socket);
+    let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);
+    tokio::spawn(report_failure(axum::serve(listener, routes)));
+    Ok(())
+}
+
+/// Serves admin HTTP on the [`LocalSocket`], under the same conditions as [`start`].
+pub fn serve_local_clients(clients: HttpClients, admin: &Arc<Admin>) {
+    let routes = guarded_routes(&Listener::keyed("admin.listen"), CLIENT_ADDRESS, admin);
+    tokio::spawn(report_failure(axum::serve(clients, routes)));
+}
+
+async fn report_failure(server: impl IntoFuture<Output = io::Result<()>>) {
+    if let Err(error) = server.await {
+        error!(%error, "admin HTTP server failed");
+    }
+}
+
+/// All routes of a listener that is `bound` to this address.
+fn guarded_routes(
+    listener: &Arc<Listener>,
+    bound: SocketAddr,
+    admin: &Arc<Admin>,
+) -> IntoMakeServiceWithConnectInfo<Router, Peer> {
+    process_info::set_cluster_id(&admin.process.identity.cluster_id);
+    let site = page::Site::new(listener, bound, &admin.process);
+    let guard = access::Guard::new(Arc::clone(listener), admin, site.is_open());
     let routes = api_routes()
         // A layer covers only the routes above it.
         .layer(middleware::from_fn_with_state(
@@ -159,7 +177,7 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
             access::guard,
         ))
         .layer(middleware::from_fn(refuse_pages));
-    let routes = page::routes()
+    page::routes()
         .layer(middleware::from_fn_with_state(guard, access::guard))
         .layer(middleware::from_fn_with_state(
             Arc::clone(&site),
@@ -168,13 +186,7 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
         .merge(routes)
         .layer(Extension(site))
         .with_state(Arc::clone(admin))
-        .into_make_service_with_connect_info::<Peer>();
-    tokio::spawn(async move {
-        if let Err(error) = axum::serve(listener, routes).into_future().await {
-            error!(%error, "admin HTTP server failed");
-        }
-    });
-    Ok(())
+        .into_make_service_with_connect_info::<Peer>()
 }
 
 /// The routes without the web page and without any guard.

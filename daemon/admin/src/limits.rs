@@ -9,8 +9,12 @@ pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 16;
 /// Those of one address whose first request is being read or authenticated. Later ones wait.
 pub(crate) const ADMIN_LOGINS_PER_ORIGIN_MAX: usize = 12;
 
-/// Further connections that a listener serves on its Unix socket; later ones wait.
-pub(crate) const LOCAL_CONNECTIONS_MAX: usize = 4;
+/// HTTP connections that the local socket serves; later ones wait.
+pub(crate) const LOCAL_CONNECTIONS_MAX: usize = 8;
+
+/// Between two checks that the file of the local socket exists. systemd-logind removes a user's
+/// files from `/dev/shm` when that user logs out.
+pub(crate) const LOCAL_SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Connections that have not authenticated, including those that wait. Above it, one is evicted.
 /// Each takes two descriptors, so a low limit on open files lowers it.

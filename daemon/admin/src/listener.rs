@@ -9,9 +9,9 @@
 //!                      ones do not keep others out.
 //!                   3. a connection is closed when the login of its last request is revoked.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +21,7 @@ use std::task::{Context, Poll, ready};
 use access::Client;
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
+use config::local_socket::CLIENT_ADDRESS;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse, OptionFuture};
 use node::admission::{Admission, Applicant, SLOT_CHECK_INTERVAL};
@@ -28,11 +29,11 @@ use node::limit_events::Limit;
 use node::shard::control::Control;
 use runtime::sys::process::open_files_max;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::local_socket::LocalSocket;
+use super::local_socket::HttpClients;
 use super::transport::Transport;
 use crate::limits::{
     ADMIN_CONNECTION_TIMEOUT, ADMIN_CONNECTIONS_MAX, ADMIN_LOGINS_PER_ORIGIN_MAX, ADMIN_PLACES_MAX,
@@ -50,15 +51,11 @@ static ADMIN_TIMEOUT: Limit = Limit::new(
     "the timeout is fixed, check what connects to admin.listen",
 );
 
-/// Stands for a client of the [`LocalSocket`].
-const LOCAL_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-
 /// A listener that keeps the limits.
 pub(super) struct AdminListener {
     listener: TcpListener,
     /// See [`access::loopback`].
     other_loopback: Option<TcpListener>,
-    local_socket: Option<LocalSocket>,
     /// `None` while the broker has no shards.
     served: Option<(Arc<access::Listener>, Arc<Control>)>,
     admission: Arc<Admission>,
@@ -78,8 +75,10 @@ pub(super) enum Standing {
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
-    /// It has connected to the [`LocalSocket`], which no proxy of the TCP port does.
+    /// It has connected to the local socket, which no proxy of the TCP port does.
     pub(super) is_on_local_socket: bool,
+    /// Only the owner could open that socket.
+    pub(super) is_owner: bool,
     /// Of its certificate; set by the handshake.
     pub(super) common_name: Arc<OnceLock<String>>,
     standing: Arc<Mutex<Standing>>,
@@ -144,7 +143,6 @@ impl AdminListener {
         let affordable = usize::try_from(open_files_max() >> 4).unwrap_or(usize::MAX);
         Self {
             other_loopback: bind_other_loopback(&listener),
-            local_socket: None,
             listener,
             served,
             admission: Admission::new(&ADMIN_CONNECTIONS, slots, per_origin),
@@ -152,37 +150,48 @@ impl AdminListener {
             permits: Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX)),
         }
     }
+}
 
-    /// Also serves the connections of this socket.
-    pub(super) fn with_local_socket(mut self, socket: Option<LocalSocket>) -> Self {
-        self.local_socket = socket;
-        self
-    }
+impl Listener for HttpClients {
+    type Io = AdminConnection;
+    type Addr = SocketAddr;
 
-    /// Audit records and the checks by address take it for a client on loopback.
-    fn local_connection(
-        &self,
-        stream: UnixStream,
-        permit: OwnedSemaphorePermit,
-    ) -> AdminConnection {
-        let standing = Standing::Served {
-            _permit: Arc::new(permit),
+    /// Audit records and the checks by address take its clients for ones on loopback.
+    async fn accept(&mut self) -> (AdminConnection, SocketAddr) {
+        let Some(client) = self.0.recv().await else {
+            return pending().await;
         };
-        AdminConnection {
-            stream: Transport::Open(Box::new(stream)),
+        let standing = Standing::Served {
+            _permit: Arc::new(client.permit),
+        };
+        let connection = AdminConnection {
+            stream: Transport::Open(Box::new(client.stream)),
             peer: Peer {
-                address: LOCAL_ADDRESS,
+                address: CLIENT_ADDRESS,
                 is_on_local_socket: true,
+                is_owner: client.is_owner,
                 common_name: Arc::default(),
                 standing: Arc::new(Mutex::new(standing)),
                 last_login: Arc::default(),
                 is_extended: Arc::default(),
-                permits: Arc::clone(&self.permits),
+                // With none to spare, each response closes its connection.
+                permits: Arc::new(Semaphore::new(0)),
             },
-            unserved_peer: Some(LOCAL_ADDRESS),
+            unserved_peer: Some(CLIENT_ADDRESS),
             end: Box::pin(sleep(ADMIN_CONNECTION_TIMEOUT)),
             revoked: Fuse::terminated(),
-        }
+        };
+        (connection, CLIENT_ADDRESS)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(CLIENT_ADDRESS)
+    }
+}
+
+impl Connected<IncomingStream<'_, HttpClients>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, HttpClients>) -> Self {
+        stream.io().peer.clone()
     }
 }
 
@@ -198,19 +207,16 @@ impl Listener for AdminListener {
 
     async fn accept(&mut self) -> (AdminConnection, SocketAddr) {
         let other = OptionFuture::from(self.other_loopback.as_mut().map(Listener::accept));
-        let unix = OptionFuture::from(self.local_socket.as_mut().map(LocalSocket::accept));
         let (stream, address) = tokio::select! {
             accepted = Listener::accept(&mut self.listener) => accepted,
             Some(accepted) = other => accepted,
-            Some(Some((stream, permit))) = unix => {
-                return (self.local_connection(stream, permit), LOCAL_ADDRESS);
-            }
         };
         let applicant = (self.admission).accept(self.places_max, address, stream.as_raw_fd());
         let applicant = Arc::new(applicant);
         let peer = Peer {
             address,
             is_on_local_socket: false,
+            is_owner: false,
             common_name: Arc::default(),
             standing: Arc::new(Mutex::new(Standing::Unauthenticated {
                 _applicant: Arc::clone(&applicant),
@@ -273,7 +279,7 @@ async fn wait_for_slot(stream: &TcpStream, applicant: &Applicant) -> bool {
 }
 
 /// A connection that holds its place and has an end.
-pub(super) struct AdminConnection {
+pub struct AdminConnection {
     stream: Transport,
     peer: Peer,
     /// The peer until it gets its first response. Closing a keep-alive connection after that is

@@ -250,9 +250,10 @@ impl Cluster {
         };
         let kept = self.connections.remove(&id);
         let is_good = |one: &Connection| !one.is_broken() && *one.address() == broker.address;
-        let connection = match kept.filter(is_good) {
-            Some(connection) => connection,
-            None => Connection::open_as(&broker.address, &self.login)
+        let connection = match (kept.filter(is_good), self.first.local_socket()) {
+            (Some(connection), _) => connection,
+            (None, Some(path)) => Connection::open_local(path, Some(id), &broker.address)?,
+            (None, None) => Connection::open_as(&broker.address, &self.login)
                 .map_err(ClientError::of_advertised)?,
         };
         Ok(self.connections.entry(id).or_insert(connection))

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use config::address::Address;
@@ -13,8 +13,9 @@ pub use outbound::kafka_client::TLS_ALERT;
 use outbound::kafka_client::{Client, Frame, Sent};
 use outbound::kafka_problem::{Advice, Peer};
 
-use super::error::ClientError;
+use super::error::{ClientError, note_missing_proof};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
+use super::local_socket;
 use super::login::{Login, TLS_FLAGS, secure};
 
 /// The name that we give ourselves.
@@ -41,10 +42,15 @@ pub const ADVICE: Advice = Advice {
     other: "",
 };
 
+const KAFKA_OFF_ADVICE: &str =
+    "kafka.listen is off, so run the command with sudo, or log in with --brokers and --username";
+
 /// An open connection, its versions known.
 #[derive(Debug)]
 pub struct Connection {
     client: Client,
+    /// The local socket that carries it.
+    local_socket: Option<PathBuf>,
 }
 
 /// An answer as it came; [`Answer::read`] borrows the message from it.
@@ -62,18 +68,74 @@ impl Connection {
         Self::open_as(address, Login::current())
     }
 
+    /// Without a login, it takes the local socket of a broker that wants proof, if it can.
     pub(crate) fn open_as(address: &Address, login: &Login) -> Result<Self, ClientError> {
-        let credentials = login.fetch_credentials().map_err(ClientError::Other)?;
-        let peer = Peer {
-            address: address.clone(),
-            advice: &ADVICE,
-        };
-        let socket = dial(&address.host, address.port).map_err(|error| {
-            match error.kind() == io::ErrorKind::ConnectionRefused {
-                true => peer.dial_problem(&error, start_advice()),
-                false => peer.dial_problem(&error, ""),
+        let is_default = login.is_anonymous() && login.has_default_brokers;
+        if let Some(paths) = is_default.then(local_socket::of_configuration).flatten() {
+            return Self::open_first_local(&paths, address);
+        }
+        let socket = match dial(&address.host, address.port) {
+            Ok(socket) => socket,
+            Err(error) => {
+                return match is_default.then(local_socket::of_admin_port).flatten() {
+                    Some(path) => Self::open_first_local(&[path], address),
+                    None => Err(unreachable_at(address, &error)),
+                };
             }
+        };
+        let is_local = login.is_anonymous() && local_socket::is_same_machine(&socket);
+        let connection = Self::greet(socket, address, login)?;
+        let Some(announcement) = connection.client.local_socket() else {
+            return Ok(connection);
+        };
+        let socket = local_socket::announced(announcement, is_local);
+        let proven = socket.and_then(|socket| Self::open_local(&socket.path, None, address).ok());
+        if proven.is_none() {
+            note_missing_proof();
+        }
+        Ok(proven.unwrap_or(connection))
+    }
+
+    /// Connects to a broker whose `kafka.listen` is off.
+    fn open_first_local(paths: &[PathBuf], address: &Address) -> Result<Self, ClientError> {
+        let mut result = Err(unreachable_at(
+            address,
+            &io::ErrorKind::ConnectionRefused.into(),
+        ));
+        for path in paths {
+            result = result.or_else(|_| Self::open_local(path, None, address));
+        }
+        result
+    }
+
+    /// Connects through a local socket to the node that has this address.
+    pub(crate) fn open_local(
+        path: &Path,
+        node_id: Option<i32>,
+        address: &Address,
+    ) -> Result<Self, ClientError> {
+        let socket = local_socket::dial_kafka(path, node_id).map_err(|error| {
+            let advice = match error.kind() == io::ErrorKind::PermissionDenied {
+                true => KAFKA_OFF_ADVICE,
+                false => "is that broker running?",
+            };
+            peer(address).dial_problem(&error, advice)
         })?;
+        Ok(Self {
+            local_socket: Some(path.to_owned()),
+            ..Self::greet(socket, address, &Login::default())?
+        })
+    }
+
+    /// The local socket that carries it.
+    pub(crate) fn local_socket(&self) -> Option<&Path> {
+        self.local_socket.as_deref()
+    }
+
+    /// Asks for the versions and logs in.
+    fn greet(socket: TcpStream, address: &Address, login: &Login) -> Result<Self, ClientError> {
+        let credentials = login.fetch_credentials().map_err(ClientError::Other)?;
+        let peer = peer(address);
         let stream = secure(socket, login.tls.clone(), &address.host)
             .map_err(|error| peer.handshake_problem(&error))?;
         let mut client = Client::new(stream, peer, CLIENT_ID, RESPONSE_BYTES_MAX);
@@ -82,7 +144,10 @@ impl Connection {
             let nonce = nonce(&random_bytes().map_err(ClientError::Other)?, 0);
             client.authenticate(credentials, &nonce, Some(REQUEST_TIMEOUT + ANSWER_GRACE))?;
         }
-        Ok(Self { client })
+        Ok(Self {
+            client,
+            local_socket: None,
+        })
     }
 
     /// Where the connection goes.
@@ -196,6 +261,21 @@ impl Answer {
     pub const fn version(&self) -> i16 {
         self.frame.version()
     }
+}
+
+fn peer(address: &Address) -> Peer {
+    Peer {
+        address: address.clone(),
+        advice: &ADVICE,
+    }
+}
+
+fn unreachable_at(address: &Address, error: &io::Error) -> ClientError {
+    let advice = match error.kind() == io::ErrorKind::ConnectionRefused {
+        true => start_advice(),
+        false => "",
+    };
+    peer(address).dial_problem(error, advice).into()
 }
 
 /// Connects to the first address of a name that answers.

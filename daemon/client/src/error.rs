@@ -3,11 +3,24 @@
 //! What it is        one enum; each text names the place (address, topic, partition, group).
 //! Source            the texts of Kafka's codes follow Apache Kafka 4.x, `Errors`.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use kafka_lite::catalog::is_internal;
 use kafka_lite::error_code::ErrorCode;
 pub use outbound::kafka_problem::system_words;
 use outbound::kafka_problem::{Problem, ProblemKind, one_line};
 use thiserror::Error;
+
+/// Set once a broker that wants proof for administration has got none from this command.
+static LACKS_PROOF: AtomicBool = AtomicBool::new(false);
+
+const PROOF_ADVICE: &str = "; this gateway has logins, so run the command on it with sudo, or log \
+    in at a secured listener with --brokers and --username";
+
+/// From now on, a denial says how to give proof.
+pub(crate) fn note_missing_proof() {
+    LACKS_PROOF.store(true, Ordering::Relaxed);
+}
 
 /// Why an operation did not succeed.
 #[derive(Debug, Error)]
@@ -35,10 +48,18 @@ impl ClientError {
     #[must_use]
     pub fn refused(subject: impl Into<String>, code: ErrorCode, message: Option<&str>) -> Self {
         let message = message.filter(|text| !text.is_empty());
+        let mut message = message.map_or_else(|| meaning(code).to_owned(), one_line);
+        let denials = [
+            ErrorCode::ClusterAuthorizationFailed,
+            ErrorCode::TopicAuthorizationFailed,
+        ];
+        if denials.contains(&code) && LACKS_PROOF.load(Ordering::Relaxed) {
+            message.push_str(PROOF_ADVICE);
+        }
         Self::Refused {
             subject: subject.into(),
             code,
-            message: message.map_or_else(|| meaning(code).to_owned(), one_line),
+            message,
         }
     }
 

@@ -19,6 +19,7 @@ pub mod error;
 pub mod fetch;
 pub mod isolation;
 pub mod limits;
+pub mod local_socket;
 pub mod login;
 pub mod member;
 pub mod offsets;

@@ -36,6 +36,10 @@ pub struct Login {
     pub tokens: Option<TokenSource>,
     /// The credentials as the value of an HTTP `Authorization` header.
     pub authorization: Option<String>,
+    /// Nothing names brokers, so the default address stands for the broker of this machine.
+    pub has_default_brokers: bool,
+    /// Why the command must not ask the default admin listener.
+    pub admin_refusal: Option<String>,
 }
 
 impl Login {
@@ -47,6 +51,11 @@ impl Login {
     /// The login of this command.
     pub fn current() -> &'static Arc<Self> {
         LOGIN.get_or_init(Arc::default)
+    }
+
+    /// Whether it has neither TLS nor credentials for Kafka listeners.
+    pub(crate) const fn is_anonymous(&self) -> bool {
+        self.tls.is_none() && self.credentials.is_none() && self.tokens.is_none()
     }
 
     /// The credentials for a new connection. A bearer token is fetched anew, since it may have

@@ -198,13 +198,16 @@ pub(crate) fn settle(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Resu
     if cluster.is_local() || config.is_witness || config.listeners.iter().any(is_kafka) {
         return Ok(());
     }
+    let Some(kafka_listen) = &mut config.kafka_listen else {
+        return Ok(());
+    };
     // Every node sends clients to the other nodes, so all must be reachable from other machines.
     if !is_set("kafka.listen") {
-        config.kafka_listen.host = cluster.listen.host.clone();
+        kafka_listen.host = cluster.listen.host.clone();
     }
     let (key, advertised) = match &config.kafka_advertise {
         Some(advertised) => ("kafka.advertise", advertised),
-        None => ("kafka.listen", &config.kafka_listen),
+        None => ("kafka.listen", &*kafka_listen),
     };
     if advertised.is_loopback() {
         return Err(Fault {
@@ -224,10 +227,10 @@ pub(crate) fn reduce_to_witness(config: &mut Config) {
     config.memory_bytes.get_or_insert(WITNESS_MEMORY_BYTES);
     // A full witness frees space shard by shard.
     config.shards = Some(1);
-    config.kafka_listen = HostPort {
+    config.kafka_listen = Some(HostPort {
         host: "127.0.0.1".to_owned(),
         port: 0,
-    };
+    });
     (config.mqtt_listen, config.mqtt_websocket_listen) = (None, None);
     (config.http_listen, config.schemas_listen) = (None, None);
     let is_admin = |one: &ListenerConfig| one.protocol == ListenerProtocol::Admin;
@@ -266,18 +269,27 @@ mod tests {
     fn seeds_alone_choose_the_listeners() {
         assert_eq!(loaded("").unwrap().cluster, None);
         let config = loaded(REMOTE).unwrap();
-        assert_eq!(config.kafka_listen.to_string(), "0.0.0.0:9092");
+        assert_eq!(
+            config.kafka_listen.as_ref().unwrap().to_string(),
+            "0.0.0.0:9092"
+        );
         assert!(config.serves_mqtt());
         let cluster = config.cluster.unwrap();
         assert_eq!(cluster.listen.to_string(), "0.0.0.0:33145");
         assert_eq!((cluster.seeds.len(), cluster.node_id), (2, None));
 
         let config = loaded(&format!("{REMOTE}rpc.listen = \"10.0.0.2:7\"\nnode.id = 1")).unwrap();
-        assert_eq!(config.kafka_listen.to_string(), "10.0.0.2:9092");
+        assert_eq!(
+            config.kafka_listen.as_ref().unwrap().to_string(),
+            "10.0.0.2:9092"
+        );
         assert_eq!(config.cluster.unwrap().node_id, Some(1));
 
         let config = loaded("cluster.seeds = \"127.0.0.1:1,localhost:2\"").unwrap();
-        assert_eq!(config.kafka_listen.to_string(), "127.0.0.1:9092");
+        assert_eq!(
+            config.kafka_listen.as_ref().unwrap().to_string(),
+            "127.0.0.1:9092"
+        );
         assert_eq!(config.cluster.unwrap().listen.to_string(), "127.0.0.1:1");
     }
 

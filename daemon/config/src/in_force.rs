@@ -84,6 +84,10 @@ impl Config {
             advertise += &format!(",{name}://{advertised}");
             protocols += &format!(",{name}:{protocol}");
         }
+        // Without `kafka.listen`, the first entry of each list stands for no listener.
+        let skipped = usize::from(self.kafka_listen.is_none());
+        let [listen, advertise, protocols] = [listen, advertise, protocols]
+            .map(|list| Vec::from_iter(list.split(',').skip(skipped)).join(","));
         let authorizer = self.has_authentication().then_some(AUTHORIZER);
         self.tell([
             ("advertised.listeners", advertise),

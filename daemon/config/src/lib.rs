@@ -26,6 +26,7 @@ pub mod last_run;
 pub mod limits;
 pub mod listener;
 pub mod load;
+pub mod local_socket;
 pub mod memory;
 pub mod mirror;
 pub mod mirror_change;
@@ -135,8 +136,8 @@ pub struct Config {
     pub shards: Option<u16>,
     /// `memory` in bytes; `None` chooses.
     pub memory_bytes: Option<u64>,
-    /// `kafka.listen`
-    pub kafka_listen: HostPort,
+    /// `kafka.listen`; `None` is off.
+    pub kafka_listen: Option<HostPort>,
     /// `kafka.advertise`; `None` is where we listen.
     pub kafka_advertise: Option<HostPort>,
     /// `mqtt.listen`; `None` is off.
@@ -303,7 +304,7 @@ impl Config {
     /// Every address that the broker listens on, with its key.
     pub fn listen_addresses(&self) -> impl Iterator<Item = (String, &HostPort)> {
         let listeners = [
-            ("kafka.listen", Some(&self.kafka_listen)),
+            ("kafka.listen", self.kafka_listen.as_ref()),
             ("mqtt.listen", self.mqtt_listen.as_ref()),
             ("mqtt.websocket.listen", self.mqtt_websocket_listen.as_ref()),
             ("admin.listen", self.admin_listen.as_ref()),
@@ -321,11 +322,17 @@ impl Config {
         )
     }
 
-    fn has_listener(&self, protocol: listener::ListenerProtocol) -> bool {
+    pub(crate) fn has_listener(&self, protocol: listener::ListenerProtocol) -> bool {
         self.listeners.iter().any(|one| one.protocol == protocol)
     }
 
-    /// Whether some listener authenticates. Then there are ACLs and an audit trail.
+    /// Whether any client of this node logs in. Then administration needs proof.
+    pub fn has_logins(&self) -> bool {
+        let has_keyed_mqtt = self.mqtt_listen.is_some() || self.mqtt_websocket_listen.is_some();
+        self.has_authentication() || has_keyed_mqtt && self.mqtt_password_file.is_some()
+    }
+
+    /// Whether a `[[listener]]` authenticates. Then there are ACLs and an audit trail.
     pub fn has_authentication(&self) -> bool {
         self.listeners
             .iter()

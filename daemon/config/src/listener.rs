@@ -110,7 +110,7 @@ pub enum ListenerProtocol {
 /// How the clients of a listener prove who they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Authentication {
-    /// They do not, and have all rights.
+    /// They do not, and no ACL applies to them.
     None,
     /// With a user name and a password.
     Sasl,
@@ -287,7 +287,7 @@ impl ListenerConfig {
 /// The addresses of the listeners that have keys of their own, with those keys.
 fn keyed_listeners(config: &Config) -> impl Iterator<Item = (&'static str, &HostPort)> {
     let all = [
-        ("kafka.listen", Some(&config.kafka_listen)),
+        ("kafka.listen", config.kafka_listen.as_ref()),
         ("mqtt.listen", config.mqtt_listen.as_ref()),
         (
             "mqtt.websocket.listen",
@@ -332,10 +332,15 @@ pub(super) fn check_listeners(config: &Config) -> Result<(), String> {
 
 /// One line for each listener that other machines can use without a login or in clear text.
 pub fn exposures(config: &Config) -> Vec<String> {
-    let open = |key: &str, address: &HostPort| {
-        format!("{key} {address} has no authentication: whoever reaches it has all rights")
+    let rights = match config.has_logins() {
+        true => "has all rights but administration",
+        false => "has all rights",
     };
-    let open_admin = |key: &str, address: &HostPort| match config.admin_allows_remote_changes {
+    let open = |key: &str, address: &HostPort| {
+        format!("{key} {address} has no authentication: whoever reaches it {rights}")
+    };
+    let takes_changes = config.admin_allows_remote_changes && !config.has_logins();
+    let open_admin = |key: &str, address: &HostPort| match takes_changes {
         true => format!(
             "{}, unless you set admin.remote.changes = false",
             open(key, address)

@@ -57,8 +57,9 @@ async fn serve(
         if !is_allowed {
             session.report_denial(shard, &line, operation, resource);
             let message = format!(
-                "The user lacks the permission {} on {resource}.",
-                operation.name()
+                "The user lacks the permission {} on {resource}{}.",
+                operation.name(),
+                crate::topics::remedy(session)
             );
             return Err(Error::new(Error::FORBIDDEN, message));
         }
@@ -71,7 +72,7 @@ async fn serve(
         })
     });
     let rights = match access {
-        Access::Everything => Rights(None),
+        Access::Everything | Access::NoAdministration => Rights(None),
         Access::ByRules { user, address, .. } => Rights(Some((user.to_string(), address))),
         Access::Nothing => return Err(Error::new(Error::FORBIDDEN, "The login has been revoked.")),
     };

@@ -22,12 +22,6 @@ pub(crate) fn authorize(
     operation: Operation,
     name: &str,
 ) -> Result<(), Refusal> {
-    if session.is_restricted() {
-        let catalog = shard.catalog();
-        let topic = catalog.topic(name).map(|topic| &**topic);
-        let checked = session.check_topic(shard, operation, topic, Some(name));
-        checked.map_err(|_| denied(operation, name))?;
-    }
     let has_events = || shard.settings().mqtt_events_topic.as_deref() == Some(name);
     if operation == Operation::Write && (is_internal(name) || has_events()) {
         return Err(Refusal::new(
@@ -35,15 +29,27 @@ pub(crate) fn authorize(
             format!("only the broker writes to {name}"),
         ));
     }
-    Ok(())
+    let catalog = shard.catalog();
+    let topic = catalog.topic(name).map(|topic| &**topic);
+    let checked = session.check_topic(shard, operation, topic, Some(name));
+    checked.map_err(|_| denied(session, operation, name))
 }
 
-fn denied(operation: Operation, name: &str) -> Refusal {
+fn denied(session: &Session, operation: Operation, name: &str) -> Refusal {
     let (operation, resource) = (operation.name(), Resource::topic(name));
+    let remedy = remedy(session);
     Refusal::new(
         403,
-        format!("not authorized: this needs {operation} on {resource}"),
+        format!("not authorized: this needs {operation} on {resource}{remedy}"),
     )
+}
+
+/// The end of a denial: on a listener without a login, no ACL would help.
+pub(crate) fn remedy(session: &Session) -> &'static str {
+    match session.is_restricted() {
+        true => "",
+        false => "; this is administration, so use a listener with a login",
+    }
 }
 
 /// Finds a topic. It is only missing once this node has all that the controller has committed.
@@ -81,7 +87,9 @@ pub(crate) async fn find_for_write(
         .any(|one| access.allows(Operation::Create, one))
     {
         session.report_denial(shard, "Produce", Operation::Create, topic);
-        return Err(denied(Operation::Create, name).at(format_args!("{name} does not exist")));
+        return Err(
+            denied(session, Operation::Create, name).at(format_args!("{name} does not exist"))
+        );
     }
     Ok(None)
 }

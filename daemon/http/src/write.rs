@@ -25,7 +25,6 @@ use node::partition::{AppendResult, Author};
 use node::peers::append_to_leader;
 use node::shard::Shard;
 use runtime::task;
-use security::access::Access;
 use security::acl::Operation;
 use security::quota::Direction;
 use storage::Urgency;
@@ -235,7 +234,7 @@ fn check_mqtt_topics(
     batches: &BTreeMap<i32, Vec<u8>>,
 ) -> Result<(), Refusal> {
     let access = session.access(shard);
-    if matches!(access, Access::Everything) {
+    if access.is_exempt_from_acls() {
         return Ok(());
     }
     let Some(subscribed) = node::ingest::subscribed_topic(shard, topic) else {

@@ -24,6 +24,8 @@ use node::shard::service::Service;
 use node::shard::{ConnectionId, Shard};
 use runtime::task;
 
+pub use self::relay::serve_owner;
+
 use self::connection::{Connection, end_stalled_connections};
 use self::handlers::{PartialView, PendingProduces, ReadAhead, expire_produces, serve_transfers};
 

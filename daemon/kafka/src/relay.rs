@@ -1,8 +1,9 @@
-//! Lets the clients of a loopback `kafka.listen` reach the other nodes of a cluster.
+//! Lets the clients of a loopback `kafka.listen` and of the local socket reach all nodes.
 //!
 //! In a secured cluster that listener is on the loopback interface of every machine, so no other
 //! machine can connect to it. Each node therefore gives its local clients a loopback port for each
-//! other node, and carries their connections there through a tunnel.
+//! other node, and carries their connections there through a tunnel. A client of the local
+//! socket names the node instead, and keeps its proof in the tunnel.
 //!
 //! Invariants        1. a port is opened only for a local client of `kafka.listen`, and gives the
 //!                      same rights to the same users.
@@ -13,7 +14,8 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::rc::{Rc, Weak};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use access::ticket::ConnectionTicket;
 use access::{Client, Listener, Session};
 use bytes::Bytes;
 use config::HostPort;
+use config::local_socket::{ACCEPTED, CLIENT_ADDRESS};
 use kafka_lite::order::CollectByInsert;
 use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
@@ -30,7 +33,7 @@ use runtime::net::{TcpListener, TcpStream};
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
 use runtime::task;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use tracing::{debug, warn};
 
 use crate::KafkaService;
@@ -54,6 +57,15 @@ struct RelayedClient {
     /// Its address, as text.
     address: String,
     nodes: Addresses,
+    /// It has opened the owner's socket.
+    #[serde(deserialize_with = "true_if_absent")]
+    is_owner: bool,
+}
+
+/// Releases up to 0.7.0 end before this field. All their local clients may administer the cluster,
+/// and their owner's commands must work during an upgrade.
+fn true_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    Ok(bool::deserialize(deserializer).unwrap_or(true))
 }
 
 /// The relay's state on one shard.
@@ -83,10 +95,55 @@ pub(crate) fn address_for(shard: &Shard, client: &Connection, node_id: i32) -> O
         };
         return Some(HostPort { host, port });
     }
-    match client.peer().ip().to_canonical().is_loopback() {
+    unrelayed_address(shard, client.session(), node_id)
+}
+
+/// The owner's commands reach each node through the local socket, so no port is opened for them.
+fn unrelayed_address(shard: &Shard, client: &Client, node_id: i32) -> Option<HostPort> {
+    match client.peer.ip().to_canonical().is_loopback() && !client.is_owner() {
         true => local_address(shard, node_id),
         false => advertised(shard, node_id),
     }
+}
+
+fn keyed_client(peer: SocketAddr, is_owner: bool) -> Client {
+    Client::new(Listener::keyed("kafka.listen"), peer).with_owner_proof(is_owner)
+}
+
+/// Serves a client of the owner's socket, here or at the node that it has asked for.
+pub fn serve_owner(shard: &Rc<Shard>, socket: UnixStream, node_id: Option<i32>) {
+    let shard = Rc::clone(shard);
+    task::spawn(async move {
+        if let Err(error) = Box::pin(connect_owner(shard, socket, node_id)).await {
+            debug!(node_id, %error, "failed to serve a Kafka client of the local socket");
+        }
+    });
+}
+
+async fn connect_owner(
+    shard: Rc<Shard>,
+    socket: UnixStream,
+    node_id: Option<i32>,
+) -> io::Result<()> {
+    let ticket = ConnectionTicket::for_relayed(&shard, CLIENT_ADDRESS.ip(), Protocol::Kafka).await;
+    let _ticket = ticket.ok_or(io::ErrorKind::QuotaExceeded)?;
+    socket.set_nonblocking(runtime::net::uses_epoll())?;
+    // A connection only reads, writes and shuts down, which all stream sockets do alike.
+    let mut stream = Stream::new(TcpStream::from_std(OwnedFd::from(socket).into())?);
+    let client = keyed_client(CLIENT_ADDRESS, true);
+    let tunnel = match node_id.filter(|node_id| *node_id != shard.node_id()) {
+        Some(node_id) => Some(open_tunnel(&shard, &client, node_id).await?),
+        None => None,
+    };
+    stream.writer.write_all(Bytes::from(ACCEPTED)).await?;
+    match tunnel {
+        Some(tunnel) => copy_both_ways(stream, tunnel).await,
+        None => {
+            let id = shard.next_connection_id();
+            Box::pin(connection::serve(shard, stream, Session::new(client), id)).await;
+        }
+    }
+    Ok(())
 }
 
 /// The address of a node's `kafka.listen`. This node's configuration counts more than its
@@ -151,20 +208,31 @@ async fn accept_all(shard: Rc<Shard>, listener: TcpListener, node_id: i32) {
     shard.remove_listener(listener.as_raw_fd());
 }
 
-/// Copies bytes in both directions until either end closes or the node goes down.
 async fn relay(shard: Rc<Shard>, socket: TcpStream, peer: SocketAddr, node_id: i32) {
     let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka).await
     else {
         return;
     };
     let _slower: io::Result<()> = socket.set_nodelay(true);
-    let client = RelayedClient::new(&shard, peer);
-    let opening = peers::open_tunnel(&shard, node_id, TunnelKind::Kafka, &client);
-    let tunnel = match Box::pin(opening).await {
-        Ok(tunnel) => tunnel,
-        Err(error) => return debug!(node_id, %error, "failed to relay a Kafka client"),
-    };
-    let client = Stream::new(socket);
+    match open_tunnel(&shard, &keyed_client(peer, false), node_id).await {
+        Ok(tunnel) => copy_both_ways(Stream::new(socket), tunnel).await,
+        Err(error) => debug!(node_id, %error, "failed to relay a Kafka client"),
+    }
+}
+
+async fn open_tunnel(shard: &Shard, client: &Client, node_id: i32) -> io::Result<Tunnel> {
+    let client = RelayedClient::new(shard, client);
+    Box::pin(peers::open_tunnel(
+        shard,
+        node_id,
+        TunnelKind::Kafka,
+        &client,
+    ))
+    .await
+}
+
+/// Ends when either end closes or the node goes down.
+async fn copy_both_ways(client: Stream, tunnel: Tunnel) {
     let descriptors = [client.descriptor(), tunnel.stream.descriptor()];
     let (mut client_reader, mut client_writer) = client.split();
     let (mut node_reader, mut node_writer) = tunnel.stream.split();
@@ -198,12 +266,14 @@ async fn serve_relayed(shard: Rc<Shard>, client: RelayedClient, mut tunnel: Tunn
     else {
         return;
     };
-    if shard.is_stopping() || shard.config().is_witness || tunnel.accept().await.is_err() {
+    let config = shard.config();
+    let is_served = !config.is_witness && (client.is_owner || config.kafka_listen.is_some());
+    if shard.is_stopping() || !is_served || tunnel.accept().await.is_err() {
         return;
     }
     let (id, service) = (shard.next_connection_id(), shard.service::<KafkaService>());
     service.relay.relayed.borrow_mut().insert(id, client.nodes);
-    let session = Session::new(Client::new(Listener::keyed("kafka.listen"), peer));
+    let session = Session::new(keyed_client(peer, client.is_owner));
     let serving = connection::serve(Rc::clone(&shard), tunnel.stream, session, id);
     Box::pin(serving).await;
     drop(tunnel.guard);
@@ -211,12 +281,16 @@ async fn serve_relayed(shard: Rc<Shard>, client: RelayedClient, mut tunnel: Tunn
 }
 
 impl RelayedClient {
-    fn new(shard: &Shard, peer: SocketAddr) -> Self {
+    fn new(shard: &Shard, client: &Client) -> Self {
         let catalog = shard.catalog();
         let ids = catalog.nodes().keys().copied().chain([shard.node_id()]);
-        let entry = |id| local_address(shard, id).map(|address| (id, (address.host, address.port)));
+        let entry = |id| {
+            let HostPort { host, port } = unrelayed_address(shard, client, id)?;
+            Some((id, (host, port)))
+        };
         Self {
-            address: peer.to_string(),
+            address: client.peer.to_string(),
+            is_owner: client.is_owner(),
             nodes: ids.filter_map(entry).collect_by_insert(),
         }
     }

@@ -160,6 +160,16 @@ pub(crate) fn differences(catalog: &CatalogSnapshot) -> impl Iterator<Item = Str
     })
 }
 
+/// Whether another member has registered a listener that authenticates.
+pub fn has_member_with_login(shard: &Shard) -> bool {
+    let catalog = shard.catalog();
+    let is_member = |node| node != shard.node_id() && !catalog.is_removed(node);
+    catalog.entries(LISTENERS_SPACE).any(|(key, lines)| {
+        key.parse().is_ok_and(is_member)
+            && std::str::from_utf8(lines).is_ok_and(client_listeners::has_login)
+    })
+}
+
 /// The listeners for clients that this node lacks, each with a member that has it.
 pub(crate) fn missing_listeners(shard: &Shard) -> Vec<(String, i32)> {
     let catalog = shard.catalog();

@@ -6,7 +6,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
 use config::HostPort;
-use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use kafka_lite::api::api_versions::{
+    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, OWN_SOFTWARE,
+};
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use kafka_lite::api::{
@@ -33,6 +35,8 @@ pub struct Client {
     splitter: FrameSplitter,
     next_correlation_id: i32,
     versions: Vec<ApiVersion>,
+    /// See [`ApiVersionsResponse::local_socket`].
+    local_socket: Option<String>,
     has_failed: bool,
     /// The middle of the session, after whose end the broker closes the connection (KIP-368).
     replace_at: Option<Instant>,
@@ -69,6 +73,7 @@ impl Client {
             splitter: FrameSplitter::for_responses(response_bytes_max),
             next_correlation_id: 0,
             versions: Vec::new(),
+            local_socket: None,
             has_failed: false,
             replace_at: None,
         }
@@ -85,7 +90,7 @@ impl Client {
     /// The call failed.
     pub fn negotiate(&mut self, version: i16, timeout: Option<Duration>) -> Result<(), Problem> {
         let request = ApiVersionsRequest {
-            client_software_name: "sluice".into(),
+            client_software_name: OWN_SOFTWARE.into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
         };
         let sent = self.send(version, &request)?;
@@ -100,8 +105,14 @@ impl Client {
                 .peer
                 .call_problem(sent.api, Cause::Refused(response.error_code)));
         }
+        self.local_socket = response.local_socket.as_deref().map(str::to_owned);
         self.versions = response.api_keys;
         Ok(())
+    }
+
+    /// What a Sluice broker has said about its local socket during [`Self::negotiate`].
+    pub fn local_socket(&self) -> Option<&str> {
+        self.local_socket.as_deref()
     }
 
     /// Logs in with SASL. The timeout applies to each step.

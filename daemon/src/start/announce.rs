@@ -50,11 +50,11 @@ pub(super) fn announce(
             "{variable} is set: timeouts are shortened for tests"
         );
     }
-    let mut text = format!(
-        "Sluice {} is up.\n  Kafka   {kafka}\n          clients are sent to {advertised}{}\n",
-        env!("CARGO_PKG_VERSION"),
-        advertised_note(config, kafka, &advertised),
-    );
+    let mut text = format!("Sluice {} is up.\n", env!("CARGO_PKG_VERSION"));
+    if listeners.kafka.is_some() {
+        let note = advertised_note(config, kafka, &advertised);
+        text += &format!("  Kafka   {kafka}\n          clients are sent to {advertised}{note}\n");
+    }
     let address = |listener: &Option<TcpListener>| {
         let listener = listener.as_ref();
         listener.and_then(|listener| listener.local_addr().ok())
@@ -88,6 +88,7 @@ pub(super) fn announce(
     let kafka = dialable(kafka);
     let mqtt = mqtt.map(dialable);
     text.push_str(&match requested_mirror(config) {
+        _ if listeners.kafka.is_none() => "  sudo sluice topic list\n".to_owned(),
         Some(mirror) => mirror_examples(config, mirror, kafka, mqtt),
         None => local_examples(kafka, mqtt),
     });
@@ -104,7 +105,7 @@ fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
     if for_clients.all(|(_, address)| address.is_loopback()) {
         text.push_str(LOOPBACK_NOTE);
     }
-    if config.mirror_to.is_some() && kafka.port() != KAFKA.port {
+    if config.mirror_to.is_some() && config.kafka_listen.is_some() && kafka.port() != KAFKA.port {
         text.push_str(&format!(
             "NOTE: commands such as `sluice topic create` use port {}, which is not \
              this gateway.\n  To use them here: export SLUICE_BROKERS={kafka}\n",

@@ -15,7 +15,6 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
         listeners,
         ..
     } = prepared;
-    set_effective("kafka.listen", prepared.kafka_address);
     set_effective("kafka.advertise", &process.advertised);
     if let Some(endpoint) = &process.endpoint {
         set_effective("rpc.advertise", endpoint.advertised());
@@ -23,14 +22,15 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
             set_effective("rpc.listen", address);
         }
     }
-    let others = [
+    let keyed = [
+        ("kafka.listen", &listeners.kafka),
         ("mqtt.listen", &listeners.mqtt),
         ("mqtt.websocket.listen", &listeners.mqtt_websocket),
         ("http.listen", &listeners.http),
         ("schemas.listen", &listeners.schemas),
         ("admin.listen", &listeners.admin),
     ];
-    for (key, listener) in others {
+    for (key, listener) in keyed {
         match listener.as_ref().map(TcpListener::local_addr) {
             Some(Ok(address)) => set_effective(key, address),
             Some(Err(_)) | None => set_effective(key, "off"),

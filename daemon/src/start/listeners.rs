@@ -21,7 +21,7 @@ use crate::acceptor;
 /// A listener with its socket.
 pub(super) struct Bound {
     socket: TcpListener,
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
     pub(super) listener: Arc<Listener>,
 }
 

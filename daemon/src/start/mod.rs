@@ -28,7 +28,7 @@ mod served;
 mod site_checks;
 mod site_settings;
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -222,7 +222,6 @@ fn serve_all(
     let Prepared {
         config,
         sizes,
-        kafka,
         kafka_address,
         listeners,
         data,
@@ -239,7 +238,6 @@ fn serve_all(
     runtime.block_on(serve(
         admin,
         supervision,
-        kafka,
         listeners,
         &signals,
         (process, data.root()),
@@ -275,10 +273,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
     let plan = ShardPlan::of(config, sizes.shards_memory_bytes, sizes.shards);
     let of_all = |fitting: u64| fitting.saturating_mul(u64::from(sizes.shards));
     let advertised = advertised(config, *kafka_address);
-    let listen = HostPort {
-        host: config.kafka_listen.host.clone(),
-        port: kafka_address.port(),
-    };
+    let listen = kafka_listen(config, *kafka_address);
     let mut config = config.clone();
     config.storage_bytes_max =
         disk_limit::resolve(&config).map_err(failure("storage.bytes.max"))?;
@@ -408,7 +403,6 @@ fn wait_for_one(
 async fn serve(
     admin: Admin,
     supervision: Supervision,
-    kafka: TcpListener,
     mut listeners: Listeners,
     signals: &AsyncFd<StopSignals>,
     (process, root): (&Arc<Process>, &Path),
@@ -428,15 +422,19 @@ async fn serve(
     });
     current.await.map_err(no_answer)?;
     tasks.spawn(admin::import_bundle_users(Arc::clone(&admin)));
+    // The first client of a listener must already learn of the socket.
+    let (local_socket, local_clients) = admin::LocalSocket::open(&admin);
+    tasks.spawn(local_socket.run());
     match process.config.is_witness {
-        true => drop(kafka),
-        false => accept(&control, kafka, listeners).await?,
+        true => drop(listeners),
+        false => accept(&control, listeners).await?,
     }
     listeners::serve(tables, &admin, &process.config).await?;
     site.start_bridges().await;
     centre_report::start(&process.settings(), &process.identity.cluster_id);
     let serving = admin::serve_mqtt_status(&admin).await;
     serving.map_err(no_answer)?;
+    admin::serve_local_clients(local_clients, &admin);
     if let Some(listener) = admin_listener {
         admin::start(listener, Listener::keyed("admin.listen"), &admin)
             .map_err(failure("admin.listen"))?;
@@ -475,19 +473,10 @@ async fn serve(
 }
 
 /// Takes connections of clients from now on.
-async fn accept(
-    control: &Control,
-    kafka: TcpListener,
-    listeners: Listeners,
-) -> Result<(), NotStarted> {
+async fn accept(control: &Control, listeners: Listeners) -> Result<(), NotStarted> {
     let accepting = control.execute(0, move |shard| {
-        acceptor::start(
-            shard,
-            kafka,
-            Protocol::Kafka,
-            Listener::keyed("kafka.listen"),
-        )?;
-        let others = [
+        let keyed = [
+            (listeners.kafka, Protocol::Kafka, "kafka.listen"),
             (listeners.mqtt, Protocol::Mqtt, "mqtt.listen"),
             (
                 listeners.mqtt_websocket,
@@ -497,7 +486,7 @@ async fn accept(
             (listeners.http, Protocol::Http, "http.listen"),
             (listeners.schemas, Protocol::Schemas, "schemas.listen"),
         ];
-        for (listener, protocol, key) in others {
+        for (listener, protocol, key) in keyed {
             if let Some(listener) = listener {
                 acceptor::start(shard, listener, protocol, Listener::keyed(key))?;
             }
@@ -575,22 +564,25 @@ async fn wait_for_signal(signals: &AsyncFd<StopSignals>) -> std::io::Result<()> 
     }
 }
 
+/// `kafka.listen` with the port that it is `bound` to.
+fn kafka_listen(config: &Config, bound: SocketAddr) -> HostPort {
+    let listen = config.kafka_listen.as_ref();
+    HostPort {
+        host: listen.map_or_else(|| bound.ip().to_string(), |listen| listen.host.clone()),
+        port: bound.port(),
+    }
+}
+
 fn advertised(config: &Config, kafka: SocketAddr) -> HostPort {
+    let mut address = kafka_listen(config, kafka);
     if config.is_witness {
         // No client is ever sent there.
-        return config.kafka_listen.clone();
-    }
-    if let Some(advertised) = &config.kafka_advertise {
-        return advertised.clone();
-    }
-    let host = if kafka.ip().is_unspecified() {
+        address.port = 0;
+    } else if let Some(advertised) = &config.kafka_advertise {
+        address.clone_from(advertised);
+    } else if kafka.ip().is_unspecified() {
         // Clients cannot connect to 0.0.0.0; the name of the machine is the best guess.
-        machine_name()
-    } else {
-        config.kafka_listen.host.clone()
-    };
-    HostPort {
-        host,
-        port: kafka.port(),
+        address.host = machine_name();
     }
+    address
 }

@@ -14,7 +14,7 @@ use admin::process_info;
 use cli::command::show;
 use config::check::check_memory;
 use config::limits::SMALL_MEMORY_BYTES;
-use config::listener::exposures;
+use config::listener::{ListenerProtocol, exposures};
 use config::load::Flags;
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, last_run, memory};
@@ -62,7 +62,7 @@ pub(super) struct Prepared {
     pub(super) sizes: Sizes,
     /// By shard.
     pub(super) places: Vec<Place>,
-    pub(super) kafka: TcpListener,
+    /// The address of `kafka.listen`, or if that is off, of the first Kafka `[[listener]]`.
     pub(super) kafka_address: SocketAddr,
     pub(super) listeners: Listeners,
     pub(super) endpoint: Option<Arc<Endpoint>>,
@@ -72,8 +72,9 @@ pub(super) struct Prepared {
     pub(super) abilities: Abilities,
 }
 
-/// What is listened on beside the Kafka API.
+/// What is listened on.
 pub(super) struct Listeners {
+    pub(super) kafka: Option<TcpListener>,
     pub(super) mqtt: Option<TcpListener>,
     pub(super) mqtt_websocket: Option<TcpListener>,
     pub(super) http: Option<TcpListener>,
@@ -102,15 +103,8 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         warn!("{line}");
     }
     wait_while_read_only(&config, resolver, signals)?;
-    let kafka = bind(
-        &config,
-        "kafka.listen",
-        &config.kafka_listen,
-        resolver,
-        signals,
-    )?;
-    let kafka_address = kafka.local_addr().map_err(failure("kafka.listen"))?;
     let listeners = Listeners::bind(&config, resolver, signals)?;
+    let kafka_address = listeners.kafka_address(&mut config)?;
     for line in exposures(&config) {
         warn!("{line}");
     }
@@ -145,7 +139,6 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         faults,
         sizes,
         places,
-        kafka,
         kafka_address,
         listeners,
         endpoint,
@@ -227,13 +220,6 @@ fn wait_while_read_only(
         return Ok(());
     };
     // All ports are tried, so that a wrong one still ends the start. Clients are then refused.
-    drop(bind(
-        config,
-        "kafka.listen",
-        &config.kafka_listen,
-        resolver,
-        signals,
-    )?);
     let admin = Listeners::bind(config, resolver, signals)?.admin;
     read_only.wait(admin, signals)
 }
@@ -286,6 +272,7 @@ impl Listeners {
             bound.transpose()
         };
         Ok(Self {
+            kafka: bind_if_on("kafka.listen", &config.kafka_listen)?,
             mqtt: bind_if_on("mqtt.listen", &config.mqtt_listen)?,
             mqtt_websocket: bind_if_on("mqtt.websocket.listen", &config.mqtt_websocket_listen)?,
             http: bind_if_on("http.listen", &config.http_listen)?,
@@ -293,6 +280,21 @@ impl Listeners {
             admin: bind_if_on("admin.listen", &config.admin_listen)?,
             tables: listeners::bind_all(config, resolver, signals)?,
         })
+    }
+
+    /// The Kafka address that stands for the node. If it is that of a `[[listener]]`, the node also
+    /// advertises what that table does.
+    fn kafka_address(&self, config: &mut Config) -> Result<SocketAddr, NotStarted> {
+        if let Some(keyed) = &self.kafka {
+            return keyed.local_addr().map_err(failure("kafka.listen"));
+        }
+        let is_kafka = |bound: &&Bound| bound.listener.config.protocol == ListenerProtocol::Kafka;
+        let first = self.tables.iter().find(is_kafka);
+        let first = first.ok_or_else(|| usage("kafka.listen: off needs a Kafka [[listener]]"))?;
+        config
+            .kafka_advertise
+            .clone_from(&first.listener.advertised);
+        Ok(first.address)
     }
 }
 

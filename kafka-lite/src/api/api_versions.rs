@@ -37,6 +37,8 @@ structs! {
         finalized_features_epoch: Option<i64>, 3.., tag 1;
         finalized_features: Vec<FinalizedFeatureKey<'a>>, 3.., tag 2;
         zk_migration_ready: bool, 3.., tag 3;
+        /// Our own field, which only [`OWN_SOFTWARE`] gets: the broker's local socket.
+        local_socket: Option<Text<'a>>, 3.., null 3.., tag 21_324;
     }
 
     /// The advertised range of one API.
@@ -61,6 +63,9 @@ structs! {
     }
 }
 
+/// The `client_software_name` of Sluice's commands.
+pub const OWN_SOFTWARE: &str = "sluice";
+
 /// The features (KIP-584), each with its lowest supported level and the level in force. Tools
 /// expect `metadata.version`; 25 is Kafka's 4.0-IV3, which made the other two generally available.
 const FEATURES: [(&str, i16, i16); 3] =
@@ -81,6 +86,7 @@ pub fn respond(
     version: i16,
     body: &[u8],
     features_epoch: i64,
+    local_socket: Option<&str>,
 ) -> Result<Result<EncodedFrame, EncodeError>, DecodeError> {
     if !API.is_accepted(version) {
         return Ok(encode_unsupported_version(correlation_id));
@@ -93,6 +99,7 @@ pub fn respond(
         Err(error_code) if version >= 3 => response.error_code = error_code,
         Ok(()) | Err(_) => response.api_keys = advertised(),
     }
+    response.local_socket = local_socket.filter(|_| &**name == OWN_SOFTWARE).map(Into::into);
     add_features(&mut response, version, features_epoch);
     Ok(encode_response(correlation_id, version, &response))
 }

@@ -7,7 +7,6 @@
 #![forbid(unsafe_code)]
 
 pub mod bridges;
-pub mod local_socket;
 pub mod log;
 pub mod mirror_merge;
 pub mod mirror_status;

@@ -12,8 +12,8 @@ pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'
 
 /// Why [`Exposure::Network`] gets no records and no actions.
 pub const OPEN_LISTENER: &str = "Other machines reach this listener without a login, so it shows \
-    no record contents and the page takes no actions. Use the command line on the gateway, an \
-    admin listener on loopback, or one with authentication.";
+    no record contents and the page takes no actions. Use the command line on the gateway (with \
+    sudo if it has logins), an admin listener on loopback, or one with authentication.";
 
 /// Domains that the public DNS does not delegate, so that no web site can own a name in them.
 const PRIVATE_DOMAINS: [&str; 5] = [".local", ".lan", ".internal", ".home", ".home.arpa"];
@@ -29,11 +29,18 @@ pub enum Exposure {
     Network,
 }
 
-/// Whether a connection from `peer` to the address `local` comes from this machine. A program that
-/// connects to one of the machine's addresses gets that address as its own.
-#[must_use]
-pub fn is_same_machine(peer: IpAddr, local: IpAddr) -> bool {
-    peer.to_canonical().is_loopback() || peer == local
+impl Exposure {
+    /// What a page says if it hides its actions.
+    #[must_use]
+    pub const fn how_to_act(self) -> &'static str {
+        match self {
+            Self::Authenticated => "actions are hidden: they need alter on the cluster",
+            Self::Loopback | Self::Network => {
+                "actions are hidden: log in at an admin listener that has authentication, or run \
+                 sudo sluice on the gateway"
+            }
+        }
+    }
 }
 
 /// The headers that tell where a request comes from.

@@ -12,6 +12,7 @@ mod readable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::mem::discriminant;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use crate::acl::{
     self, Acl, CLUSTER_NAME, DOLLAR_TOPICS, MQTT_PREFIX, Operation, PatternType, Permission,
     ResourceType, WILDCARD,
 };
+use crate::proof::{is_administration, is_private_topic};
 
 /// The parts of an [`AclIndex`]: with 10,000 users, each has the rules of about ten.
 const BUCKETS: usize = 1024;
@@ -52,8 +54,10 @@ pub struct Resource<'a> {
 /// The rights of one client under one state of the rules.
 #[derive(Clone, Debug)]
 pub enum Access {
-    /// A super user, or a client of a listener without authentication.
+    /// The owner, a super user, or any client of a broker without logins.
     Everything,
+    /// A client without [proof](crate::proof). No ACL applies to it.
+    NoAdministration,
     /// The login has been revoked.
     Nothing,
     /// The rules decide.
@@ -226,6 +230,12 @@ fn applies(acl: &Acl, operation: Operation, address: IpAddr) -> bool {
 }
 
 impl Access {
+    /// Whether it has all rights on ordinary topics, groups, subjects and MQTT topics.
+    #[must_use]
+    pub const fn is_exempt_from_acls(&self) -> bool {
+        matches!(self, Self::Everything | Self::NoAdministration)
+    }
+
     /// Whether the client may apply the operation to the resource.
     #[must_use]
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
@@ -235,14 +245,12 @@ impl Access {
             address,
         } = self
         else {
-            return matches!(self, Self::Everything);
+            let lacks_proof = matches!(self, Self::NoAdministration);
+            return self.is_exempt_from_acls()
+                && !(lacks_proof && is_administration(operation, resource));
         };
-        // These hold MQTT messages, modules and the audit trail, which `*` is not meant to reveal.
-        let needs_name = operation == Operation::Read
-            && resource.resource_type == ResourceType::Topic
-            && ["__mqtt_", "__sluice_"]
-                .iter()
-                .any(|prefix| resource.name.starts_with(prefix));
+        // `*` is not meant to reveal these.
+        let needs_name = operation == Operation::Read && is_private_topic(resource);
         // Whoever reads or changes this topic does so to all subjects.
         let holds_subjects = index.has_registry
             && resource == Resource::topic(SCHEMAS_TOPIC)
@@ -310,7 +318,7 @@ impl Access {
             address,
         } = self
         else {
-            return Some(matches!(self, Self::Everything));
+            return Some(self.is_exempt_from_acls());
         };
         let (name, mut decision) = (format!("{}{subject}", acl::SUBJECT_PREFIX), None);
         index.visit(user, Resource::topic(&name), |acl| {
@@ -328,7 +336,7 @@ impl Access {
     #[must_use]
     pub fn may_write_some_topic(&self) -> bool {
         let Self::ByRules { index, user, .. } = self else {
-            return matches!(self, Self::Everything);
+            return self.is_exempt_from_acls();
         };
         let kinds = PatternType::VALUES.iter();
         let mut rules = kinds
@@ -374,7 +382,7 @@ impl Access {
             address,
         } = self
         else {
-            return !matches!(self, Self::Everything);
+            return !self.is_exempt_from_acls();
         };
         let rules = index.rules(user, (ResourceType::Topic, PatternType::Literal));
         let rules = rules.into_iter().flat_map(|rules| {
@@ -411,7 +419,7 @@ impl Access {
     #[must_use]
     pub fn has_mqtt_rights(&self) -> bool {
         let Self::ByRules { index, user, .. } = self else {
-            return matches!(self, Self::Everything);
+            return self.is_exempt_from_acls();
         };
         let rules = index.rules(user, (ResourceType::Topic, PatternType::Literal));
         let rules_for = |operation: Operation, permission: Permission| {
@@ -437,7 +445,7 @@ impl Access {
             (Self::ByRules { index, .. }, Self::ByRules { index: other, .. }) => {
                 Arc::ptr_eq(index, other)
             }
-            _ => matches!((self, earlier), (Self::Everything, Self::Everything)),
+            _ => self.is_exempt_from_acls() && discriminant(self) == discriminant(earlier),
         }
     }
 
@@ -454,7 +462,7 @@ impl Access {
             address,
         } = self
         else {
-            return matches!(self, Self::Everything);
+            return self.is_exempt_from_acls();
         };
         let mut is_allowed = false;
         for rules in index.rules(user, (ResourceType::Topic, PatternType::Literal)) {

@@ -1,8 +1,8 @@
 //! Who a client is, what it may do, how fast, and what is recorded about it.
 //!
 //! What it is        the rules of logins ([`admission`], [`user`], [`sasl`], [`penalty`]), of
-//!                   access ([`acl`], [`access`]), of [`quota`]s and of the [`audit`] trail, and
-//!                   their application to the Kafka API ([`kafka`]).
+//!                   access ([`proof`], [`acl`], [`access`]), of [`quota`]s and of the [`audit`]
+//!                   trail, and their application to the Kafka API ([`kafka`]).
 //! What it is not    TLS, sockets, threads or storage. Users, ACLs and quotas are entries of the
 //!                   catalog, which replicates them.
 //! Invariants        1. whatever is not allowed is denied.
@@ -24,6 +24,7 @@ pub mod limits;
 pub mod mosquitto;
 pub mod penalty;
 pub mod principal;
+pub mod proof;
 pub mod quota;
 pub mod refused_logins;
 pub mod revocation;

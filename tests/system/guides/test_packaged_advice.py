@@ -11,8 +11,10 @@ def test_a_stopped_service_and_an_ignored_file_are_explained(machine):
     assert "ignoring /etc/sluice/conf.d/mirror.conf" in gateway.run("sluice doctor || true")
 
 
-def test_every_user_keeps_the_commands_once_the_admin_port_is_open(site):
+def test_the_owner_keeps_the_commands_once_the_admin_port_is_open(site):
     site.run("sed -i 's/^#admin/admin/' /etc/sluice/sluice.toml; systemctl restart sluice")
     assert "without a login" in site.run("curl -s http://127.0.0.1:9644/mqtt/topics")
-    for user in ("root", "sluice", "nobody"):
+    for user in ("root", "sluice"):
         site.wait_for(f"cd /; HOME=/ setpriv --reuid {user} sluice mqtt topics", "21.5")
+    nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups"
+    assert "with sudo" in site.attempt(f"cd /; HOME=/ {nobody} sluice mqtt topics").stderr

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from support import Broker, wait_until
-from support.kafka import Connection, Record, batch
+from support.kafka import Connection, OwnerConnection, Record, batch
 from support.mqtt_client import PUBACK
 from support.secure import AUDIT, SecureConnection, SecureMqtt, Site, set_quota, table
 
@@ -47,7 +47,7 @@ def test_logins_denials_and_changes_are_recorded_and_names_stay_text(site):
 
 def test_not_even_the_operator_writes_deletes_or_trims_the_trail(site):
     site.audited(event="change")
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         forged = batch([Record(b"k", b"{}", 1_700_000_000_000)])
         assert operator.try_produce(AUDIT, 0, forged).error_code == INVALID_TOPIC
         deleted = operator.ask("DeleteTopics", 4, topic_names=[AUDIT], timeout_ms=30000)
@@ -170,7 +170,7 @@ def test_the_most_specific_quota_throttles_its_client(site):
     for step, entity in enumerate(entities):
         set_quota(site, "producer_byte_rate", 128 >> step, **entity)
         assert throttle_ms() == pytest.approx(100_000_000 / (128 >> step), rel=0.2), entity
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         named = [{"entity_type": "user", "match_type": 0, "match": "ada"}]
         for strict, count in ((False, 2), (True, 1)):
             assert (

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from support.kafka import Connection, Record, batch
+from support.kafka import OwnerConnection, Record, batch
 from support.mqtt_client import PUBACK
 from support.secure import SecureMqtt, Site, set_quota
 
@@ -81,7 +81,7 @@ def test_a_record_reaches_no_mqtt_topic_that_its_producer_is_denied(tmp_path):
 def test_many_connections_share_one_consumer_quota(site):
     site.allow("ada", "read", "--topic", "t")
     site.cli("topic", "create", "t")
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         operator.produce("t", 0, batch([Record(None, bytes(500_000), NOW_MS)]))
     set_quota(site, "consumer_byte_rate", 1000, user="ada")
     with contextlib.ExitStack() as stack:
@@ -120,7 +120,7 @@ def test_no_secret_of_a_refused_config_is_in_the_audit_trail(site):
     ]
     resource = {"resource_type": 4, "resource_name": "", "configs": configs}
     topic = {"name": "t", "num_partitions": 1, "replication_factor": 1, "configs": configs}
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         operator.ask("AlterConfigs", 1, resources=[resource], validate_only=False)
         operator.ask("CreateTopics", 5, topics=[topic | {"assignments": []}], timeout_ms=1000)
     for request in ("AlterConfigs", "CreateTopics"):

@@ -9,7 +9,7 @@ import pytest
 
 from support import free_port, wait_until
 from support.consumer_group import Member, converge, describe
-from support.kafka import Connection, Record, batch, checked
+from support.kafka import OwnerConnection, Record, batch, checked
 from support.secure import PASSWORD, SecureConnection, Site
 from wire import ATTRIBUTES, TRANSACTIONAL, changed, message_class
 
@@ -310,7 +310,7 @@ class Authorizing:
     """A broker with an open listener for the operator and one with SCRAM."""
 
     def __init__(self, operator, scram):
-        self.operator, self.scram = Connection(operator), scram
+        self.operator, self.scram = OwnerConnection(operator), scram
         self.barriers = 0
         self.add_user("barrier")
 
@@ -438,7 +438,7 @@ def test_a_regular_expression_follows_the_rights_of_each_member(site):
         site.cli("topic", "create", topic)
     site.add_user("ada")
     site.allow("ada", "read", "--group", "g", "--topic", "open")
-    with site.kafka("ada") as client, Connection(site.bootstrap) as operator:
+    with site.kafka("ada") as client, OwnerConnection(site.bootstrap) as operator:
         operator.ask("FindCoordinator", 2, key="g", key_type=0)
         ada, other = Member(client, "g", regex=".*"), Member(operator, "g", regex=".*")
         converge(2, other)
@@ -453,7 +453,7 @@ def test_a_regular_expression_follows_the_rights_of_each_member(site):
 
 @pytest.mark.default
 def test_no_api_is_missing_from_the_cases(site):
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         served = {one.api_key for one in operator.ask("ApiVersions", 0).api_keys}
     tested = {message_class(f"{api}Request").API_KEY for api, *_ in CASES}
     assert served == tested | OPEN.keys() | CONSUMER_PROTOCOL

@@ -6,19 +6,16 @@ import socket
 import subprocess
 import sys
 import threading
-import uuid
 
 import pytest
 
-from support import PATIENCE_SECONDS, Broker, free_port, network, run_sluice, wait_until
+from support import Broker, free_port, network, run_sluice, wait_until
 from support.command import binary
-from support.old_releases import old_binary
+from support.local_socket import HEADER, announced_path, connect
 from support.page import request
 from support.producers import publish
 from support.secure import secret_file
 
-HEADER = "sluice-local-socket"
-RELEASE_0_6_0 = "9b2d9cf6"
 RULES = 'mqtt.rules = "a/# -> a"'
 # Forwards each request to loopback, as a reverse proxy on the gateway does.
 PROXY = """
@@ -33,8 +30,7 @@ while True:
 
 
 def open_gateway(directory, host="127.0.0.1"):
-    """With the two lines of the packaged file."""
-    broker = Broker(directory, {"admin.remote.changes": False, "mqtt.anonymous": True}, host=host)
+    broker = Broker(directory, {"mqtt.anonymous": True}, host=host)
     broker.settings["admin.listen"] = f"0.0.0.0:{broker.admin_port}"
     return broker
 
@@ -42,13 +38,6 @@ def open_gateway(directory, host="127.0.0.1"):
 def wait_for_reading(broker, value):
     publish(broker.mqtt_port, [("plant/pump", value)])
     wait_until(lambda: value in broker.cli("mqtt", "topics").stdout, "the reading")
-
-
-def connect(name):
-    client = socket.socket(socket.AF_UNIX)
-    client.settimeout(PATIENCE_SECONDS)
-    client.connect(f"\0{name}")
-    return client
 
 
 @pytest.mark.default
@@ -63,7 +52,7 @@ def test_a_command_gets_readings_and_a_request_from_loopback_does_not(tmp_path):
             assert "without a login" in refused.text and "first-reading" not in refused.body
         first.cli("site", "apply", "-", stdin=RULES)
         assert "a/# -> a" in first.cli("site", "export").stdout
-        assert first.admin("POST", "/mirrors/hq/pause")[0] == 403
+        assert first.admin("POST", "/mirrors/hq/pause", as_owner=False)[0] == 403
 
 
 def test_the_logs_of_a_transform_and_a_restart(tmp_path):
@@ -115,8 +104,8 @@ def test_a_listener_on_loopback_has_no_socket(tmp_path):
 
 def test_idle_local_clients_delay_no_scrape_and_are_closed(tmp_path):
     with open_gateway(tmp_path) as gateway, contextlib.ExitStack() as stack:
-        name = request(gateway.admin_port, "/mqtt/topics").headers[HEADER]
-        idle = [stack.enter_context(connect(name)) for _ in range(20)]
+        path = announced_path(gateway.host, gateway.admin_port)
+        idle = [stack.enter_context(connect(path)) for _ in range(20)]
         assert request(gateway.admin_port, "/metrics").status == 200
         assert idle[0].recv(1) == b""
         stack.close()
@@ -124,20 +113,25 @@ def test_idle_local_clients_delay_no_scrape_and_are_closed(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("prefix", "command", "is_followed"),
+    ("file", "id_offset", "command", "is_followed"),
     [
-        ("sluice-admin-", "mqtt topics", True),
-        ("sluice-admin-", "mirror pause hq", True),
-        ("test-of-another-program-", "mqtt topics", False),
+        ("sluice.sock", 0, "mqtt topics", True),
+        ("sluice.sock", 0, "mirror pause hq", True),
+        ("sluice.sock", 1, "mirror pause hq", False),
+        ("another-program.sock", 0, "mqtt topics", False),
     ],
 )
-def test_a_named_socket_gets_no_password(tmp_path, prefix, command, is_followed):
-    name, received = prefix + uuid.uuid4().hex, []
+def test_a_named_socket_gets_no_password(tmp_path_factory, file, id_offset, command, is_followed):
+    """Another id is what a command sees behind a tunnel to another gateway."""
+    tmp_path, received = tmp_path_factory.mktemp("socket"), []
+    path = tmp_path / file
 
     class Refusing(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             self.send_response(403)
-            self.send_header(HEADER, name)
+            found = path.stat()
+            seconds, nanoseconds = divmod(found.st_mtime_ns + id_offset, 10**9)
+            self.send_header(HEADER, f"{path}; id={found.st_ino}-{seconds}-{nanoseconds}")
             self.end_headers()
 
         def do_POST(self):
@@ -152,7 +146,7 @@ def test_a_named_socket_gets_no_password(tmp_path, prefix, command, is_followed)
         socket.socket(socket.AF_UNIX) as listener,
         http.server.ThreadingHTTPServer(("127.0.0.1", 0), Refusing) as server,
     ):
-        listener.bind(f"\0{name}")
+        listener.bind(str(path))
         listener.listen()
         threading.Thread(target=record, args=[listener], daemon=True).start()
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -163,16 +157,3 @@ def test_a_named_socket_gets_no_password(tmp_path, prefix, command, is_followed)
         listener.shutdown(socket.SHUT_RDWR)
     assert result.returncode == 1 and bool(received) == is_followed
     assert b"Authorization" not in b"".join(received)
-
-
-def test_release_0_6_0_on_either_side_is_refused_as_before(tmp_path):
-    old = old_binary(RELEASE_0_6_0)
-    for broker_program, command_program in [(old, binary()), (None, old)]:
-        gateway = open_gateway(tmp_path / str(bool(broker_program)))
-        gateway.program = broker_program
-        with gateway:
-            admin = ["--admin", gateway.admin_address]
-            subprocess.run([command_program, "mqtt", "status", *admin], check=True)
-            topics = [command_program, "mqtt", "topics", *admin]
-            refused = subprocess.run(topics, capture_output=True, text=True, check=False)
-            assert refused.returncode == 1 and "without a login" in refused.stderr

@@ -2,7 +2,7 @@
 
 import hashlib
 
-from support.kafka import Connection, Record, batch
+from support.kafka import OwnerConnection, Record, batch
 from support.secure import PASSWORD, Site
 from support.site_settings import apply
 
@@ -55,7 +55,7 @@ def write(connection, topic):
 def test_two_gigabytes_hold_ten_thousand_sites_across_a_restart(tmp_path):
     with Site(tmp_path, {"memory": "2G"}) as centre:
         centre.cli("topic", "create", "plant-9999.mqtt")
-        with Connection(centre.bootstrap) as operator:
+        with OwnerConnection(centre.bootstrap) as operator:
             for first in range(0, 10_000, 500):
                 assert add_sites(operator, first, 500) == []
         centre.kill()
@@ -70,7 +70,10 @@ def test_two_gigabytes_hold_ten_thousand_sites_across_a_restart(tmp_path):
 
 
 def test_a_full_centre_shuts_every_site_out_and_still_takes_settings(tmp_path):
-    with Site(tmp_path, {"memory": "130M"}) as centre, Connection(centre.bootstrap) as operator:
+    with (
+        Site(tmp_path, {"memory": "130M"}) as centre,
+        OwnerConnection(centre.bootstrap) as operator,
+    ):
         centre.cli("topic", "create", "plant-7.mqtt")
         assert "raise the `memory` of the broker" in add_sites(operator, 0, 3500)[0]
         centre.cli("acl", "delete", "--user", "plant-7")

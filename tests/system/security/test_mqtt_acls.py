@@ -3,7 +3,7 @@
 import pytest
 
 from support import Broker, run_sluice, wait_until
-from support.kafka import Connection
+from support.kafka import OwnerConnection
 from support.mqtt5_client import Client5
 from support.mqtt_client import DISCONNECT, PUBACK, PUBREC, Client
 from support.producers import publish_in_turn
@@ -20,7 +20,7 @@ def publish(site, *topics, retain=False):
 
 
 def stored(site):
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         return [record.key.decode() for record in operator.read("mqtt")]
 
 
@@ -159,7 +159,7 @@ def test_a_header_with_the_user_cannot_be_forged(tmp_path):
         claimed.expect(PUBACK, 1)
         root.close()
         wait_until(lambda: len(stored(site)) == 4, "the will")
-        with Connection(site.bootstrap) as operator:
+        with OwnerConnection(site.bootstrap) as operator:
             records = operator.read("mqtt")
         found = [[value for name, value in one.headers if name == "by"] for one in records]
         assert found == [[b"root"], [], [b""], [b"root"]]

@@ -14,7 +14,7 @@ from support.page import get
 from support.secure import secret_file, table
 
 ADMIN_SOURCE = Path(__file__).resolve().parents[3] / "daemon/admin/src"
-READ_ONLY = {"admin.remote.changes": False}
+CHANGEABLE = {"admin.remote.changes": True}
 RULES = 'mqtt.rules = "a/# -> a"'
 
 
@@ -41,11 +41,11 @@ def test_no_route_takes_a_change_but_the_gateway_itself_and_a_login_can(gateway,
     for login, address in addresses.items():
         keys = {"name": login, "protocol": "admin", "listen": address, "authentication": login}
         gateway.tables += table("listener", keys | tls)
-    gateway.settings |= READ_ONLY | {"super.users": "User:root"}
+    gateway.settings |= {"super.users": "User:root"}
     with gateway:
         assert len(routes()) > 30
         for path in routes():
-            status, body = gateway.admin("POST", path)
+            status, body = gateway.admin("POST", path, as_owner=False)
             assert status == 403 and "admin.remote.changes" in body, path
         gateway.cli("site", "export")
 
@@ -56,19 +56,30 @@ def test_no_route_takes_a_change_but_the_gateway_itself_and_a_login_can(gateway,
         trust = ("--tls-ca", tmp_path / "tls/ca.pem")
         refused = run_sluice(*apply, addresses["none"], *trust, stdin=RULES, check=False)
         assert "admin.remote.changes" in refused.stderr
-        gateway.cli("user", "create", "root", stdin="secret\n")
+        create = [*gateway.prefix, binary(), "user", "create", "root", "-b", gateway.bootstrap]
+        subprocess.run(create, input="secret\n", text=True, check=True)
         user = ("--username", "root", "--password-file", secret_file(tmp_path / "login", "secret"))
         run_sluice(*apply, addresses["sasl"], *trust, *user, stdin=RULES)
 
 
-def test_without_the_key_another_machine_can_apply_settings(gateway):
-    with gateway:
-        gateway.cli("site", "apply", "-", stdin=RULES)
+@pytest.mark.default
+def test_another_machine_can_apply_settings_only_with_the_key_and_without_logins(gateway):
+    def error():
+        with gateway:
+            assert gateway.admin("GET", "/metrics")[0] == gateway.admin("GET", "/")[0] == 200
+            return gateway.cli("site", "apply", "-", stdin=RULES, check=False).stderr
+
+    assert "admin.remote.changes = false" in error()
+    gateway.settings |= CHANGEABLE
+    assert not error()
+    keys = {"name": "a", "listen": f"127.0.0.1:{free_port()}", "authentication": "sasl"}
+    gateway.tables = table("listener", keys)
+    assert "this gateway has logins" in error()
 
 
 @pytest.mark.parametrize(
     ("settings", "words"),
-    [({}, "can change this gateway without a login"), (READ_ONLY, "cannot make changes")],
+    [(CHANGEABLE, "can change this gateway without a login"), ({}, "cannot make changes")],
 )
 def test_the_page_and_the_status_say_who_can_make_changes(tmp_path, settings, words):
     broker = Broker(tmp_path, settings)
@@ -77,7 +88,7 @@ def test_the_page_and_the_status_say_who_can_make_changes(tmp_path, settings, wo
         [check] = [one for one in broker.admin_json("/status")["checks"] if one["name"] == "admin"]
         assert words in check["detail"] and check["status"] == "ok"
         page = get(broker, "/ui/topics").text
-        assert words in page and ("read-only" in page) == bool(settings)
+        assert words in page and ("read-only" in page) == (not settings)
         broker.cli("site", "apply", "-", stdin=RULES)
 
 

@@ -11,7 +11,7 @@ import socket
 import pytest
 
 from support import Broker, run_sluice, wait_until
-from support.kafka import Connection, Record, batch, checked
+from support.kafka import OwnerConnection, Record, batch, checked
 from support.losses import entries
 from support.mqtt_client import PUBACK, Client
 from support.secure import (
@@ -37,7 +37,7 @@ def set_password(site, user, password, mechanism):
     salted = hashlib.pbkdf2_hmac(HASHES[mechanism], password.encode(), salt, 4096)
     new = {"name": user, "mechanism": 1 + (mechanism == SHA_512), "iterations": 4096}
     new |= {"salt": salt, "salted_password": salted}
-    with Connection(site.bootstrap) as operator:
+    with OwnerConnection(site.bootstrap) as operator:
         response = operator.ask("AlterUserScramCredentials", 0, deletions=[], upsertions=[new])
     checked(response.results[0])
 
@@ -114,7 +114,7 @@ def test_a_waiting_fetch_gets_nothing_after_its_rule_is_deleted(site):
     site.allow("ada", "read", "--topic", "t")
     partitions = [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000}]
     fetch = {"max_wait_ms": 30_000, "min_bytes": 1, "max_bytes": 1000, "replica_id": -1}
-    with site.kafka("ada") as ada, Connection(site.bootstrap) as operator:
+    with site.kafka("ada") as ada, OwnerConnection(site.bootstrap) as operator:
         ada.send("Fetch", 4, topics=[{"topic": "t", "partitions": partitions}], **fetch)
         site.cli("acl", "delete", "--user", "ada")
         operator.produce("t", 0, RECORDS)
@@ -353,7 +353,7 @@ def test_a_stored_will_ends_with_its_password_or_certificate(tmp_path):
         site.kill()
         site.settings["mqtt.will.grace.ms"] = 1000
         site.start()
-        with Connection(site.bootstrap) as operator:
+        with OwnerConnection(site.bootstrap) as operator:
             assert published_wills(operator.read) == {b"kept", b"last"}
 
 

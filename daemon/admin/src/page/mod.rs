@@ -292,6 +292,7 @@ impl Visit {
     fn new(admin: Arc<Admin>, site: &Site, caller: Caller, uri: &Uri) -> Self {
         let config = &admin.process.config;
         let is_open = site.is_open();
+        let may_alter = caller.access().allows(Operation::Alter, Resource::CLUSTER);
         let context = Context {
             host: config::machine_name(),
             node: i32::try_from(config.node_id)
@@ -299,9 +300,10 @@ impl Visit {
                 .filter(|_| config.cluster.is_some()),
             now_ms: wall_clock_ms(),
             query: Query::parse(uri.query().unwrap_or_default().as_bytes()),
-            may_act: !is_open && caller.access().allows(Operation::Alter, Resource::CLUSTER),
+            may_act: !is_open && may_alter,
+            exposure: Some(site.exposure),
             is_open,
-            allows_remote_changes: config.admin_allows_remote_changes,
+            allows_remote_changes: may_alter,
             unused: Vec::new(),
             silent_nodes: Vec::new(),
         };

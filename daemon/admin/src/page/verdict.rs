@@ -233,7 +233,7 @@ fn describe_process(admin: &Admin) -> Process {
 }
 
 fn open_admin(config: &Config) -> Option<OpenAdmin> {
-    let rights = match config.admin_allows_remote_changes {
+    let rights = match config.admin_allows_remote_changes && !access::proof::has_logins() {
         true => OpenAdmin::Changeable,
         false => OpenAdmin::ReadOnly,
     };

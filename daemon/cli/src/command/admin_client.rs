@@ -1,13 +1,11 @@
 //! One question to the admin listener of a running broker.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use admin_api::local_socket;
 use clap::Args;
 use config::HostPort;
 use config::value::{ADMIN, printable, remote_address, url};
@@ -15,13 +13,13 @@ use outbound::blocking::BlockingStream;
 use outbound::http::{HttpError, Request, Response};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use web::guard::is_same_machine;
 
 use super::client::CommandError;
 use crate::client::ClientError;
 use crate::client::connection::{TLS_ALERT, dial};
 use crate::client::error::system_words;
 use crate::client::limits::ADMIN_RESPONSE_BYTES_MAX;
+use crate::client::local_socket::{announced, is_same_machine};
 use crate::client::login::{Login, explain, is_tls_failure, secure};
 
 /// Time for the broker to answer.
@@ -150,6 +148,9 @@ fn response_to(
     path: &str,
     body: &[u8],
 ) -> Result<Result<Response, HttpError>, CommandError> {
+    if let Some(refusal) = &Login::current().admin_refusal {
+        return Err(CommandError::Usage(refusal.clone()));
+    }
     let login = Login::current().authorization.iter();
     let login: Vec<_> = login.map(|one| ("Authorization", one.as_str())).collect();
     let remote = remote_address(address, ADMIN).map_err(CommandError::Usage)?;
@@ -168,16 +169,14 @@ fn response_to(
     Ok(send_locally_if_needed(&request, tls, &remote))
 }
 
-/// Uses the listener's Unix socket for a change, and for a read that its TCP port refuses.
+/// Uses the broker's local socket for a change, and for a read that its TCP port refuses.
 fn send_locally_if_needed(
     request: &Request<'_>,
     tls: Option<Arc<rustls::ClientConfig>>,
     server: &HostPort,
 ) -> Result<Response, HttpError> {
     let stream = connect(tls.clone(), server)?;
-    let own_address = stream.socket().local_addr()?.ip();
-    // Another machine must not turn a change towards a broker on this one.
-    if !is_same_machine(stream.socket().peer_addr()?.ip(), own_address) {
+    if !is_same_machine(stream.socket()) {
         return request.send(stream, ADMIN_RESPONSE_BYTES_MAX);
     }
     // Whoever has named the socket gets no password through it.
@@ -207,11 +206,10 @@ fn send_locally_if_needed(
     }
 }
 
-/// Connects to the Unix socket that a response names; `None` on any machine but the broker's.
+/// Connects to the Unix socket that a response names; `None` if this user cannot.
 fn connect_locally(response: &Response) -> Option<UnixStream> {
-    let name = response.local_socket.as_deref();
-    let name = name.filter(|name| local_socket::is_name(name))?;
-    let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()?;
+    let socket = announced(response.local_socket.as_deref()?, true)?;
+    let stream = UnixStream::connect(socket.path).ok()?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
     Some(stream)
 }

@@ -7,17 +7,20 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, FromArgMatches};
+use config::HostPort;
 use config::oauth::TokenSource;
 use config::security::{client_tls, read_password};
 use config::tls_files::TlsFiles;
-use config::value::{boolean, one_of, path};
+use config::value::{KAFKA, boolean, broker_addresses, one_of, path, printable};
 use kafka_lite::sasl::{Credentials, Mechanism};
 use outbound::http::basic_authorization;
 
 use super::admin_client::is_https;
 use super::client::{BrokerOptions, CommandError};
 use crate::client::Cluster;
+use crate::client::local_socket::local_config;
 use crate::client::login::Login;
 
 const PASSWORD_VARIABLE: &str = "SLUICE_PASSWORD";
@@ -141,6 +144,61 @@ pub(super) fn profile(matches: &ArgMatches) -> Result<Option<Profile>, String> {
     file.as_deref().map(read_profile).transpose()
 }
 
+/// Why the command must not ask the admin listener of this machine: its profile is for another
+/// cluster, and nothing names an admin listener.
+pub(super) fn admin_refusal(matches: &ArgMatches, profile: &Profile) -> Option<String> {
+    let brokers = profile.get("brokers")?;
+    let is_given = source(matches, "admin").is_some_and(|from| from != ValueSource::DefaultValue);
+    let is_allowed = is_given || profile.contains_key("admin") || names_this_machine(brokers);
+    (!is_allowed).then(|| {
+        format!(
+            "the profile is for the brokers {} and names no admin listener, which this command \
+             needs; add --admin, or leave out --profile and SLUICE_PROFILE for this machine",
+            printable(brokers)
+        )
+    })
+}
+
+/// Whether the command takes `--brokers`, and no flag, variable or profile gives it.
+pub(super) fn has_default_brokers(matches: &ArgMatches, profile: &Profile) -> bool {
+    source(matches, "brokers") == Some(ValueSource::DefaultValue)
+        && !profile.contains_key("brokers")
+}
+
+/// Where the value of a flag is from; `None` if the command lacks the flag or its value.
+fn source(matches: &ArgMatches, flag: &str) -> Option<ValueSource> {
+    let leaf = leaf(matches);
+    leaf.try_contains_id(flag).ok()?;
+    leaf.value_source(flag)
+}
+
+/// Whether one of these brokers is a listener in the configuration of this machine.
+fn names_this_machine(brokers: &str) -> bool {
+    let (Some(config), Ok(urls)) = (local_config(), broker_addresses(brokers, KAFKA.schemes))
+    else {
+        return false;
+    };
+    let is_own = |broker: HostPort| {
+        let mut advertised = config.listeners.iter().flat_map(|table| &table.advertise);
+        let is_own_host = broker.host == config::machine_name()
+            || advertised.any(|address| address.host == broker.host);
+        config.listen_addresses().any(|(_, listen)| {
+            listen.is_reached_by(&broker) || is_own_host && listen.port == broker.port
+        })
+    };
+    let mut addresses = urls
+        .into_iter()
+        .filter_map(|url| url.remote(KAFKA.port).ok());
+    addresses.any(is_own)
+}
+
+/// The arguments of the command itself.
+fn leaf(matches: &ArgMatches) -> &ArgMatches {
+    matches
+        .subcommand()
+        .map_or(matches, |(_, inner)| leaf(inner))
+}
+
 /// Connects to a second cluster, which only this profile describes: no flag or variable applies.
 pub(super) fn connect_by_profile(file: &Path) -> Result<Cluster, CommandError> {
     let refused = |reason: String| CommandError::Usage(format!("{}: {reason}", file.display()));
@@ -253,12 +311,8 @@ fn token_source(matches: &ArgMatches) -> Result<Option<TokenSource>, String> {
 }
 
 fn password(matches: &ArgMatches, variable: Option<String>) -> Result<String, String> {
-    let mut leaf = matches;
-    while let Some((_, inner)) = leaf.subcommand() {
-        leaf = inner;
-    }
     let is_of_profile =
-        leaf.value_source(&id("password-file")) == Some(clap::parser::ValueSource::DefaultValue);
+        leaf(matches).value_source(&id("password-file")) == Some(ValueSource::DefaultValue);
     match (file(matches, "password-file")?, variable) {
         (Some(_), Some(password)) if is_of_profile => Ok(password),
         (Some(file), _) => read_password(&file)

@@ -85,10 +85,15 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, c
     };
     let invalid = |line: String| clap::Error::raw(ErrorKind::InvalidValue, line);
     let mut matches = read(tree())?;
-    if let Some(profile) = login::profile(&matches).map_err(invalid)? {
-        matches = read(tree_with(&profile))?;
+    let profile = login::profile(&matches).map_err(invalid)?;
+    if let Some(profile) = &profile {
+        matches = read(tree_with(profile))?;
     }
-    login::load(&matches).map_err(invalid)?.install();
+    let mut login = login::load(&matches).map_err(invalid)?;
+    let profile = profile.unwrap_or_default();
+    login.has_default_brokers = login::has_default_brokers(&matches, &profile);
+    login.admin_refusal = login::admin_refusal(&matches, &profile);
+    login.install();
     match matches.subcommand() {
         Some(("config", config)) => {
             if let Some(show) = config.subcommand_matches("show") {

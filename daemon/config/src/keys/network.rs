@@ -10,14 +10,18 @@ use crate::value::{ADMIN, KAFKA, listen_address, users};
 /// In the order of the help.
 #[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
-    Key::new("kafka.listen", "127.0.0.1:9092", "HOST:PORT",
-        "Address of the Kafka listener; 0.0.0.0:9092 accepts other machines",
-        |config, text| set(&mut config.kafka_listen, listen_address(text, KAFKA))),
+    Key::new("kafka.listen", "127.0.0.1:9092", "HOST:PORT|off",
+        "Address of the Kafka listener; 0.0.0.0:9092 accepts other machines, and off needs a Kafka \
+         [[listener]]",
+        |config, text| {
+            let parsed = unless("off", text, |text| listen_address(text, KAFKA));
+            set(&mut config.kafka_listen, parsed)
+        }),
     Key::new("kafka.advertise", "auto", "HOST:PORT",
         "Address that Kafka clients are sent to after their first request; auto is kafka.listen, \
          with this machine's host name in place of 0.0.0.0",
         |config, text| {
-            let port = config.kafka_listen.port;
+            let port = config.kafka_listen.as_ref().map_or(KAFKA.port, |listen| listen.port);
             let parsed = unless("auto", text, |text| reachable(text, port));
             set(&mut config.kafka_advertise, parsed)
         })
@@ -29,8 +33,9 @@ pub(super) static KEYS: &[Key] = &[
             let parsed = unless("off", text, |text| listen_address(text, ADMIN));
             set(&mut config.admin_listen, parsed)
         }),
-    Key::new("admin.remote.changes", "true", "true|false",
-        "Whether other machines may make changes through an admin listener that has no login",
+    Key::new("admin.remote.changes", "false", "true|false",
+        "Whether other machines may make changes through an admin listener that has no login, \
+         as long as no other listener has one",
         |config, text| set(&mut config.admin_allows_remote_changes, boolean(text))),
     Key::new(new_mirror::KEY, "off", "ADDRESSES|off",
         "Mirror all topics to the Kafka cluster at HOST:PORT or SSL://HOST:PORT, as SITE.TOPIC",

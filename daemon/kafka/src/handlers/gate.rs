@@ -40,7 +40,7 @@ pub(crate) fn admit(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
             .session()
             .select_quota(shard, Direction::Fetch, client_id);
     } else if !matches!(request.key, ApiKey::Produce | ApiKey::ApiVersions)
-        && shard.config().has_authentication()
+        && access::proof::has_logins()
     {
         return check(shard, request, reply);
     }
@@ -65,7 +65,9 @@ fn check(shard: &Rc<Shard>, request: &RequestContext, mut reply: Reply) {
     let mut gate = Gate::new(&access, &catalog, request.version, creates_topics);
     let verdict = match access {
         Access::Everything => Verdict::Pass,
-        Access::Nothing | Access::ByRules { .. } => gate.check(&mut body),
+        Access::NoAdministration | Access::Nothing | Access::ByRules { .. } => {
+            gate.check(&mut body)
+        }
     };
     for (operation, resource) in &gate.denials {
         session.report_denial(shard, request.key.name(), *operation, resource);

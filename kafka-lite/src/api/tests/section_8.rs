@@ -383,7 +383,13 @@ fn api_versions_requests_of_old_versions_have_no_body() {
 fn features_and_their_apis_are_advertised() {
     use crate::api::api_versions::{ApiVersionsResponse, respond};
     let ask = |version, features_epoch| {
-        let frame = respond(1, version, b"\x02a\x021\0", features_epoch);
+        let frame = respond(
+            1,
+            version,
+            b"\x02a\x021\0",
+            features_epoch,
+            Some("not for it"),
+        );
         frame.unwrap().unwrap().to_vec().split_off(8)
     };
     for (version, supported) in [(3, 1), (4, 3)] {

@@ -29,6 +29,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde_json::Value;
 
 use crate::display::shortened;
+use crate::guard::Exposure;
 use crate::query::{Query, link};
 use crate::units;
 use crate::verdict::prose;
@@ -84,7 +85,9 @@ pub struct Context {
     pub may_act: bool,
     /// Whether other machines reach the listener without a login.
     pub is_open: bool,
-    /// `admin.remote.changes`
+    /// Who can use the listener; `None` for pages that have no actions.
+    pub exposure: Option<Exposure>,
+    /// Whether such machines can make changes through it.
     pub allows_remote_changes: bool,
     /// The features whose tabs are hidden.
     pub unused: Vec<Feature>,
@@ -122,6 +125,9 @@ impl Context {
                             code { "admin.remote.changes = false" }
                         } @else if self.is_open {
                             " · read-only: other machines cannot make changes through this port"
+                        }
+                        @if let Some(exposure) = self.exposure.filter(|_| !self.may_act) {
+                            " · " (exposure.how_to_act())
                         }
                     }
                 }

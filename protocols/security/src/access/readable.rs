@@ -30,7 +30,7 @@ impl ReadableTopics {
     #[must_use]
     pub fn of(access: &Access) -> Self {
         let (index, user, address) = match access {
-            Access::Everything => return Self::All,
+            Access::Everything | Access::NoAdministration => return Self::All,
             Access::Nothing => return Self::Nothing,
             Access::ByRules {
                 index,

@@ -112,8 +112,8 @@ impl Login {
             ) => {
                 self.state = State::Handshake;
                 let features = catalog.features_epoch();
-                let frame =
-                    api_versions::respond(header.correlation_id, header.version, body, features);
+                let (id, version) = self.request;
+                let frame = api_versions::respond(id, version, body, features, None);
                 let frame = frame.ok().and_then(Result::ok);
                 frame.map(|frame| Step::Continue(frame.to_vec()))
             }

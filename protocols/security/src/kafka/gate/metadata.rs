@@ -25,7 +25,8 @@ impl Gate<'_> {
         }
         let wants_operations =
             body.include_cluster_authorized_operations || body.include_topic_authorized_operations;
-        if denied.is_empty() && !wants_all && !wants_operations {
+        let may_hide_topics = wants_all && !self.access.is_exempt_from_acls();
+        if denied.is_empty() && !may_hide_topics && !wants_operations {
             return Verdict::Pass;
         }
         // In version 0 an empty list asks for all topics.

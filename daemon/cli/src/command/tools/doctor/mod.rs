@@ -137,7 +137,7 @@ fn readiness(target: &Target, config: Option<&Config>) -> Vec<Finding> {
     if let Some(config) = config.filter(|one| one.admin_listen.is_none() && target.admin.is_none())
     {
         let skipped = Finding::skipped("broker", "admin.listen is off");
-        let mut checks = vec![skipped, kafka(dialable(config.kafka_listen.clone()))];
+        let mut checks = vec![skipped, kafka_without_admin(config)];
         checks.extend(disk::volatile_directory(config));
         return checks;
     }
@@ -163,6 +163,17 @@ fn readiness(target: &Target, config: Option<&Config>) -> Vec<Finding> {
 fn listener_of(broker: &Snapshot, key: &str) -> Option<HostPort> {
     let address = broker.setting(key).filter(|address| *address != "off")?;
     remote_address(address, ADMIN).ok()
+}
+
+/// Without `kafka.listen`, only the local socket shows that the broker serves.
+fn kafka_without_admin(config: &Config) -> Finding {
+    match &config.kafka_listen {
+        Some(address) => kafka(dialable(address.clone())),
+        None if config::local_socket::existing(&config.data_dir).is_empty() => {
+            Finding::failed("kafka", "there is no local socket; is the broker running?")
+        }
+        None => Finding::ok("kafka", "the local socket exists"),
+    }
 }
 
 fn kafka(address: HostPort) -> Finding {

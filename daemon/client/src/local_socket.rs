@@ -1,0 +1,84 @@
+//! How a command finds and opens the local socket of a broker, which proves that the owner runs it.
+//!
+//! Invariants        1. a command uses only the socket of the broker that it has addressed.
+//!                   2. no password goes through the socket.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use config::address::Address;
+use config::load::{self, Flags};
+use config::local_socket::{self, ACCEPTED, Announcement};
+use config::value::{ADMIN, url};
+use config::{Config, environment};
+use outbound::http::Request;
+
+use super::connection::dial;
+use super::limits::{ADMIN_RESPONSE_BYTES_MAX, CONNECT_TIMEOUT, REQUEST_TIMEOUT};
+
+/// What `sluice start` would load on this machine; `None` if this user cannot.
+pub fn local_config() -> Option<&'static Config> {
+    static CONFIG: LazyLock<Option<Config>> = LazyLock::new(|| {
+        let variables = environment::as_text(std::env::vars_os()).ok()?;
+        load::load(&Flags::default(), variables.into_iter()).ok()
+    });
+    CONFIG.as_ref()
+}
+
+/// The socket that a server has announced, if both are on this machine. Another machine must not
+/// turn a command towards a broker on this one.
+pub fn announced(text: &str, is_same_machine: bool) -> Option<Announcement> {
+    Announcement::parse(text).filter(|socket| is_same_machine && socket.is_here())
+}
+
+/// Whether the other end of a connection is this machine. A program that connects to one of the
+/// machine's addresses gets that address as its own.
+pub fn is_same_machine(socket: &TcpStream) -> bool {
+    let Ok(peer) = socket.peer_addr() else {
+        return false;
+    };
+    peer.ip().to_canonical().is_loopback()
+        || socket.local_addr().is_ok_and(|own| own.ip() == peer.ip())
+}
+
+/// The sockets of the configured broker, if its `kafka.listen` is off. Any user could listen on the
+/// port then, so it is not tried.
+pub(crate) fn of_configuration() -> Option<Vec<PathBuf>> {
+    let config = local_config().filter(|config| config.kafka_listen.is_none())?;
+    Some(local_socket::existing(&config.data_dir))
+}
+
+/// The socket of the broker at the local admin port, if its `kafka.listen` is off. That finds a
+/// broker that was started with flags or with another file.
+pub(crate) fn of_admin_port() -> Option<PathBuf> {
+    let text = std::env::var("SLUICE_ADMIN").unwrap_or_else(|_| "127.0.0.1".to_owned());
+    let address = url(&text, &["http"]).ok()?.remote(ADMIN.port).ok();
+    let address = address.filter(Address::is_loopback)?;
+    let socket = dial(&address.host, address.port).ok()?;
+    socket.set_read_timeout(Some(CONNECT_TIMEOUT)).ok()?;
+    let probe = Request {
+        method: "GET",
+        path: "/healthz",
+        host: &address.to_string(),
+        headers: &[],
+        body: &[],
+    };
+    let response = probe.send(socket, ADMIN_RESPONSE_BYTES_MAX).ok()?;
+    let socket = announced(&response.local_socket?, true)?;
+    socket.is_kafka_off.then_some(socket.path)
+}
+
+/// Connects to the Kafka API of a node; `None` is the broker that has the socket.
+pub(crate) fn dial_kafka(path: &Path, node_id: Option<i32>) -> io::Result<TcpStream> {
+    let mut socket = UnixStream::connect(path)?;
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    socket.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+    socket.write_all(local_socket::kafka_request(node_id).as_bytes())?;
+    socket.read_exact(&mut [0; ACCEPTED.len()])?;
+    // A connection only reads, writes and polls, which all stream sockets do alike.
+    Ok(OwnedFd::from(socket).into())
+}
