@@ -11,9 +11,12 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::bundle::fit::{adapt, awaits_former_name, files_with, load_with, overridden};
+use config::bundle::fit::{
+    adapt, awaits_former_name, files_with, load_with, overridden, with_image_listener_closed,
+};
 use config::bundle::plan::Node;
 use config::bundle::{INSTALLATION, new_installation};
+use config::listener::exposures;
 use config::load::check_contents;
 use config::value::printable;
 use config::{Config, machine_name, text_file};
@@ -27,6 +30,7 @@ use runtime::data_directory::{DataDirectoryError, inspect, read_renewal};
 use super::init::remove_if_present;
 use super::used_image::Machine;
 use super::{failed, service};
+use crate::client::local_socket::local_config;
 use crate::command::client::CommandError;
 use crate::command::{complain, path_parser, show, tls};
 
@@ -66,9 +70,12 @@ impl JoinArguments {
         let directory = self.path(Path::new(DIRECTORY));
         let mut notes = adapt(&mut bundle, &directory);
         let checked = self.check(&bundle, &manifest);
-        let config = checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
+        checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
+        notes.extend(close_image_listener(&directory).map_err(failed)?);
         self.install(&bundle).map_err(failed)?;
+        let config = load_with(&bundle, &directory).map_err(failed)?;
         notes.extend(overridden(&bundle, &directory));
+        notes.extend(self.open_listeners(&config));
         notes.into_iter().for_each(complain);
         let site = printable(&manifest.site);
         show(format_args!(
@@ -101,8 +108,15 @@ impl JoinArguments {
         Bundle::decode(&bytes?)
     }
 
-    /// Returns the configuration that the service will have.
-    fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<Config, String> {
+    /// A line for each listener that other machines reach without a login or without TLS. In a
+    /// container, this command has the broker's variables, which override the files.
+    fn open_listeners(&self, of_files: &Config) -> Vec<String> {
+        let is_this_system = self.path(Path::new("/")) == Path::new("/");
+        let with_variables = is_this_system.then(local_config).flatten();
+        exposures(with_variables.unwrap_or(of_files))
+    }
+
+    fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<(), String> {
         if let Some(root) = self.root.as_ref().filter(|root| !root.join("etc").is_dir()) {
             return Err(format!("--root: {} has no directory etc", root.display()));
         }
@@ -125,7 +139,7 @@ impl JoinArguments {
             machine.check_records(&manifest.site)?;
         }
         if self.force {
-            return Ok(config);
+            return Ok(());
         }
         let replaces = |name: &str| {
             let installed = fs::read_to_string(directory.join(name)).ok();
@@ -150,7 +164,7 @@ impl JoinArguments {
         }
         check_renamed(&directory, &node, &config)?;
         if self.root.is_some() || is_this_machine(&node) {
-            return Ok(config);
+            return Ok(());
         }
         let line = format!(
             "it is for {}, but this machine is {} and does not have that address",
@@ -161,7 +175,7 @@ impl JoinArguments {
             return Err(format!("{line}; behind address translation, add --force"));
         }
         complain(format!("{line}; clients must reach it there"));
-        Ok(config)
+        Ok(())
     }
 
     fn install(&self, bundle: &Bundle) -> Result<(), String> {
@@ -199,6 +213,21 @@ impl JoinArguments {
         stale.try_for_each(|name| remove_if_present(&directory.join(name)))?;
         tls::write(&directory.join(INSTALLATION), &new_installation(), 0o644)
     }
+}
+
+/// Moves `kafka.listen` to loopback if the main file is the container image's. Returns a line for
+/// the operator.
+fn close_image_listener(directory: &Path) -> Result<Option<String>, String> {
+    let file = directory.join("sluice.toml");
+    let text = fs::read_to_string(&file).unwrap_or_default();
+    let Some(closed) = with_image_listener_closed(&text) else {
+        return Ok(None);
+    };
+    tls::write(&file, &closed, 0o644)?;
+    let file = file.display();
+    Ok(Some(format!(
+        "the image's default kafka.listen has no login, so {file} now has it on 127.0.0.1:9092"
+    )))
 }
 
 /// The error for a directory in place of a bundle.
