@@ -205,7 +205,7 @@ def test_the_last_release_refuses_the_keys_and_runs_without_them(gateway, centre
 def test_the_plan_says_that_a_new_transform_brings_the_history_along(gateway, tmp_path):
     def plan(text):
         (tmp_path / "site.toml").write_text(text)
-        done = gateway.cli("site", "apply", "--dry-run", tmp_path / "site.toml")
+        done = gateway.cli("site", "apply", "--dry-run", "--force", tmp_path / "site.toml")
         return " ".join((done.stdout + done.stderr).split())
 
     keys = {"name": "thin", "builtin": "deadband", "input.topic": "mqtt", "var.DEADBAND": "2"}

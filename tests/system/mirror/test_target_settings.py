@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from support import Broker, site_settings, wait_until
+from support import Broker, site_settings, stored, wait_until
 from support.cluster import Cluster
 from support.secure import table
 
@@ -21,7 +21,7 @@ def warnings(gateway):
 
 def forward(gateway, topic):
     def count():
-        return gateway.metrics().total("sluice_mirror_records_total")
+        return stored.mirror_status(gateway, "hq").get("records", 0)
 
     before = count()
     gateway.cli("produce", topic, "--key", "sensor", stdin="1\n")
