@@ -57,6 +57,15 @@ impl LongPoll {
         }
     }
 
+    /// The peer has closed a connection this long after the start of its poll, and `previous` is
+    /// that time for the connection before it. An idle timeout, as of a load balancer, repeats its
+    /// time, and a restart of the broker does not.
+    pub fn handle_closed_early(&mut self, now: Duration, age: Duration, previous: Duration) {
+        if age.abs_diff(previous) <= age / 8 {
+            self.limit = Some(((age.min(previous) * 3 / 4).max(IDLE_TIME), now));
+        }
+    }
+
     /// A poll was answered after its whole time.
     pub fn handle_survived(&mut self, now: Duration) {
         self.lost_at = None;

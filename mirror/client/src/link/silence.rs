@@ -4,6 +4,7 @@
 //! on, which from here looks like a slow link. So the timeout allows for the size of what was sent,
 //! and doubles after it has expired: a link that is only slow loses a connection or two.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_lite::api::ApiKey;
@@ -24,6 +25,9 @@ pub(super) struct Silence {
     /// When a broker of the centre last sent something.
     heard_at: Option<Duration>,
     poll: LongPoll,
+    /// The age of the poll at which each broker has closed its last connection, until a poll
+    /// there lasts longer or the broker is unreachable.
+    early_closes: BTreeMap<Address, Duration>,
     /// See [`Link::set_urgent`].
     pub(super) is_urgent: bool,
 }
@@ -67,6 +71,7 @@ impl Silence {
             timeout: SILENCE_TIMEOUT,
             heard_at: None,
             poll: LongPoll::default(),
+            early_closes: BTreeMap::new(),
             is_urgent: false,
         }
     }
@@ -128,15 +133,22 @@ impl Silence {
     }
 
     pub(super) fn handle_closed<P>(&mut self, now: &Now, connection: &Connection<P>) {
-        let wait = connection.activity.wait;
         if !connection.is_ready {
-            self.poll.handle_outage();
-        } else if let Some(first) = connection.pending.front()
-            && wait >= IDLE_TIME
-            && connection.arrived_bytes == 0
-            && now.monotonic > first.sent_at + wait
+            self.early_closes.remove(&connection.address);
+            return self.poll.handle_outage();
+        }
+        let wait = connection.activity.wait;
+        let is_polling = wait >= IDLE_TIME && connection.arrived_bytes == 0;
+        let Some(poll) = connection.pending.front().filter(|_| is_polling) else {
+            return;
+        };
+        let age = now.monotonic.saturating_sub(poll.sent_at);
+        if age > wait {
+            self.poll.handle_lost(now.monotonic, poll.sent_at, wait);
+        } else if age >= IDLE_TIME
+            && let Some(previous) = self.early_closes.insert(connection.address.clone(), age)
         {
-            self.poll.handle_lost(now.monotonic, first.sent_at, wait);
+            self.poll.handle_closed_early(now.monotonic, age, previous);
         }
     }
 
@@ -164,6 +176,8 @@ impl Silence {
         if !activity.wait.is_zero() && time >= activity.wait * 15 / 16 {
             self.poll.handle_survived(now.monotonic);
         }
+        self.early_closes
+            .retain(|address, age| *address != connection.address || *age > time);
         if has_records && time.saturating_sub(self.patience) * 2 < SILENCE_TIMEOUT {
             self.timeout = SILENCE_TIMEOUT;
         }
