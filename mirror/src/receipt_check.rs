@@ -276,6 +276,11 @@ impl ReceiptCheck {
         self.failed_fetches += u32::from(self.fetch_offset().is_some());
     }
 
+    /// The batch is too large to be downloaded, so further attempts would fail too.
+    pub(crate) fn handle_oversized(&mut self) {
+        self.failed_fetches = RECEIPT_FETCHES_FAILED_MAX;
+    }
+
     /// Whether new records have waited long enough for a batch that cannot be downloaded.
     pub(crate) fn is_exhausted(&self, receipts: &Receipts) -> bool {
         let empty_fetches_max = match self.has_found_loss(receipts) {

@@ -35,6 +35,7 @@ mod brokers;
 pub mod creation;
 mod identity;
 pub mod metadata;
+mod oversized;
 mod refused;
 mod request;
 mod silence;

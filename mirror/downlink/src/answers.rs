@@ -8,7 +8,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::{RecordData, Uuid};
 use mirror_client::fetched::WITHHELD;
-use mirror_client::{Answer, ConnectionId};
+use mirror_client::{Answer, ConnectionId, is_elsewhere};
 use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::{EXCHANGE_BYTES, FETCH_PARTITION_BYTES};
 use mirror_policy::time::Now;
@@ -16,10 +16,43 @@ use mirror_state::SourceKey;
 
 use super::inlet::{Inlet, Locating, Phase};
 use super::records::Fetched;
+use super::session::Session;
 use super::{Downlink, Question};
 
 /// The fault of a partition whose fetched bytes cannot be used.
 pub(super) const NO_BATCH: &str = "the Fetch response holds no complete batch";
+
+/// The partitions of a Fetch response, which identifies a topic by either its id or its name.
+pub(super) struct Partitions<'r, 'a>(BTreeMap<(Uuid, String, i32), &'r PartitionData<'a>>);
+
+impl<'r, 'a> Partitions<'r, 'a> {
+    pub(super) fn new(response: &'r FetchResponse<'a>) -> Self {
+        let mut partitions = BTreeMap::new();
+        for topic in &response.responses {
+            for data in &topic.partitions {
+                let key = (
+                    topic.topic_id,
+                    topic.topic.to_string(),
+                    data.partition_index,
+                );
+                partitions.entry(key).or_insert(data);
+            }
+        }
+        Self(partitions)
+    }
+
+    pub(super) fn of(&self, inlet: &Inlet) -> Option<&'r PartitionData<'a>> {
+        let (topic_id, index) = (inlet.cursor.identity.topic_id, inlet.key.partition);
+        let by_id = self.0.get(&(topic_id, String::new(), index));
+        let by_name = || self.0.get(&(Uuid::ZERO, inlet.topic.clone(), index));
+        by_id.or_else(by_name).copied()
+    }
+}
+
+fn has_records(partition: &PartitionData<'_>) -> bool {
+    let records = partition.records.as_ref();
+    records.is_some_and(|records| records.byte_count() > 0)
+}
 
 impl Downlink {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
@@ -49,12 +82,13 @@ impl Downlink {
                     }
                 }
                 let response: FetchResponse<'_> = answer.read()?;
-                let is_incremental = self
-                    .sessions
-                    .entry(id)
-                    .or_default()
-                    .handle_response(&response);
-                self.handle_fetched(now, answer, keys, (&response, is_incremental));
+                let mut session = self.sessions.remove(&id).unwrap_or_default();
+                session.handle_response(&response);
+                // An error of the session is none of its partitions. A full request follows.
+                if response.error_code.is_none() || !session.is_incremental() {
+                    self.handle_fetched(now, answer, keys, (&response, &mut session));
+                }
+                self.sessions.insert(id, session);
             }
         }
         Ok(())
@@ -70,9 +104,7 @@ impl Downlink {
         let offset = found.and_then(|found| found.offset);
         let Some(offset) = offset.filter(|_| code.is_none()) else {
             self.link.metadata.mark_stale(&inlet.topic);
-            let text = format!("ListOffsets failed: {}", code.name());
-            let fault = Fault::of_response(text, code, Right::Read);
-            return self.pause_refused(now, inlet, fault);
+            return self.pause_refused(now, inlet, "ListOffsets", code);
         };
         inlet.succeed();
         if locating == Locating::LostStart && self.handle_trimmed(now, inlet, offset) {
@@ -91,6 +123,7 @@ impl Downlink {
                 });
                 inlet.skip(now, (wanted, offset), offset);
             }
+            Locating::LostStart if inlet.is_held(now) => self.keep_held(now, inlet),
             Locating::LostStart => inlet.phase = Phase::Locating(Locating::LostEnd),
             Locating::LostEnd if wanted > offset => self.handle_truncated(now, inlet, offset),
             Locating::LostEnd => {
@@ -110,44 +143,24 @@ impl Downlink {
         now: &Now,
         answer: &Answer<Question>,
         keys: &[SourceKey],
-        (response, is_incremental): (&FetchResponse<'_>, bool),
+        (response, session): (&FetchResponse<'_>, &mut Session),
     ) {
-        let mut partitions = BTreeMap::new();
-        for topic in &response.responses {
-            let name: &str = if topic.topic_id.is_zero() {
-                &topic.topic
-            } else {
-                ""
-            };
-            for one in &topic.partitions {
-                partitions
-                    .entry((topic.topic_id, name.to_owned(), one.partition_index))
-                    .or_insert(one);
-            }
-        }
-        // The first partition with records gets a batch whatever its size (KIP-74).
-        let mut may_be_cut_short = response.throttle_time_ms > 0;
+        let partitions = Partitions::new(response);
+        // The first partition with records gets a batch whatever its size (KIP-74). In a session,
+        // only the broker knows which partitions came before it.
+        let mut may_be_cut_short = response.throttle_time_ms > 0
+            || (session.is_incremental() && partitions.0.values().copied().any(has_records));
         for key in keys {
             self.with_inlet(*key, |downlink, inlet| {
-                let (topic_id, index) = (inlet.cursor.identity.topic_id, inlet.key.partition);
-                let by_id = partitions.get(&(topic_id, String::new(), index));
-                let found =
-                    by_id.or_else(|| partitions.get(&(Uuid::ZERO, inlet.topic.clone(), index)));
-                let records = found.and_then(|found| found.records.as_ref());
-                may_be_cut_short |= records.is_some_and(|records| records.byte_count() > 0);
+                let found = session.complete((&inlet.topic, key.partition), partitions.of(inlet));
+                let found = found.as_deref();
+                may_be_cut_short |= found.is_some_and(has_records);
                 if inlet.phase != Phase::Flowing {
                     return;
                 }
-                if found.is_none() && is_incremental {
-                    if !may_be_cut_short && response.error_code.is_none() {
-                        downlink.handle_empty_fetch(now, inlet);
-                    }
-                    inlet.last_success_ms = Some(now.wall_ms);
-                    return inlet.succeed();
-                }
                 let offset = inlet.check_offset().unwrap_or(inlet.cursor.next_offset);
                 let diverged_at = found.and_then(|found| found.diverging_epoch.end_offset);
-                let outcome = FetchOutcome::of(response, found.copied(), offset, true);
+                let outcome = FetchOutcome::of(response, found, offset, true);
                 if let FetchOutcome::Refused(code) = outcome {
                     return downlink.handle_fault(now, inlet, code);
                 }
@@ -177,7 +190,7 @@ impl Downlink {
         found: &PartitionData<'_>,
     ) {
         inlet.last_success_ms = Some(now.wall_ms);
-        inlet.centre_end = Some(found.readable_end(true));
+        inlet.set_centre_ends(found);
         let bytes = match &found.records {
             Some(RecordData::Frame(bytes)) => *bytes,
             Some(RecordData::Pieces(_)) | None => &[],
@@ -189,6 +202,7 @@ impl Downlink {
         if inlet.is_checking {
             return self.handle_checked(now, inlet, bytes);
         }
+        inlet.oversized = None;
         if bytes.is_empty() {
             return;
         }
@@ -207,14 +221,17 @@ impl Downlink {
         inlet.doubt_centre();
         self.counters.retries += 1;
         self.link.metadata.mark_stale(&inlet.topic);
-        let text = format!("Fetch failed: {}", code.name());
-        let fault = Fault::of_response(text, code, Right::Read);
-        self.pause_refused(now, inlet, fault);
+        self.pause_refused(now, inlet, "Fetch", code);
     }
 
     /// Pauses a partition that the centre has refused. Such partitions soon share their attempts.
-    fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, fault: Fault) {
-        inlet.retry_later(now, &mut self.random, fault);
+    fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, api: &str, code: ErrorCode) {
+        inlet.leader_error = is_elsewhere(code).then_some(code);
+        if inlet.leader_error.is_none() {
+            let text = format!("{api} failed: {}", code.name());
+            inlet.fault = Some(Fault::of_response(text, code, Right::Read));
+        }
+        inlet.pause(now, &mut self.random);
         let bytes = 2 * EXCHANGE_BYTES + self.link.metadata.exchange_bytes(&inlet.topic);
         self.refresh();
         let count = self.refused_count() + 1;

@@ -1,7 +1,7 @@
 //! A centre that was restored or truncated, and a local log that has lost its end.
 //!
 //! An offset names the same record only as long as nobody rewrites the log, and a restored broker
-//! repeats its leader epochs too. So after each lost connection the last record that was read is
+//! repeats its leader epochs too. So on each new connection the last record that was read is
 //! fetched again. If it differs or is gone, the newest local records are compared with the
 //! centre's, and copying resumes after the last one that is the same.
 //!

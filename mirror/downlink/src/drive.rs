@@ -44,7 +44,8 @@ impl Downlink {
                 continue;
             };
             self.drive_inlet(now, &mut inlet, is_open);
-            if let Some(fault) = &inlet.fault {
+            self.update_waiting(now, &mut inlet, is_open);
+            if let Some(fault) = inlet.reported_fault() {
                 let text = format!("failed to fetch topic {}: {fault}", inlet.topic);
                 self.link.warnings.warn(now, Kind::Partition, &text);
             }
@@ -101,6 +102,7 @@ impl Downlink {
 
     fn drive_inlet(&mut self, now: &Now, inlet: &mut Inlet, is_open: bool) {
         self.follow_centre(now, inlet);
+        inlet.watch_log_start(now);
         match inlet.phase {
             Phase::Unplaced | Phase::Storing => {}
             Phase::Scanning(from) => self.read_local(now, inlet, from),
@@ -302,7 +304,7 @@ impl Downlink {
         let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
         let Some(address) = leader else {
             self.link.metadata.mark_stale_later(now, &inlet.topic);
-            return inlet.retry_later(now, &mut self.random, "no leader at the centre".to_owned());
+            return inlet.pause(now, &mut self.random);
         };
         let Some(id) = self.link.connection_to(now, &address) else {
             return;

@@ -7,13 +7,16 @@
 
 use std::time::Duration;
 
-use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use kafka_lite::api::fetch::{FetchPartition, FetchRequest};
 use mirror_client::{Address, ConnectionId};
-use mirror_policy::limits::{DOWNLINK_FETCH_BYTES, FETCH_WAIT, VERIFY_FETCH_BYTES};
+use mirror_policy::limits::{
+    DOWNLINK_FETCH_BYTES, FETCH_SESSION_PARTITIONS_MIN, FETCH_WAIT, VERIFY_FETCH_BYTES,
+};
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 
 use super::divergence::Check;
+use super::session::Wanted;
 use super::{Downlink, Inlet};
 use crate::question::Question;
 
@@ -86,7 +89,7 @@ impl Downlink {
     }
 
     /// Whether the topic at the centre is still the one that the cursor speaks of.
-    fn is_placed(&self, inlet: &Inlet) -> bool {
+    pub(super) fn is_placed(&self, inlet: &Inlet) -> bool {
         self.identity(inlet).as_ref() == Some(&inlet.cursor.identity)
     }
 
@@ -110,14 +113,17 @@ impl Downlink {
         mut keys: Vec<SourceKey>,
         wait: Duration,
     ) {
-        // The broker fills the answer in this order.
-        self.turns = self.turns.wrapping_add(1);
-        let first = self.turns.checked_rem(keys.len()).unwrap_or(0);
-        keys.rotate_left(first);
-        let is_cautious = keys
-            .iter()
-            .filter_map(|key| self.inlets.get(key))
-            .any(|inlet| inlet.is_cautious);
+        // The broker fills the response to a full request in this order.
+        let first = self.random.below(keys.len() as u64);
+        keys.rotate_left(usize::try_from(first).unwrap_or(0));
+        for key in &keys {
+            // Behind another connection, the centre may have another log.
+            if let Some(inlet) = self.inlets.get_mut(key)
+                && inlet.connection.replace(id) != Some(id)
+            {
+                inlet.doubt_centre();
+            }
+        }
         let inlets = keys.iter().filter_map(|key| self.inlets.get(key));
         let mut checks = inlets.filter(|inlet| inlet.check_offset().is_some());
         let question = match checks.clone().next() {
@@ -127,30 +133,25 @@ impl Downlink {
         // The first response shows which records were there before this start.
         let mut inlets = keys.iter().filter_map(|key| self.inlets.get(key));
         let is_first = inlets.any(|inlet| inlet.is_check_due && inlet.centre_end.is_none());
+        let has_tail_in_doubt = self.has_tail_in_doubt(&keys);
         let wait = match is_first || checks.any(|inlet| inlet.is_check_due) {
             true => WAIT_MIN,
-            false if self.has_tail_in_doubt(&keys) => wait.min(FETCH_WAIT),
+            false if has_tail_in_doubt => wait.min(FETCH_WAIT),
             false => wait,
         };
-        let bytes = match is_cautious {
-            true => 1,
-            false => self.link.fetch_bytes(id, DOWNLINK_FETCH_BYTES),
-        };
-        let mut request = FetchRequest {
-            replica_id: -1,
+        let bytes = self.link.fetch_bytes(id, DOWNLINK_FETCH_BYTES);
+        let inlets = keys.iter().filter_map(|key| self.inlets.get(key));
+        let partitions = inlets.map(|inlet| wanted(inlet, bytes)).collect();
+        // Whether an empty partition is evidence depends on the order, which a session hides.
+        let wants_session = keys.len() >= FETCH_SESSION_PARTITIONS_MIN && !has_tail_in_doubt;
+        let session = self.sessions.entry(id).or_default();
+        let request = FetchRequest {
             max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
             min_bytes: 1,
             max_bytes: bytes,
             isolation_level: READ_COMMITTED,
-            session_epoch: -1,
-            topics: keys
-                .iter()
-                .filter_map(|key| self.inlets.get(key))
-                .map(|inlet| fetch_topic(inlet, bytes))
-                .collect(),
-            ..FetchRequest::default()
+            ..session.next_request(partitions, wants_session)
         };
-        self.sessions.entry(id).or_default().shorten(&mut request);
         let kind = question.kind();
         if self
             .link
@@ -174,20 +175,21 @@ impl Downlink {
     }
 }
 
-fn fetch_topic(inlet: &Inlet, bytes: i32) -> FetchTopic<'static> {
+fn wanted(inlet: &Inlet, bytes: i32) -> Wanted {
+    let bytes = if inlet.is_cautious { 1 } else { bytes };
     let (offset, epoch, bytes) = match inlet.check_offset() {
         Some(offset) => (offset, None, bytes.min(VERIFY_FETCH_BYTES)),
         None => (inlet.cursor.next_offset, inlet.cursor.centre_epoch, bytes),
     };
-    FetchTopic {
-        topic: inlet.topic.clone().into(),
+    Wanted {
+        topic: inlet.topic.clone(),
         topic_id: inlet.cursor.identity.topic_id,
-        partitions: vec![FetchPartition {
+        partition: FetchPartition {
             partition: inlet.key.partition,
             fetch_offset: offset,
             last_fetched_epoch: epoch.filter(|_| inlet.asks_divergence),
             partition_max_bytes: bytes,
             ..FetchPartition::default()
-        }],
+        },
     }
 }

@@ -6,9 +6,11 @@
 
 use std::time::Duration;
 
+use kafka_lite::api::fetch::PartitionData;
 use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::random::Random;
+use mirror_client::ConnectionId;
 use mirror_policy::fault::Fault;
 use mirror_policy::limits::{CURSOR_DELAY, RETRY_PAUSE, SPARSE_RECORDS, WRITE_PAUSE};
 use mirror_policy::planted;
@@ -20,7 +22,9 @@ use mirror_state::progress::{Cursor, Identity};
 use super::InletStart;
 use super::divergence::Check;
 use super::exhausted::EmptyTail;
+use super::oversized::Oversized;
 use super::records::{Fetched, Taken};
+use super::waiting::Waiting;
 
 /// What a partition waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +80,8 @@ pub(super) struct Inlet {
     pub(super) is_known: bool,
     pub(super) phase: Phase,
     pub(super) check: Check,
+    /// The connection of its last fetch.
+    pub(super) connection: Option<ConnectionId>,
     /// The last fetch was for `check`.
     pub(super) is_checking: bool,
     /// The next fetch, if it is for `check`, does not wait for records.
@@ -101,13 +107,20 @@ pub(super) struct Inlet {
     held_from: i64,
     /// Committed end at the centre for a reader of committed records, as far as it was said.
     pub(super) centre_end: Option<i64>,
+    /// Above `centre_end` while a transaction is open.
+    pub(super) centre_high_watermark: i64,
     pub(super) empty_tail: Option<EmptyTail>,
+    pub(super) oversized: Option<Oversized>,
     /// The centre's topic was found to lack this partition.
     pub(super) is_absent: bool,
     /// How often it has begun to read another cluster than before.
     pub(super) move_count: u32,
     pub(super) last_success_ms: Option<i64>,
+    /// A failure that is reported at once.
     pub(super) fault: Option<Fault>,
+    /// The error of its last request, if an election may be the cause.
+    pub(super) leader_error: Option<ErrorCode>,
+    pub(super) waiting: Option<Waiting>,
     retry: Backoff,
     pub(super) refused: Streak,
     pub(super) retry_at: Option<Duration>,
@@ -146,6 +159,7 @@ impl Inlet {
         };
         let mut inlet = Self {
             check,
+            connection: None,
             is_checking: false,
             is_check_due: false,
             key,
@@ -167,11 +181,15 @@ impl Inlet {
             local_start: start.log_start_offset,
             local_end: start.high_watermark,
             centre_end: None,
+            centre_high_watermark: -1,
             empty_tail: None,
+            oversized: None,
             is_absent: false,
             move_count: 0,
             last_success_ms: None,
             fault: None,
+            leader_error: None,
+            waiting: None,
             retry: Backoff::default(),
             refused: Streak::default(),
             retry_at: None,
@@ -196,6 +214,7 @@ impl Inlet {
                 self.move_count = self.move_count.saturating_add(self.is_known.into());
             }
             self.centre_end = None;
+            self.oversized = None;
             self.cursor.identity = identity;
             self.cursor.next_offset = -1;
             self.cursor.centre_epoch = None;
@@ -230,6 +249,7 @@ impl Inlet {
     /// The place to begin is known; it is written down before anything is fetched.
     pub(super) fn start_at(&mut self, now: &Now, offset: i64) {
         self.cursor.next_offset = offset;
+        self.oversized = None;
         self.is_known = true;
         self.phase = Phase::Storing;
         self.write_at = Some(now.monotonic);
@@ -270,8 +290,13 @@ impl Inlet {
 
     /// Something went wrong; it is tried again a little later.
     pub(super) fn retry_later(&mut self, now: &Now, random: &mut Random, fault: impl Into<Fault>) {
-        let (first, longest) = RETRY_PAUSE;
         self.fault = Some(fault.into());
+        self.pause(now, random);
+    }
+
+    /// Delays the next attempt, by more after each failure in a row.
+    pub(super) fn pause(&mut self, now: &Now, random: &mut Random) {
+        let (first, longest) = RETRY_PAUSE;
         self.retry_at = Some(now.monotonic + self.retry.fail(random, first, longest));
     }
 
@@ -281,6 +306,13 @@ impl Inlet {
         self.refused = Streak::default();
         self.retry_at = None;
         self.fault = None;
+        self.leader_error = None;
+    }
+
+    /// Takes the ends of the centre's partition from a Fetch response.
+    pub(super) fn set_centre_ends(&mut self, partition: &PartitionData<'_>) {
+        self.centre_end = Some(partition.readable_end(true));
+        self.centre_high_watermark = partition.high_watermark;
     }
 
     /// Whether the pause behind a failure is over.
@@ -375,7 +407,8 @@ impl Inlet {
     /// When something is due without an input.
     pub(super) fn poll_timeout(&self, after: Duration) -> Option<Duration> {
         let write_at = self.write_at.filter(|_| self.writing.is_none());
-        let all = [self.retry_at, write_at].into_iter().flatten();
+        let overdue_at = self.waiting.as_ref().map(Waiting::overdue_at);
+        let all = [self.retry_at, write_at, overdue_at].into_iter().flatten();
         all.filter(|at| *at > after).min()
     }
 }

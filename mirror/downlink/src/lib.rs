@@ -10,9 +10,9 @@
 //!                   comes from offsets that rise. 3. nothing that came from this gateway is
 //!                   brought back. 4. what is kept is bounded: one fetch for each broker, and
 //!                   [`mirror_policy::limits::DOWNLINK_APPENDS_MAX`] batches.
-//! Source            `docs/internals/decisions/downlink.md`; KIP-74, KIP-98, KIP-516.
+//! Source            `docs/internals/decisions/downlink.md`; KIP-74, KIP-98, KIP-227, KIP-516.
 //! Reading order     `options`, `inlet`, `records`, then the inputs here, `drive`, `answers`,
-//!                   `divergence`.
+//!                   `waiting`, `divergence`.
 #![forbid(unsafe_code)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,6 +40,7 @@ mod fetching;
 mod inlet;
 mod invariants;
 mod options;
+mod oversized;
 mod policies;
 mod question;
 mod records;
@@ -49,6 +50,7 @@ pub mod schema_aliases;
 pub mod schema_fetches;
 mod session;
 mod status;
+mod waiting;
 mod waking;
 
 use inlet::Inlet;
@@ -219,8 +221,6 @@ pub struct Downlink {
     records_by_pattern: BTreeMap<usize, u64>,
     is_paused: bool,
     gate: Option<Duration>,
-    /// Counts fetches: each begins with another partition.
-    turns: usize,
     last_fault: Option<String>,
     last_timeout: Duration,
 }
@@ -266,7 +266,6 @@ impl Downlink {
             records_by_pattern: BTreeMap::new(),
             is_paused: false,
             gate: None,
-            turns: 0,
             last_fault: None,
             last_timeout: Duration::ZERO,
         }
@@ -583,8 +582,6 @@ impl Downlink {
     fn handle_lost(&mut self, now: &Now, connection: ConnectionId, lost: Vec<Question>) {
         self.fetching.remove(&connection);
         self.sessions.remove(&connection);
-        // The broker may come back with another log.
-        self.inlets.values_mut().for_each(Inlet::doubt_centre);
         for question in lost {
             let keys = match question {
                 Question::Offset(key) => vec![key],

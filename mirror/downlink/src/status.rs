@@ -52,7 +52,11 @@ pub struct InletStatus {
     pub dead_letters: u64,
     /// Times that the topic at the centre was another one.
     pub recreations: u64,
-    /// What keeps it, if something does.
+    /// Records at the centre that an open transaction holds back. The lag does not count them.
+    pub held_back_records: u64,
+    /// Why it waits for the centre, also during an election or a short transaction.
+    pub delay: Option<String>,
+    /// What keeps it, if that needs attention.
     pub fault: Option<String>,
     /// The right that the centre has denied, if that is the fault.
     pub missing_right: Option<Right>,
@@ -156,7 +160,7 @@ impl Downlink {
 }
 
 fn inlet_status(inlet: &Inlet, centre_end: Option<i64>) -> InletStatus {
-    let cursor = &inlet.cursor;
+    let (cursor, fault) = (&inlet.cursor, inlet.reported_fault());
     InletStatus {
         key: inlet.key,
         topic: inlet.topic.clone(),
@@ -169,7 +173,9 @@ fn inlet_status(inlet: &Inlet, centre_end: Option<i64>) -> InletStatus {
         gaps: cursor.gaps,
         dead_letters: cursor.dead_letters,
         recreations: cursor.recreations,
-        fault: inlet.fault.as_ref().map(ToString::to_string),
-        missing_right: inlet.fault.as_ref().and_then(|fault| fault.missing_right),
+        held_back_records: inlet.held_back_records(),
+        delay: inlet.delay(),
+        missing_right: fault.as_ref().and_then(|fault| fault.missing_right),
+        fault: fault.map(|fault| fault.text),
     }
 }

@@ -35,9 +35,10 @@ impl Downlink {
     pub fn retry_now(&mut self, now: &Now) {
         self.link.end_backoff();
         self.link.metadata.end_rest();
-        self.inlets
-            .values_mut()
-            .for_each(|inlet| inlet.retry_at = None);
+        for inlet in self.inlets.values_mut() {
+            inlet.retry_at = None;
+            inlet.oversized = None;
+        }
         self.wake_all();
         self.drive(now);
     }

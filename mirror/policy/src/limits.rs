@@ -75,8 +75,23 @@ pub const LANES_DEFAULT: usize = 10_000;
 /// small lanes. At the bound: the others wait for their turn.
 pub const READS_MAX: usize = 4;
 
-/// Largest answer of a broker of the centre, in bytes. A larger one closes the connection.
+/// Largest answer of a broker of the centre, in bytes. A larger one closes the connection, and
+/// the partition whose batch is the cause gets an error.
 pub const RESPONSE_BYTES_MAX: usize = 8 << 20;
+
+/// Bytes that are read of a larger one, to find that partition. They cover 1,500 empty partitions
+/// before it. At the bound: the fetch is repeated in another order.
+pub const OVERSIZED_HEAD_BYTES: usize = 64 << 10;
+
+/// Estimated cost of such a response: its head, what is on the link behind that, and a handshake.
+pub const OVERSIZED_ATTEMPT_BYTES: u64 = 128 << 10;
+
+/// Time for which a partition of a downlink may lack a working leader without a warning. With its
+/// defaults, Kafka replaces a dead leader after about 10 seconds.
+pub const ELECTION_TIME: Duration = Duration::from_secs(30);
+
+/// The same for an open transaction at the centre. Most clients time out after a minute.
+pub const OPEN_TRANSACTION_TIME: Duration = Duration::from_secs(120);
 
 /// Bytes of records that one fetch of the tail check asks for.
 pub const TAIL_FETCH_BYTES: i32 = 256 << 10;
@@ -306,7 +321,7 @@ pub const DROPPED_PRODUCES_MAX: u32 = 20;
 /// Bytes of a list of all topics up to which a downlink asks for it with every Metadata request.
 pub const FREE_LISTING_BYTES: u64 = 2048;
 
-/// Partitions from which an idle downlink uses a fetch session. A broker has few of those.
+/// Partitions from which a downlink uses a fetch session. A broker has few of those.
 pub const FETCH_SESSION_PARTITIONS_MIN: usize = 3;
 
 /// Estimated bytes of a partition in a Fetch request and its response.

@@ -25,6 +25,19 @@ use crate::receipt_check::Truncation;
 use crate::tail::{Landed, TailFault, is_forbidden};
 
 impl Mirror {
+    /// The first bytes of a response that is too large came. This ends the connection.
+    pub fn handle_oversized(&mut self, now: &Now, connection: ConnectionId, head: &[u8]) {
+        let random = &mut self.random;
+        let (answer, mut lost) = self.link.handle_oversized(now, random, connection, head);
+        if let Some(answer) = answer
+            && self.handle_answer(now, connection, &answer).is_err()
+        {
+            lost.push(answer.purpose);
+        }
+        self.handle_lost(lost);
+        self.drive(now);
+    }
+
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
     pub(super) fn handle_answer(
         &mut self,

@@ -276,6 +276,10 @@ impl Mirror {
             }
         }
         let outcome = result.unwrap_or_else(|code| {
+            if code == ErrorCode::MessageTooLarge {
+                check.handle_oversized();
+                return None;
+            }
             if !is_elsewhere(code) && code != ErrorCode::OffsetOutOfRange {
                 return check.handle_refused(&lane.receipts);
             }

@@ -1,5 +1,7 @@
 //! A centre with one topic: plain batches, transactions that end either way, records
-//! that have been at the gateway.
+//! that have been at the gateway. Its brokers share the logs, and each has its own sessions.
+
+mod fetching;
 
 use std::collections::BTreeMap;
 
@@ -7,9 +9,7 @@ use kafka_lite::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use kafka_lite::api::describe_configs::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
 };
-use kafka_lite::api::fetch::{
-    AbortedTransaction, FetchPartition, FetchResponse, FetchableTopicResponse, PartitionData,
-};
+use kafka_lite::api::fetch::{AbortedTransaction, PartitionData};
 use kafka_lite::api::list_offsets::{
     ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
@@ -18,6 +18,7 @@ use kafka_lite::api::metadata::{
 };
 use kafka_lite::api::{ApiKey, Request, encode_response};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::fetch_session::{FetchPartition, FetchSessions};
 use kafka_lite::header::RequestHeader;
 use kafka_lite::primitive::{RecordData, Uuid};
 use kafka_lite::record_batch::{
@@ -25,6 +26,9 @@ use kafka_lite::record_batch::{
 };
 
 use crate::{PARTITIONS, Random, SITE, TOPIC};
+
+/// A broker listens at this port minus its id.
+pub(crate) const PORT_BASE: i32 = 9093;
 
 /// Base offset, exclusive end and bytes of a batch.
 type Batch = (i64, i64, Vec<u8>);
@@ -34,7 +38,7 @@ pub(crate) struct Partition {
     /// Rises with each batch, also over a restore.
     clock_ms: i64,
     batches: Vec<Batch>,
-    start: i64,
+    pub(crate) start: i64,
     end: i64,
     /// The open transaction: its first offset and values.
     open: Option<(i64, Vec<u64>)>,
@@ -52,6 +56,14 @@ pub(crate) struct Centre {
     pub(crate) is_deleted: bool,
     /// Leaders of partitions that broker 1 does not lead; `None` where there is none.
     pub(crate) leaders: BTreeMap<i32, Option<i32>>,
+    /// The leaders that an isolated broker still believes in, by its id.
+    pub(crate) stale_views: BTreeMap<i32, BTreeMap<i32, Option<i32>>>,
+    /// By the id of their broker.
+    pub(crate) sessions: BTreeMap<i32, FetchSessions>,
+    /// The sessions that a broker keeps.
+    pub(crate) sessions_max: usize,
+    /// The time for which a broker would hold the last response, because it has no news.
+    pub(crate) idle_wait_ms: u64,
     /// Batches in an answer, beside the one that is cut.
     batches_max: usize,
     /// Times that it was asked for its topics.
@@ -70,6 +82,10 @@ impl Centre {
             partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
             is_deleted: false,
             leaders: BTreeMap::new(),
+            stale_views: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            sessions_max: 1000,
+            idle_wait_ms: 0,
             batches_max: 3,
             listed: 0,
             other_topics: 0,
@@ -81,7 +97,7 @@ impl Centre {
     /// Another topic of the same name; what the old one had is not wanted any more.
     pub(crate) fn recreate(&mut self) {
         self.topic_id.0[0] += 1;
-        self.partitions = (0..PARTITIONS).map(|_| Partition::default()).collect();
+        self.partitions.fill(Partition::default());
     }
 
     /// Something happens in a partition.
@@ -146,6 +162,15 @@ impl Centre {
         }
     }
 
+    /// Adds a record to the open transaction of a partition, or begins one.
+    pub(crate) fn write_in_transaction(&mut self, index: usize) {
+        self.next_value += 1;
+        let partition = &mut self.partitions[index];
+        let offset = partition.put(self.next_value, Some(7), &mut Random(1));
+        let (_, values) = partition.open.get_or_insert((offset, Vec::new()));
+        values.push(self.next_value);
+    }
+
     /// Ends what is open.
     pub(crate) fn finish(&mut self) {
         for partition in &mut self.partitions {
@@ -164,7 +189,8 @@ impl Centre {
 
     /// Answers one frame, given and returned without length prefix.
     #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else is asked")]
-    pub(crate) fn answer(&mut self, frame: &[u8]) -> Vec<u8> {
+    pub(crate) fn answer(&mut self, broker: i32, frame: &[u8]) -> Vec<u8> {
+        self.idle_wait_ms = 0;
         let (header, body) = RequestHeader::decode(frame).expect("a request header");
         let key = ApiKey::from_code(header.key).expect("a known API");
         let request = Request::decode(key, header.version, body).expect("a request");
@@ -173,7 +199,7 @@ impl Centre {
             Request::ApiVersions(_) => encode_response(id, version, &versions()),
             Request::Metadata(request) => {
                 self.listed += 1;
-                let mut response = self.metadata();
+                let mut response = self.metadata(broker);
                 if self.is_deleted {
                     response.topics[0].error_code = ErrorCode::UnknownTopicOrPartition;
                     response.topics.retain(|_| request.topics.is_some());
@@ -201,47 +227,23 @@ impl Centre {
                 };
                 encode_response(id, version, &offsets(wanted.partition_index, offset))
             }
-            Request::Fetch(request) => {
-                let answers = request.topics.iter().map(|topic| {
-                    let wanted = &topic.partitions[0];
-                    let mut answer = PartitionData {
-                        partition_index: wanted.partition,
-                        ..PartitionData::default()
-                    };
-                    match topic.topic_id == self.topic_id && !self.is_deleted {
-                        true => self.partitions[index(wanted.partition)].fetch(
-                            wanted,
-                            self.batches_max,
-                            &mut answer,
-                        ),
-                        false => answer.error_code = ErrorCode::UnknownTopicId,
-                    }
-                    FetchableTopicResponse {
-                        topic: TOPIC.into(),
-                        topic_id: topic.topic_id,
-                        partitions: vec![answer],
-                    }
-                });
-                let response = FetchResponse {
-                    responses: answers.collect(),
-                    throttle_time_ms: self.throttle_time_ms,
-                    ..FetchResponse::default()
-                };
-                encode_response(id, version, &response)
-            }
+            Request::Fetch(request) => encode_response(id, version, &self.fetch(broker, &request)),
             other => panic!("the downlink sent {:?}", other.key()),
         };
         frame.expect("an answer").to_vec().split_off(4)
     }
 
-    fn metadata(&self) -> MetadataResponse<'static> {
+    /// The leader of a partition in the view of a broker.
+    fn leader(&self, broker: i32, partition: i32) -> Option<i32> {
+        let view = self.stale_views.get(&broker).unwrap_or(&self.leaders);
+        view.get(&partition).map_or(Some(1), |leader| *leader)
+    }
+
+    fn metadata(&self, asked: i32) -> MetadataResponse<'static> {
         let indexes = (0..).take(self.partitions.len());
         let partitions = indexes.map(|partition_index| MetadataResponsePartition {
             partition_index,
-            leader_id: self
-                .leaders
-                .get(&partition_index)
-                .map_or(Some(1), |one| *one),
+            leader_id: self.leader(asked, partition_index),
             ..MetadataResponsePartition::default()
         });
         let topic = MetadataResponseTopic {
@@ -345,7 +347,7 @@ impl Partition {
         answer: &mut PartitionData<'static>,
     ) {
         let offset = wanted.fetch_offset;
-        let bytes_max = usize::try_from(wanted.partition_max_bytes).expect("some");
+        let bytes_max = index(wanted.max_bytes);
         let stable = self.open.as_ref().map_or(self.end, |(first, _)| *first);
         answer.high_watermark = self.end;
         answer.last_stable_offset = stable;
@@ -387,7 +389,7 @@ fn broker(node_id: i32) -> MetadataResponseBroker<'static> {
     MetadataResponseBroker {
         node_id,
         host: "centre".into(),
-        port: 9093 - node_id,
+        port: PORT_BASE - node_id,
         rack: None,
     }
 }
@@ -406,8 +408,8 @@ fn offsets(partition_index: i32, offset: i64) -> ListOffsetsResponse<'static> {
     }
 }
 
-fn index(partition: i32) -> usize {
-    usize::try_from(partition).expect("a partition")
+fn index(number: i32) -> usize {
+    usize::try_from(number).expect("not negative")
 }
 
 fn configs() -> DescribeConfigsResponse<'static> {

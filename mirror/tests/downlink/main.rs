@@ -16,10 +16,14 @@ mod exhausted;
 mod latest;
 mod long_fetch;
 mod outage;
+mod oversized;
+mod polls;
 mod restore;
+mod sessions;
 mod thin;
+mod waiting;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -29,6 +33,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, patch_base_offset_and_leader_epoch};
 use mirror::downlink::{CleanupPolicy, InletStart, LocalRead, Start};
+use mirror::limits::{OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
 use mirror::{
     Address, ConnectionId, Cursor, Downlink, DownlinkOptions, DownlinkOutput, DownlinkTopics,
     Found, LinkOutput, Now, ProgressTable, Site, SourceKey, StateKey, TargetName,
@@ -88,6 +93,12 @@ struct World {
     failing_appends: u64,
     crashes: u64,
     connections: Vec<ConnectionId>,
+    /// The broker that each connection leads to.
+    brokers: BTreeMap<ConnectionId, i32>,
+    /// Brokers that refuse connections.
+    stopped: BTreeSet<i32>,
+    /// The fetches without news, which a broker would hold.
+    polls: BTreeMap<ConnectionId, polls::Poll>,
     /// The partition of each [`DownlinkOutput::Exhausted`].
     exhausted: Vec<i32>,
 }
@@ -95,6 +106,13 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         Self::starting_at(Start::Earliest, seed)
+    }
+
+    fn with_partitions(count: i32, seed: u64) -> Self {
+        let mut world = Self::new(seed);
+        (PARTITIONS..count).for_each(|_| world.centre.grow());
+        world.shard = 0..count;
+        world
     }
 
     fn starting_at(start: Start, seed: u64) -> Self {
@@ -111,6 +129,9 @@ impl World {
             failing_appends: 0,
             crashes: 0,
             connections: Vec::new(),
+            brokers: BTreeMap::new(),
+            stopped: BTreeSet::new(),
+            polls: BTreeMap::new(),
             exhausted: Vec::new(),
         };
         world.input(Downlink::handle_timeout);
@@ -132,17 +153,29 @@ impl World {
         self.downlink.check_invariants();
         while let Some(output) = self.downlink.poll_output() {
             let task = match output {
-                DownlinkOutput::Link(LinkOutput::Connect { connection, .. }) => {
+                DownlinkOutput::Link(LinkOutput::Connect {
+                    connection,
+                    address,
+                }) => {
+                    let broker = centre::PORT_BASE - i32::from(address.port);
+                    self.brokers.insert(connection, broker);
                     Task::Connected(connection)
                 }
                 DownlinkOutput::Link(LinkOutput::Send { connection, frame }) => {
                     let frame = frame.to_vec().split_off(4);
-                    Task::Answer(connection, self.centre.answer(&frame))
+                    let response = self.centre.answer(self.brokers[&connection], &frame);
+                    if self.centre.idle_wait_ms > 0 {
+                        let poll =
+                            polls::Poll::new(&response, self.now_ms, self.centre.idle_wait_ms);
+                        self.polls.insert(connection, poll);
+                    }
+                    Task::Answer(connection, response)
                 }
                 DownlinkOutput::Link(LinkOutput::Close { connection, .. }) => {
                     let is_its =
                         |task: &Task| matches!(task, Task::Answer(id, _) if *id == connection);
                     self.tasks.retain(|task| !is_its(task));
+                    self.polls.remove(&connection);
                     continue;
                 }
                 DownlinkOutput::CreateTopic {
@@ -199,11 +232,18 @@ impl World {
 
     fn end_task(&mut self, task: Task) {
         match task {
+            Task::Connected(id) if self.stopped.contains(&self.brokers[&id]) => self.close(id),
             Task::Connected(id) => {
                 self.connections.push(id);
                 self.input(|downlink, now| downlink.handle_connected(now, id));
             }
+            Task::Answer(id, frame) if frame.len() > RESPONSE_BYTES_MAX => {
+                let head = &frame[..OVERSIZED_HEAD_BYTES];
+                self.input(|downlink, now| downlink.handle_oversized(now, id, head));
+            }
             Task::Answer(id, frame) => {
+                self.polls
+                    .retain(|other, poll| *other != id || !poll.delays(&frame));
                 self.input(|downlink, now| downlink.handle_frame(now, id, frame));
             }
             Task::Created(topic, partitions) => self.create(&topic, partitions),
@@ -337,18 +377,26 @@ impl World {
                 .push((i32::try_from(self.crashes).expect("few"), log.end));
         }
         self.connections.clear();
+        self.polls.clear();
         self.downlink = downlink(self.start, self.random.below(u64::MAX));
         self.input(Downlink::handle_timeout);
         self.offer_partitions();
+    }
+
+    /// The other side closes one connection.
+    fn close(&mut self, id: ConnectionId) {
+        self.tasks
+            .retain(|task| !matches!(task, Task::Answer(other, _) if *other == id));
+        self.polls.remove(&id);
+        let cause = mirror::CloseCause::Other;
+        self.input(|downlink, now| downlink.handle_closed(now, id, cause, "closed"));
     }
 
     fn cut(&mut self) {
         self.tasks
             .retain(|task| !matches!(task, Task::Answer(..) | Task::Connected(_)));
         for id in std::mem::take(&mut self.connections) {
-            self.input(|downlink, now| {
-                downlink.handle_closed(now, id, mirror::CloseCause::Other, "cut")
-            });
+            self.close(id);
         }
     }
 

@@ -48,8 +48,12 @@ fn a_long_scan_ends_whatever_the_watchdog_and_the_link_do() {
 }
 
 /// Each partition has a batch at the centre whose acknowledgement is lost. Others have written so
-/// many batches of 100 kB before it, and 10 MB after it. Returns when the mirror has caught up.
-fn after_an_outage(partitions: i32, batches_before: u64, month_bytes_max: Option<u64>) -> World {
+/// many batches of such a size before it, and 10 MB after it. Returns when all is forwarded.
+fn after_an_outage(
+    partitions: i32,
+    (batches_before, batch_bytes): (u64, usize),
+    month_bytes_max: Option<u64>,
+) -> World {
     let mut world = World::new(1, partitions, Weather::CALM, |options| {
         options.month_bytes_max = month_bytes_max;
     });
@@ -60,7 +64,7 @@ fn after_an_outage(partitions: i32, batches_before: u64, month_bytes_max: Option
     for partition in 0..partitions {
         world
             .centre
-            .append_foreign(TOPIC, partition, batches_before, 100_000);
+            .append_foreign(TOPIC, partition, batches_before, batch_bytes);
         world.append(partition, 1);
     }
     world.run_while(u64::MAX, |world| {
@@ -79,7 +83,7 @@ fn after_an_outage(partitions: i32, batches_before: u64, month_bytes_max: Option
 
 #[test]
 fn a_batch_near_the_start_of_a_long_tail_is_found() {
-    let world = after_an_outage(1, 10, None);
+    let world = after_an_outage(1, (10, 100_000), None);
     assert_eq!(world.judge(&BTreeSet::new()), 2);
     let status = world.mirror.status();
     assert_eq!(status.lanes[0].possible_duplicates, 0);
@@ -93,12 +97,21 @@ fn a_search_ends_at_its_budget_and_counts_a_possible_duplicate() {
         (4, None, 5_500_000),
         (1, Some(8_000_000), 400_000),
     ] {
-        let world = after_an_outage(partitions, 60, cap);
+        let world = after_an_outage(partitions, (60, 100_000), cap);
         world.judge_at_least_once();
         let status = world.mirror.status();
         assert!(status.counters.received_bytes < bytes_max, "{status:#?}");
         assert_eq!(status.lanes[0].possible_duplicates, 1);
     }
+}
+
+#[test]
+fn a_search_ends_at_a_batch_that_is_too_large_to_fetch() {
+    let world = after_an_outage(1, (1, 10_000_000), None);
+    world.judge_at_least_once();
+    let status = world.mirror.status();
+    assert!(status.counters.connects <= 3, "{status:#?}");
+    assert_eq!(status.lanes[0].possible_duplicates, 1);
 }
 
 #[test]

@@ -529,6 +529,16 @@ impl World {
         }
     }
 
+    /// A response reaches the mirror, which reads only the head of one that is too large.
+    fn deliver(&mut self, connection: ConnectionId, frame: Vec<u8>) {
+        let now = self.now();
+        if frame.len() > mirror::limits::RESPONSE_BYTES_MAX {
+            let head = &frame[..mirror::limits::OVERSIZED_HEAD_BYTES];
+            return self.mirror.handle_oversized(&now, connection, head);
+        }
+        self.mirror.handle_frame(&now, connection, frame);
+    }
+
     fn handle(&mut self, event: Event) {
         let now = self.now();
         let present = self.life;
@@ -545,7 +555,7 @@ impl World {
                 frame,
             } => {
                 if life == present && self.open.contains(&connection) {
-                    self.mirror.handle_frame(&now, connection, frame);
+                    self.deliver(connection, frame);
                 }
             }
             Event::Connected {

@@ -205,6 +205,8 @@ pub struct Downlink {
     pub link_refusal: Option<LinkRefusal>,
     /// The centre's records that the site does not have yet.
     pub lag_records: u64,
+    /// The records that wait for an open transaction at the centre. The lag does not count them.
+    pub held_back_records: Option<u64>,
     /// The time of the last successful fetch, since 1970.
     pub last_success_time_seconds: i64,
     /// The records that were stored.

@@ -66,7 +66,7 @@ pub struct Mirror {
     downlink: Option<Link>,
 }
 
-/// One direction of a mirror. A downlink has no age, conflicts or transactions.
+/// One direction of a mirror. A downlink has no age, conflicts or list of transactions.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Link {
     pub(crate) link: String,
@@ -272,6 +272,9 @@ fn figures(status: &Link) -> String {
             open.partition,
             duration(open.age_seconds),
         );
+    } else if let Some(records @ 1..) = status.held_back_records {
+        let records = count(records, "record");
+        figures = format!("{figures}; {records} behind an open transaction");
     }
     let losses = [
         (status.missing_records, "missing record"),

@@ -480,6 +480,10 @@ impl Host for DownlinkRunner {
         self.input(|downlink, now| downlink.handle_frame(now, id, frame));
     }
 
+    fn handle_oversized(self: &Rc<Self>, id: ConnectionId, head: &[u8]) {
+        self.input(|downlink, now| downlink.handle_oversized(now, id, head));
+    }
+
     fn handle_arriving(self: &Rc<Self>, id: ConnectionId, bytes: u64) {
         self.input(|downlink, now| downlink.handle_arriving(now, id, bytes));
     }

@@ -487,6 +487,10 @@ impl Host for Runner {
         drop(reserved);
     }
 
+    fn handle_oversized(self: &Rc<Self>, id: ConnectionId, head: &[u8]) {
+        self.input(|mirror, now| mirror.handle_oversized(now, id, head));
+    }
+
     fn handle_arriving(self: &Rc<Self>, id: ConnectionId, bytes: u64) {
         self.input(|mirror, now| mirror.handle_arriving(now, id, bytes));
     }

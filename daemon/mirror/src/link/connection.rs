@@ -21,6 +21,7 @@ use config::security::Security;
 use config::tls::validity::Expiry;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
+use mirror::limits::{OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
 use mirror::{Address, CloseCause, ConnectionId};
 use node::shard::Shard;
 use outbound::shard_stream::Attempt;
@@ -57,6 +58,13 @@ impl From<io::Error> for Closed {
     }
 }
 
+/// A response without its length prefix, or only the head of one that is too large.
+struct Response {
+    bytes: Vec<u8>,
+    reserved: Option<Reservation>,
+    is_oversized: bool,
+}
+
 /// Who has connections, and hears of them.
 pub(crate) trait Host: 'static {
     /// The shard that it runs on.
@@ -78,6 +86,8 @@ pub(crate) trait Host: 'static {
         frame: Vec<u8>,
         reserved: Option<Reservation>,
     );
+    /// The head of a frame came that is too large. The host closes the connection.
+    fn handle_oversized(self: &Rc<Self>, id: ConnectionId, head: &[u8]);
     /// Bytes of a frame have come that is not whole yet.
     fn handle_arriving(self: &Rc<Self>, id: ConnectionId, bytes: u64);
     /// Bytes went over the link beyond those of frames.
@@ -358,7 +368,7 @@ async fn serve<H: Host>(
         .and_then(|transport| transport.token);
     let writing = task::spawn_joinable(write(Rc::clone(link), writer));
     host.handle_connected(id);
-    let splitter = FrameSplitter::for_responses(mirror::limits::RESPONSE_BYTES_MAX);
+    let mut splitter = FrameSplitter::for_responses(RESPONSE_BYTES_MAX);
     let budget = &host.shard().budgets().mirror_responses;
     let arrived = |count| {
         if let Some(bytes) = link.arriving.add(host.shard().clock().now(), count) {
@@ -367,13 +377,20 @@ async fn serve<H: Host>(
     };
     let reason = loop {
         match read_frame(&mut reader, &splitter, budget, arrived).await {
-            Ok((frame, reserved)) if !link.is_closed.get() => {
+            Ok(head) if head.is_oversized && !link.is_closed.get() => {
+                link.set_owed(0);
+                host.handle_oversized(id, &head.bytes);
+                break io::Error::other("a response is too large").into();
+            }
+            Ok(response) if !link.is_closed.get() => {
+                // The peer speaks Kafka's protocol, so a large length now means a large response.
+                splitter = FrameSplitter::for_responses(usize::MAX);
                 count_overhead(host, reader.take_overhead());
                 address.confirm();
                 monitor.handle_response();
                 link.arriving.bytes.set(0);
                 link.set_owed(link.owed.get().saturating_sub(1));
-                host.handle_frame(id, frame, reserved);
+                host.handle_frame(id, response.bytes, response.reserved);
                 if let Some(token) = &token {
                     count_overhead(host, token.meter.take());
                     token.refresh_soon(host.shard());
@@ -413,7 +430,7 @@ async fn read_frame(
     splitter: &FrameSplitter,
     budget: &Rc<MemoryBudget>,
     arrived: impl Fn(usize),
-) -> Result<(Vec<u8>, Option<Reservation>), Closed> {
+) -> Result<Response, Closed> {
     let prefix = vec![0; LENGTH_PREFIX_BYTES];
     let prefix = reader.read_exact(prefix, &arrived).await?;
     if prefix.starts_with(&TLS_ALERT) {
@@ -432,7 +449,12 @@ async fn read_frame(
             return Err(io::Error::from(io::ErrorKind::InvalidData).into());
         }
     };
-    let body_bytes = frame_end.saturating_sub(LENGTH_PREFIX_BYTES);
+    let length = frame_end.saturating_sub(LENGTH_PREFIX_BYTES);
+    let is_oversized = length > RESPONSE_BYTES_MAX;
+    let body_bytes = match is_oversized {
+        true => OVERSIZED_HEAD_BYTES,
+        false => length,
+    };
     let reserved = match body_bytes > MIRROR_SMALL_RESPONSE_BYTES {
         true => Some(
             budget
@@ -441,8 +463,12 @@ async fn read_frame(
         ),
         false => None,
     };
-    let body = reader.read_exact(vec![0; body_bytes], &arrived).await?;
-    Ok((body, reserved))
+    let bytes = reader.read_exact(vec![0; body_bytes], &arrived).await?;
+    Ok(Response {
+        bytes,
+        reserved,
+        is_oversized,
+    })
 }
 
 /// Writes frames until the connection ends.

@@ -155,12 +155,12 @@ fn idle_downlink(config: &MirrorConfig, topics: &mirror::DownlinkTopics) -> Vec<
 }
 
 fn add_inlet(flow: &mut Flow, config: &MirrorConfig, inlet: &InletStatus) {
-    flow.add_waiting(inlet.lag_records());
+    flow.add_waiting(inlet.lag_records().saturating_add(inlet.held_back_records));
     flow.add_missed(Cause::Rejected, inlet.dead_letters);
     flow.add_missed(Cause::Lost, inlet.missing_records);
     if inlet.missing_right.is_some() {
         flow.refusal = Some(denied(config, &inlet.topic, DOWNLINK_RIGHTS));
     } else if flow.delay.is_none() {
-        flow.delay.clone_from(&inlet.fault);
+        flow.delay = inlet.fault.as_ref().or(inlet.delay.as_ref()).cloned();
     }
 }

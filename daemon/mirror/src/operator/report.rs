@@ -211,6 +211,7 @@ fn describe_downlink(
         link_fault: failing.and_then(|status| status.link_fault.clone()),
         link_refusal: failing.and_then(|status| describe_refusal(user, status.failed_step)),
         lag_records: of_lanes(InletStatus::lag_records),
+        held_back_records: Some(of_lanes(|lane| lane.held_back_records)),
         last_success_time_seconds: last_ms.unwrap_or(0).div_euclid(1000),
         records: sum(|status| status.counters.records),
         loops: sum(|status| status.counters.loops),
