@@ -15,6 +15,7 @@ from .waiting import PATIENCE_SECONDS, wait_until
 
 LAUNCHER = Path(__file__).resolve().parents[1] / "kafka-broker"
 CLUSTER_ID = "AAAAAAAAAAAAAAAAAAAAAw"
+SMALL_JVM = "-Xmx192m -XX:+UseSerialGC -XX:TieredStopAtLevel=1"
 
 
 class KafkaNode(Node):
@@ -48,7 +49,7 @@ class KafkaNode(Node):
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
                 list(map(str, command)),
-                env=os.environ | dict(variables or {}),
+                env=os.environ | self.environment | dict(variables or {}),
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
@@ -76,3 +77,43 @@ class KafkaCluster(Cluster):
 
     def make_node(self, directory: Path, index: int, settings: dict[str, Any], host: str) -> Node:
         return KafkaNode(directory, index, settings, host)
+
+
+class KafkaWithController(KafkaCluster):
+    """Three brokers, which are the `nodes`, and a separate controller. Needs `network.why_not`.
+
+    Unlike a node with both roles, a broker that is cut off from this controller keeps running and
+    keeps its last metadata.
+    """
+
+    def __init__(self, directory: Path, settings: Mapping[str, object]) -> None:
+        small_buffers = {"log.cleaner.dedupe.buffer.size": 4 << 20}
+        super().__init__(directory, 4, {**small_buffers, **settings}, namespaces=True)
+        self.controller = self.nodes.pop()
+        self.bootstrap = ",".join(node.bootstrap for node in self.nodes)
+        voter = f"{self.controller.node_id}@{self.controller.bootstrap}"
+        for node in (*self.nodes, self.controller):
+            assert isinstance(node, KafkaNode)
+            role = "controller" if node is self.controller else "broker"
+            name = "CONTROLLER" if node is self.controller else "PLAINTEXT"
+            node.environment["KAFKA_JVM_OPTIONS"] = SMALL_JVM
+            node.properties |= {
+                "process.roles": role,
+                "controller.quorum.voters": voter,
+                "listeners": f"{name}://{node.bootstrap}",
+                "advertised.listeners": f"{name}://{node.bootstrap}",
+            }
+
+    def start(self, *nodes: Node) -> None:
+        if not self.controller.is_running():
+            self.controller.spawn()
+            wait_until(self.controller.is_ready, "the controller to start")
+        super().start(*nodes)
+
+    def close(self) -> None:
+        self.controller.kill()
+        super().close()
+
+    def others(self, *nodes: Node) -> list[Node]:
+        """With the controller, so that `isolate` cuts a broker off from it too."""
+        return [*super().others(*nodes), self.controller]
