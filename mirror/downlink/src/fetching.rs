@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest};
+use mirror_client::metadata::Metadata;
 use mirror_client::{Address, ConnectionId};
 use mirror_policy::limits::{
     DOWNLINK_FETCH_BYTES, FETCH_SESSION_PARTITIONS_MIN, FETCH_WAIT, VERIFY_FETCH_BYTES,
@@ -141,7 +142,9 @@ impl Downlink {
         };
         let bytes = self.link.fetch_bytes(id, DOWNLINK_FETCH_BYTES);
         let inlets = keys.iter().filter_map(|key| self.inlets.get(key));
-        let partitions = inlets.map(|inlet| wanted(inlet, bytes)).collect();
+        let partitions = inlets
+            .map(|inlet| wanted(inlet, &self.link.metadata, bytes))
+            .collect();
         // Whether an empty partition is evidence depends on the order, which a session hides.
         let wants_session = keys.len() >= FETCH_SESSION_PARTITIONS_MIN && !has_tail_in_doubt;
         let session = self.sessions.entry(id).or_default();
@@ -175,7 +178,7 @@ impl Downlink {
     }
 }
 
-fn wanted(inlet: &Inlet, bytes: i32) -> Wanted {
+fn wanted(inlet: &Inlet, metadata: &Metadata, bytes: i32) -> Wanted {
     let bytes = if inlet.is_cautious { 1 } else { bytes };
     let (offset, epoch, bytes) = match inlet.check_offset() {
         Some(offset) => (offset, None, bytes.min(VERIFY_FETCH_BYTES)),
@@ -186,6 +189,8 @@ fn wanted(inlet: &Inlet, bytes: i32) -> Wanted {
         topic_id: inlet.cursor.identity.topic_id,
         partition: FetchPartition {
             partition: inlet.key.partition,
+            // A former leader would otherwise serve the fetch as a follower (KIP-320).
+            current_leader_epoch: metadata.leader_epoch(&inlet.topic, inlet.key.partition),
             fetch_offset: offset,
             last_fetched_epoch: epoch.filter(|_| inlet.asks_divergence),
             partition_max_bytes: bytes,

@@ -58,6 +58,8 @@ pub(crate) struct Centre {
     pub(crate) leaders: BTreeMap<i32, Option<i32>>,
     /// The leaders that an isolated broker still believes in, by its id.
     pub(crate) stale_views: BTreeMap<i32, BTreeMap<i32, Option<i32>>>,
+    /// The leader epoch of every partition. An isolated broker knows the one before it.
+    pub(crate) leader_epoch: i32,
     /// By the id of their broker.
     pub(crate) sessions: BTreeMap<i32, FetchSessions>,
     /// The sessions that a broker keeps.
@@ -83,6 +85,7 @@ impl Centre {
             is_deleted: false,
             leaders: BTreeMap::new(),
             stale_views: BTreeMap::new(),
+            leader_epoch: 1,
             sessions: BTreeMap::new(),
             sessions_max: 1000,
             idle_wait_ms: 0,
@@ -239,11 +242,16 @@ impl Centre {
         view.get(&partition).map_or(Some(1), |leader| *leader)
     }
 
+    fn epoch(&self, broker: i32) -> i32 {
+        self.leader_epoch - i32::from(self.stale_views.contains_key(&broker))
+    }
+
     fn metadata(&self, asked: i32) -> MetadataResponse<'static> {
         let indexes = (0..).take(self.partitions.len());
         let partitions = indexes.map(|partition_index| MetadataResponsePartition {
             partition_index,
             leader_id: self.leader(asked, partition_index),
+            leader_epoch: Some(self.epoch(asked)),
             ..MetadataResponsePartition::default()
         });
         let topic = MetadataResponseTopic {
@@ -252,7 +260,8 @@ impl Centre {
             partitions: partitions.collect(),
             ..MetadataResponseTopic::default()
         };
-        let others = self.leaders.values().flatten();
+        let views = self.stale_views.values().chain([&self.leaders]);
+        let others = views.flat_map(BTreeMap::values).flatten();
         MetadataResponse {
             brokers: [1].iter().chain(others).map(|id| broker(*id)).collect(),
             cluster_id: Some("cluster".into()),

@@ -70,8 +70,9 @@ fn elections_are_no_fault() {
     for seed in crate::seeds(0..10) {
         println!("seed {seed}");
         let mut world = World::of_three_brokers(seed);
-        // A broker that hands over answers NOT_LEADER_OR_FOLLOWER.
+        // A broker that hands over returns an error.
         world.centre.leaders.insert(2, Some(1));
+        world.centre.leader_epoch += 1;
         world.centre.write_everywhere(&mut Random(seed));
         world.poll_without_fault(130);
         world.judge();
@@ -82,6 +83,22 @@ fn elections_are_no_fault() {
         world.centre.leaders.insert(1, Some(1));
         world.centre.write_everywhere(&mut Random(seed));
         world.poll_without_fault(130);
+        world.judge();
+    }
+}
+
+#[test]
+fn commands_pass_an_isolated_leader_within_the_wait_and_the_age_of_metadata() {
+    for (seed, isolated) in crate::seeds(0..9).zip([1, 2, 3].into_iter().cycle()) {
+        println!("seed {seed}");
+        let mut world = World::of_three_brokers(seed);
+        world.poll_for(seed % 9 * 100);
+        let centre = &mut world.centre;
+        centre.stale_views.insert(isolated, centre.leaders.clone());
+        centre.leaders.insert(isolated - 1, Some(isolated % 3 + 1));
+        centre.leader_epoch += 1;
+        centre.write_everywhere(&mut Random(seed));
+        world.poll_without_fault(60 + 300);
         world.judge();
     }
 }

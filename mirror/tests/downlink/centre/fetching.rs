@@ -84,8 +84,13 @@ impl Centre {
             partition_index: wanted.partition,
             ..PartitionData::default()
         };
+        let epoch = wanted.current_leader_epoch;
         if topic_id != self.topic_id.0 || self.is_deleted {
             data.error_code = ErrorCode::UnknownTopicId;
+        } else if epoch.is_some_and(|epoch| epoch < self.epoch(broker)) {
+            data.error_code = ErrorCode::FencedLeaderEpoch;
+        } else if epoch.is_some_and(|epoch| epoch > self.epoch(broker)) {
+            data.error_code = ErrorCode::UnknownLeaderEpoch;
         } else if self.leader(broker, wanted.partition) != Some(broker) {
             data.error_code = ErrorCode::NotLeaderOrFollower;
         } else if self.stale_views.contains_key(&broker) {
