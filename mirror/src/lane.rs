@@ -250,6 +250,8 @@ pub(crate) struct Lane {
     pub(crate) is_asking: bool,
     pub(crate) durability: durability::Durability,
     pub(crate) last_fault: Option<Fault>,
+    /// Until then an election may explain `last_fault`.
+    election_until: Option<Duration>,
     pub(crate) acknowledged_at: Option<Now>,
 }
 
@@ -305,6 +307,7 @@ impl Lane {
             is_asking: false,
             durability: durability::Durability::new(progress.cursor),
             last_fault: None,
+            election_until: None,
             acknowledged_at: None,
             progress,
         }

@@ -8,7 +8,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::{RecordData, Uuid};
 use mirror_client::fetched::WITHHELD;
-use mirror_client::{Answer, ConnectionId, is_elsewhere};
+use mirror_client::{Answer, ConnectionId};
 use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::{EXCHANGE_BYTES, FETCH_PARTITION_BYTES};
 use mirror_policy::time::Now;
@@ -226,12 +226,9 @@ impl Downlink {
 
     /// Pauses a partition that the centre has refused. Such partitions soon share their attempts.
     fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, api: &str, code: ErrorCode) {
-        inlet.leader_error = is_elsewhere(code).then_some(code);
-        if inlet.leader_error.is_none() {
-            let text = format!("{api} failed: {}", code.name());
-            inlet.fault = Some(Fault::of_response(text, code, Right::Read));
-        }
-        inlet.pause(now, &mut self.random);
+        let text = format!("{api} failed: {}", code.name());
+        let fault = Fault::of_response(text, code, Right::Read);
+        inlet.retry_later(now, &mut self.random, fault);
         let bytes = 2 * EXCHANGE_BYTES + self.link.metadata.exchange_bytes(&inlet.topic);
         self.refresh();
         let count = self.refused_count() + 1;

@@ -5,6 +5,7 @@ use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, Li
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, TimestampType};
 use mirror_client::SendFault;
+use mirror_policy::fault::Fault;
 use mirror_policy::limits::{DOWNLINK_APPENDS_MAX, EXCHANGE_BYTES};
 use mirror_policy::planted;
 use mirror_policy::time::Now;
@@ -304,7 +305,8 @@ impl Downlink {
         let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
         let Some(address) = leader else {
             self.link.metadata.mark_stale_later(now, &inlet.topic);
-            return inlet.pause(now, &mut self.random);
+            let fault = Fault::of_leader("no leader at the centre".to_owned());
+            return inlet.retry_later(now, &mut self.random, fault);
         };
         let Some(id) = self.link.connection_to(now, &address) else {
             return;

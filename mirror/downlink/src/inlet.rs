@@ -116,10 +116,7 @@ pub(super) struct Inlet {
     /// How often it has begun to read another cluster than before.
     pub(super) move_count: u32,
     pub(super) last_success_ms: Option<i64>,
-    /// A failure that is reported at once.
     pub(super) fault: Option<Fault>,
-    /// The error of its last request, if an election may be the cause.
-    pub(super) leader_error: Option<ErrorCode>,
     pub(super) waiting: Option<Waiting>,
     retry: Backoff,
     pub(super) refused: Streak,
@@ -188,7 +185,6 @@ impl Inlet {
             move_count: 0,
             last_success_ms: None,
             fault: None,
-            leader_error: None,
             waiting: None,
             retry: Backoff::default(),
             refused: Streak::default(),
@@ -290,13 +286,8 @@ impl Inlet {
 
     /// Something went wrong; it is tried again a little later.
     pub(super) fn retry_later(&mut self, now: &Now, random: &mut Random, fault: impl Into<Fault>) {
-        self.fault = Some(fault.into());
-        self.pause(now, random);
-    }
-
-    /// Delays the next attempt, by more after each failure in a row.
-    pub(super) fn pause(&mut self, now: &Now, random: &mut Random) {
         let (first, longest) = RETRY_PAUSE;
+        self.fault = Some(fault.into());
         self.retry_at = Some(now.monotonic + self.retry.fail(random, first, longest));
     }
 
@@ -306,7 +297,6 @@ impl Inlet {
         self.refused = Streak::default();
         self.retry_at = None;
         self.fault = None;
-        self.leader_error = None;
     }
 
     /// Takes the ends of the centre's partition from a Fetch response.

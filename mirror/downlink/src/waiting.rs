@@ -6,7 +6,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use kafka_lite::error_code::ErrorCode;
 use mirror_client::Address;
 use mirror_policy::fault::Fault;
 use mirror_policy::limits::{ELECTION_TIME, OPEN_TRANSACTION_TIME, RESPONSE_BYTES_MAX};
@@ -21,7 +20,7 @@ enum Reason {
     /// There is no connection to the leader, with the error of the last attempt.
     Unreachable(Address, Option<String>),
     /// The leader has returned an error that an election explains.
-    LeaderError(ErrorCode),
+    LeaderError(String),
     /// A transaction is open from this offset on.
     Transaction(i64),
     /// The next batch is too large. It ends before this offset.
@@ -66,7 +65,7 @@ impl fmt::Display for Reason {
             Self::Unreachable(leader, None) => {
                 write!(formatter, "has no connection to its leader {leader}")
             }
-            Self::LeaderError(code) => write!(formatter, "gets {} from its leader", code.name()),
+            Self::LeaderError(error) => write!(formatter, "waits for its leader: {error}"),
             Self::Transaction(offset) => write!(
                 formatter,
                 "waits for a transaction at the centre, which is open from offset {offset} on"
@@ -99,7 +98,7 @@ impl Inlet {
     pub(super) fn reported_fault(&self) -> Option<Fault> {
         match &self.waiting {
             Some(waiting) if waiting.is_overdue => self.delay().map(Fault::from),
-            Some(_) | None => self.fault.clone(),
+            Some(_) | None => self.fault.clone().filter(|fault| !fault.concerns_leader),
         }
     }
 
@@ -143,8 +142,8 @@ impl Downlink {
                 .is_up()
                 .then_some(Reason::Unreachable(leader, error));
         }
-        if let Some(code) = inlet.leader_error {
-            return Some(Reason::LeaderError(code));
+        if let Some(fault) = inlet.fault.as_ref().filter(|fault| fault.concerns_leader) {
+            return Some(Reason::LeaderError(fault.text.clone()));
         }
         let stable_end = inlet.centre_end?;
         let is_held_back = inlet.held_back_records() > 0 && inlet.cursor.next_offset >= stable_end;

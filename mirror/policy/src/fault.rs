@@ -37,6 +37,9 @@ pub struct Fault {
     pub text: String,
     /// The right whose lack is the cause.
     pub missing_right: Option<Right>,
+    /// An election would explain it, so it is reported only after
+    /// [`crate::limits::ELECTION_TIME`].
+    pub concerns_leader: bool,
 }
 
 impl Fault {
@@ -49,8 +52,34 @@ impl Fault {
         Self {
             text,
             missing_right: is_denied.then_some(right),
+            concerns_leader: occurs_in_election(code),
         }
     }
+
+    /// For a leader that is missing or unreachable.
+    pub const fn of_leader(text: String) -> Self {
+        Self {
+            text,
+            missing_right: None,
+            concerns_leader: true,
+        }
+    }
+}
+
+/// Whether a healthy cluster returns this error while a leader changes, or opens a new partition.
+const fn occurs_in_election(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::NotLeaderOrFollower
+            | ErrorCode::LeaderNotAvailable
+            | ErrorCode::FencedLeaderEpoch
+            | ErrorCode::UnknownLeaderEpoch
+            | ErrorCode::ReplicaNotAvailable
+            | ErrorCode::BrokerNotAvailable
+            | ErrorCode::OffsetNotAvailable
+            | ErrorCode::UnknownTopicOrPartition
+            | ErrorCode::UnknownTopicId
+    )
 }
 
 impl From<String> for Fault {
@@ -58,6 +87,7 @@ impl From<String> for Fault {
         Self {
             text,
             missing_right: None,
+            concerns_leader: false,
         }
     }
 }

@@ -86,7 +86,7 @@ pub const OVERSIZED_HEAD_BYTES: usize = 64 << 10;
 /// Estimated cost of such a response: its head, what is on the link behind that, and a handshake.
 pub const OVERSIZED_ATTEMPT_BYTES: u64 = 128 << 10;
 
-/// Time for which a partition of a downlink may lack a working leader without a warning. With its
+/// Time for which a partition of the centre may lack a working leader without a warning. With its
 /// defaults, Kafka replaces a dead leader after about 10 seconds.
 pub const ELECTION_TIME: Duration = Duration::from_secs(30);
 

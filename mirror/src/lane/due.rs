@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use kafka_lite::random::Random;
-use mirror_policy::limits::{CURSOR_DELAY, RETRY_PAUSE};
+use mirror_policy::fault::Fault;
+use mirror_policy::limits::{CURSOR_DELAY, ELECTION_TIME, RETRY_PAUSE};
 use mirror_policy::time::Now;
 
 use super::Lane;
@@ -113,8 +114,32 @@ impl Lane {
         let linger = self.linger_until.filter(|_| self.has_unread());
         let mark = self.marks.due(keep, self.progress.cursor);
         let mark = mark.filter(|_| !keep.is_zero());
-        let all = [cursor, linger, mark, self.retry_at, rest];
+        let all = [
+            cursor,
+            linger,
+            mark,
+            self.retry_at,
+            rest,
+            self.election_until,
+        ];
         all.into_iter().flatten().filter(|at| *at > after).min()
+    }
+
+    /// Notes since when it has lacked a working leader.
+    pub(crate) fn track_election(&mut self, now: &Now) {
+        let fault = self
+            .last_fault
+            .as_ref()
+            .filter(|fault| fault.concerns_leader);
+        let until = self.election_until.unwrap_or(now.monotonic + ELECTION_TIME);
+        self.election_until = fault.map(|_| until);
+    }
+
+    /// Its fault, unless an election may still explain it.
+    pub(crate) fn reported_fault(&self, now: &Now) -> Option<&Fault> {
+        let is_overdue = self.election_until.is_some_and(|at| at <= now.monotonic);
+        let fault = self.last_fault.as_ref();
+        fault.filter(|fault| is_overdue || !fault.concerns_leader)
     }
 
     /// Pauses; each time in a row longer.

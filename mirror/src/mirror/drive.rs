@@ -190,6 +190,7 @@ impl Mirror {
             // No request is left whose success would clear it.
             lane.last_fault = None;
         }
+        lane.track_election(now);
         self.pace_refusals(now, lane);
         self.send_dead_letter(now, lane);
         self.write_lane(now, lane);
@@ -308,7 +309,7 @@ impl Mirror {
 
     /// Logs why a partition does not advance. A link that is down has a warning of its own.
     fn warn_of_fault(&mut self, now: &Now, lane: &Lane) {
-        if let Some(fault) = &lane.last_fault
+        if let Some(fault) = lane.reported_fault(now)
             && lane.is_lagging()
             && self.link.is_up()
         {

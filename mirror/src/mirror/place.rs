@@ -8,6 +8,7 @@ use kafka_lite::api::init_producer_id::InitProducerIdRequest;
 use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use mirror_client::metadata::TopicInfo;
 use mirror_client::{ConnectionId, SendFault};
+use mirror_policy::fault::Fault;
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
 use mirror_state::SourceKey;
@@ -242,7 +243,7 @@ impl Mirror {
         let Some(leader) = leader else {
             let (partition, topic) = (target.partition, &target.topic);
             let fault = format!("partition {partition} of {topic} has no leader at the centre");
-            lane.last_fault = Some(fault.into());
+            lane.last_fault = Some(Fault::of_leader(fault));
             // What is known stays good for the other lanes.
             self.link.metadata.mark_stale_later(now, &target.topic);
             return None;
@@ -251,7 +252,11 @@ impl Mirror {
         if connection.is_none()
             && let Some(fault) = self.link.fault_of(&leader)
         {
-            lane.last_fault = Some(fault.into());
+            lane.last_fault = Some(Fault {
+                // Without any connection, the cause is the link.
+                concerns_leader: self.link.is_up(),
+                ..Fault::from(fault)
+            });
         }
         connection
     }

@@ -1,6 +1,7 @@
 //! The status of a mirror, as the admin API and the metrics show it.
 
 use mirror_client::LinkState;
+use mirror_policy::time::Now;
 
 use super::Mirror;
 use crate::lane::Lane;
@@ -25,7 +26,11 @@ impl Mirror {
             missing_records: self.deleted_records,
             month_bytes: self.schedule.usage().bytes,
             others_month_bytes: self.schedule.others_bytes,
-            lanes: self.lanes.values().map(lane_status).collect(),
+            lanes: self
+                .lanes
+                .values()
+                .map(|lane| lane_status(lane, &self.last_now))
+                .collect(),
         }
     }
 
@@ -79,12 +84,15 @@ impl Mirror {
     /// Why some partition does not advance although the link works.
     fn first_fault(&self) -> Option<String> {
         let mut waiting = self.lanes.values().filter(|lane| lane.is_lagging());
-        waiting.find_map(|lane| Some(format!("{}: {}", lane.topic, lane.last_fault.as_ref()?)))
+        waiting.find_map(|lane| {
+            let fault = lane.reported_fault(&self.last_now)?;
+            Some(format!("{}: {fault}", lane.topic))
+        })
     }
 }
 
-fn lane_status(lane: &Lane) -> LaneStatus {
-    let progress = &lane.progress;
+fn lane_status(lane: &Lane, now: &Now) -> LaneStatus {
+    let (progress, fault) = (&lane.progress, lane.reported_fault(now));
     LaneStatus {
         key: lane.key,
         topic: lane.topic.clone(),
@@ -99,11 +107,8 @@ fn lane_status(lane: &Lane) -> LaneStatus {
         gaps: progress.gaps,
         dead_letters: progress.dead_letters,
         possible_duplicates: progress.possible_duplicates,
-        fault: lane.last_fault.as_ref().map(ToString::to_string),
-        missing_right: lane
-            .last_fault
-            .as_ref()
-            .and_then(|fault| fault.missing_right),
+        fault: fault.map(ToString::to_string),
+        missing_right: fault.and_then(|fault| fault.missing_right),
         centre_lost: lane.centre_lost(),
         replay: lane.replay().map(|replay| ReplayStatus {
             first_offset: replay.first_offset,

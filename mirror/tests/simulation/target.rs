@@ -98,6 +98,9 @@ fn a_target_partition_without_a_leader_holds_up_no_other_and_is_told() {
         world.append(partition, 10);
     }
     world.restart();
+    // An election may take this long.
+    world.run_until(45_000);
+    assert_eq!(world.mirror.status().lanes[0].fault, None);
     world.run_until(60_000);
     let lanes = world.mirror.status().lanes;
     let lags: Vec<u64> = lanes.iter().map(mirror::LaneStatus::lag_records).collect();
