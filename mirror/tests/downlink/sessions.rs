@@ -8,7 +8,8 @@ fn command_bytes(world: &mut World) -> u64 {
         let (sent, received) = world.downlink.link_bytes();
         sent + received
     };
-    world.poll_for(130);
+    // The session is open by then, and the count ends before metadata is requested again.
+    world.poll_for(70);
     let before = total(world);
     for partition in 0..3 {
         world.centre.fill(&mut Random(1), partition, 1, 8);
