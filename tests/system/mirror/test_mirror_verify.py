@@ -203,7 +203,7 @@ def test_the_centres_retention_is_named_and_is_no_alarm(tmp_path):
 
 
 def test_the_centres_compaction_is_named_and_is_no_alarm(tmp_path):
-    with site(tmp_path) as (gateway, centre):
+    with site(tmp_path, 'unchecked.topics = ["events"]') as (gateway, centre):
         centre.cli("topic", "create", "events", "--partitions=1")
         configs = ("cleanup.policy=compact", "segment.bytes=65536", "min.cleanable.dirty.ratio=0")
         centre.cli("topic", "alter", "events", *(f"--set={one}" for one in configs))

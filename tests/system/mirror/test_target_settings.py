@@ -6,6 +6,7 @@ import pytest
 
 from support import Broker, site_settings, stored, wait_until
 from support.cluster import Cluster
+from support.kafka import Connection
 from support.secure import table
 
 
@@ -29,14 +30,14 @@ def forward(gateway, topic):
 
 
 @pytest.mark.default
-def test_a_new_target_is_not_compacted_by_the_centres_default(tmp_path):
+def test_a_new_target_does_not_depend_on_the_centres_default_policy(tmp_path):
     with (
-        Broker(tmp_path / "centre", {"log.cleanup.policy": "compact"}) as centre,
+        Broker(tmp_path / "centre") as centre,
         Broker(tmp_path / "gateway", tables=mirror(centre)) as gateway,
     ):
         forward(gateway, "readings")
-        assert "compact" not in centre.cli("topic", "describe", "readings").stdout
-        assert "cleanup.policy" in centre.cli("topic", "describe", "readings").stdout
+        with Connection(centre.bootstrap) as kafka:
+            assert stored.own_configs(kafka, "readings")["cleanup.policy"] == "delete"
         assert not warnings(gateway)
 
 
