@@ -385,3 +385,25 @@ def test_a_replay_of_lost_records_counts_and_sends_only_what_it_must(tmp_path, p
         forward(gateway, 1)
         with Connection(centre.bootstrap) as kafka:
             assert len(kafka.read("events")) == 10 + 7 + count + 1
+
+
+def test_the_last_release_completes_a_replay_of_lost_records_and_skips_nothing(tmp_path):
+    with site(tmp_path) as (gateway, centre):
+        forward(gateway, 10)
+        copy(centre, centre.data_dir, tmp_path / "backup")
+        forward(gateway, 2)
+        copy(centre, tmp_path / "backup", centre.data_dir)
+        forward(gateway, 3)
+        gateway.cli("mirror", "pause", "hq")
+        gateway.cli("mirror", "replay", "hq", "--topic=events", "--from=lost")
+        gateway.stop()
+        present, gateway.program = gateway.program, old_binary()
+        gateway.start()
+        wait_until(lambda: gateway.admin_json("/mirrors")["mirrors"], "the mirror")
+        gateway.cli("mirror", "resume", "hq")
+        forward(gateway, 1)
+        assert "failed to decode" not in gateway.log()
+        gateway.stop()
+        gateway.program = present
+        gateway.start()
+        assert verify(gateway) == {"present": 16, "duplicated": 3}
