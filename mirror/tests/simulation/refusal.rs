@@ -28,7 +28,8 @@ fn every_error_that_is_not_about_a_record_waits_and_shows_a_fault() {
         assert!(world.has_warned(code.name()));
         assert!(world.centre.produced_requests < 200, "no backoff");
         world.centre.refusal = None;
-        world.finish(120_000);
+        // An attempt costs under 4 KiB, so its pause is at most a quarter of the refusal's age.
+        world.finish(150_000);
         assert_eq!(world.judge(&BTreeSet::new()), 8);
         assert!(world.dead_letters.is_empty());
     }
