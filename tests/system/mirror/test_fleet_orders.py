@@ -263,7 +263,7 @@ def test_the_connection_follows_the_files_without_a_warning(operator):
         assert operator.apply(SITE, "# No mirror.\n")[0] == "applied"
         gateway.tables = operator.mirror(SITE, bootstrap=f"127.0.0.1:{free_port()}")
         assert reload(gateway) is None
-        assert "cannot connect" in wait_until(lambda: findings(gateway, "orders"), "a warning")[0]
+        assert "cannot reach" in wait_until(lambda: findings(gateway, "orders"), "a warning")[0]
         gateway.tables = operator.mirror(SITE, bootstrap=relay.bootstrap)
         assert reload(gateway) is None
         operator.run("get", "status", SITE)

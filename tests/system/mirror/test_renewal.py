@@ -90,7 +90,7 @@ def test_a_wrong_authority_or_address_is_corrected(site, operator, tmp_path):
         admit(stranger, SITE, FIRST, SITE)
         for flags, cause in [
             (("--centre-ca", stranger.authority), "TLS"),
-            (("--centre", f"127.0.0.1:{free_port()}"), "cannot connect"),
+            (("--centre", f"127.0.0.1:{free_port()}"), "cannot reach"),
             (centre_flags(stranger), "lacks this order"),
             (password_flags(operator, SECOND), "an address that has never worked"),
         ]:

@@ -122,7 +122,7 @@ def test_doctor_ready_needs_a_serving_broker_but_no_uplink(tmp_path):
         assert (code, [*checks]) == (0, ["broker", "kafka"])
         code, checks = report("doctor", broker)
         assert (code, checks["mirror hq"]["status"]) == (1, "failed")
-        assert "cannot connect" in checks["mirror hq"]["detail"]
+        assert "cannot reach" in checks["mirror hq"]["detail"]
 
 
 def test_doctor_uses_the_tls_and_sasl_settings_of_a_mirror_and_writes_nothing(tmp_path):
@@ -164,7 +164,7 @@ def test_doctor_checks_the_targets_of_stored_topics_and_the_advertised_address(t
         assert "may write to 1 topic" in detail()
         centre.stop()
         centre.start("--advertise", f"127.0.0.1:{free_port()}")
-        assert "advertises broker 1: cannot connect" in detail()
+        assert "advertises broker 1: cannot reach" in detail()
 
 
 def test_status_fits_a_screen_and_its_exit_code_follows_the_mirror(tmp_path):
