@@ -689,7 +689,7 @@ fn a_known_failure_excuses_no_other_error() {
 /// The journal loses the creation of a log, and a power cut on a full disk then tears the head.
 #[test]
 fn a_log_that_only_the_head_names_keeps_its_offsets() {
-    let run = || simulate_with(741, options(), true, None);
+    let run = || simulate_with(6144, options(), true, None);
     planted::assert_found(Bug::LostEntriesNotRepeated, "[reuse]", run);
     run();
 }
