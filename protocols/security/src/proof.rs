@@ -41,17 +41,30 @@ pub fn decide(proof: Proof, policy: Policy) -> Access {
 
 /// Whether a resource is one of the topics that hold MQTT sessions, modules and the audit trail.
 pub(crate) fn is_private_topic(resource: Resource<'_>) -> bool {
-    resource.resource_type == ResourceType::Topic
-        && ["__mqtt_", "__sluice_"]
-            .iter()
-            .any(|prefix| resource.name.starts_with(prefix))
+    resource.resource_type == ResourceType::Topic && has_private_prefix(resource.name)
+}
+
+fn has_private_prefix(name: &str) -> bool {
+    ["__mqtt_", "__sluice_"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether a new topic would take the name of a private one. Names collide if they differ only in
+/// `.` and `_`.
+fn takes_private_name(operation: Operation, resource: Resource<'_>) -> bool {
+    operation == Operation::Create
+        && resource.resource_type == ResourceType::Topic
+        && has_private_prefix(&resource.name.replace('.', "_"))
 }
 
 /// Whether an operation needs proof. `Create` and `Delete` on the cluster do, because they would
 /// cover the private topics; without them, each topic is checked by its name.
 pub(crate) fn is_administration(operation: Operation, resource: Resource<'_>) -> bool {
     use Operation::{Describe, DescribeConfigs, IdempotentWrite};
-    let is_guarded = resource.resource_type == ResourceType::Cluster || is_private_topic(resource);
+    let is_guarded = resource.resource_type == ResourceType::Cluster
+        || is_private_topic(resource)
+        || takes_private_name(operation, resource);
     is_guarded && !matches!(operation, Describe | DescribeConfigs | IdempotentWrite)
 }
 
@@ -98,6 +111,17 @@ mod tests {
                 assert!(!allows(operation), "{operation:?} on {resource}");
             }
         }
+    }
+
+    #[test]
+    fn a_client_without_proof_cannot_take_the_name_of_a_private_topic() {
+        let allows =
+            |operation, name| Access::NoAdministration.allows(operation, Resource::topic(name));
+        for name in ["_.sluice_audit", "..mqtt.sessions", "__mqtt.retained"] {
+            assert!(!allows(Operation::Create, name), "{name}");
+            assert!(allows(Read, name) && allows(Write, name), "{name}");
+        }
+        assert!(allows(Operation::Create, "site.mqtt.sessions"));
     }
 
     #[test]
