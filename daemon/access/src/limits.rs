@@ -107,7 +107,8 @@ pub(super) static TLS_HANDSHAKE: Limit = Limit::new(
 pub(super) static ACCESS_DENIED: Limit = Limit::new(
     "access_denied",
     "denying an operation",
-    "if it is legitimate, allow it with `sluice acl create`",
+    "if it is legitimate, allow it with `sluice acl create`; a client without a login needs one, \
+     or sudo",
 );
 pub(super) static CONNECTIONS_PER_USER: Limit = Limit::new(
     "connections_per_user",
@@ -129,7 +130,8 @@ pub static CHANGE_WITHOUT_QUORUM: Limit = Limit::new(
 pub(super) static CLIENT_DENIED: Limit = Limit::new(
     "client_denied",
     "no ACL allows an operation of a Kafka, MQTT or HTTP client",
-    "if the operation is legitimate, allow it with `sluice acl create`",
+    "if the operation is legitimate, allow it with `sluice acl create`; a client without a login \
+     needs one, or sudo",
 );
 pub(super) static AUDIT_APPEND: Limit = Limit::new(
     "audit_append",
