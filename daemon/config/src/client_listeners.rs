@@ -61,14 +61,6 @@ fn line(kind: &str, address: &HostPort, is_kafka: bool) -> String {
     }
 }
 
-/// Whether the lines of a node have a listener that authenticates.
-pub fn has_login(lines: &str) -> bool {
-    let mut logins = lines
-        .lines()
-        .filter_map(|line| line.split_once(", authentication "));
-    logins.any(|(_, rest)| !rest.starts_with(Authentication::None.name()))
-}
-
 /// The listeners that `node` lacks, each with a node that has it. Ports are compared only if each
 /// node has a machine of its own.
 pub fn missing(node: i32, nodes: &[Registered<'_>]) -> Vec<(String, i32)> {
@@ -92,7 +84,7 @@ pub fn missing(node: i32, nodes: &[Registered<'_>]) -> Vec<(String, i32)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Registered, has_login, missing};
+    use super::{Registered, missing};
     use crate::load::check_contents;
 
     #[test]
@@ -116,7 +108,6 @@ mod tests {
             (String::new(), "gw1", true),
         ] {
             let (first, second) = (lines(table), lines(&text));
-            assert_eq!(has_login(&second), text.contains("sasl"), "{text}");
             let nodes = [(1, "gw1", &first), (2, host, &second)];
             let nodes = nodes.map(|(node, host, lines)| Registered {
                 node,

@@ -30,6 +30,9 @@ const LISTENERS_SPACE: &str = "client-listeners";
 /// One byte under the same key: 1 if the node has a flush budget, else 0.
 const FLASH_SPACE: &str = "flash";
 
+/// One byte under the same key: 1 if a listener of the node authenticates, else 0.
+const LOGINS_SPACE: &str = "logins";
+
 /// What the checksums are of, in their order.
 const PARTS: [&str; 5] = [
     "mirror",
@@ -48,6 +51,7 @@ pub(crate) async fn register(shard: Rc<Shard>) {
     let (host, changed) = (config::machine_name().into_bytes(), &shard.site.changed);
     let listeners = shard.config().client_listeners().into_bytes();
     let flash = vec![u8::from(shard.process().is_on_flash)];
+    let logins = vec![u8::from(shard.config().has_logins())];
     loop {
         let (seen, mut value) = (changed.seen(), Vec::new());
         if !shard.config().is_witness {
@@ -60,6 +64,7 @@ pub(crate) async fn register(shard: Rc<Shard>) {
                 (HOSTS_SPACE, &host),
                 (LISTENERS_SPACE, &listeners),
                 (FLASH_SPACE, &flash),
+                (LOGINS_SPACE, &logins),
                 (SPACE, &value),
             ];
             let is_stored = store(&shard, entries).await;
@@ -117,7 +122,7 @@ pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Optio
 }
 
 /// Sets this node's entries in these spaces; returns whether the catalog had them already.
-async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 4]) -> bool {
+async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 5]) -> bool {
     let (key, catalog) = (shard.node_id().to_string(), shard.catalog());
     let mut missing = Vec::from(entries.map(|(space, value)| (space, value.clone())));
     missing.retain(|(space, value)| catalog.entry(space, &key) != Some(value));
@@ -164,10 +169,8 @@ pub(crate) fn differences(catalog: &CatalogSnapshot) -> impl Iterator<Item = Str
 pub fn has_member_with_login(shard: &Shard) -> bool {
     let catalog = shard.catalog();
     let is_member = |node| node != shard.node_id() && !catalog.is_removed(node);
-    catalog.entries(LISTENERS_SPACE).any(|(key, lines)| {
-        key.parse().is_ok_and(is_member)
-            && std::str::from_utf8(lines).is_ok_and(client_listeners::has_login)
-    })
+    let mut entries = catalog.entries(LOGINS_SPACE);
+    entries.any(|(key, value)| key.parse().is_ok_and(is_member) && value == [1])
 }
 
 /// The listeners for clients that this node lacks, each with a member that has it.

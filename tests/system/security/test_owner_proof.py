@@ -264,11 +264,17 @@ def audit_of(node):
     return node.cli("consume", AUDIT, "-e", check=False).stdout
 
 
-def test_a_witness_needs_proof_too(make_cluster):
+@pytest.mark.parametrize("login", ["listener", "password file"])
+def test_a_witness_needs_proof_too(make_cluster, tmp_path, login):
     cluster = make_cluster(start=False)
-    for node in cluster.nodes:
-        secured(node)
-    witness = cluster.nodes[2]
+    *gateways, witness = cluster.nodes
+    passwords = tmp_path / "passwords"
+    passwords.touch(0o600)
+    for node in gateways:
+        if login == "listener":
+            secured(node)
+        else:
+            node.settings["mqtt.password.file"] = str(passwords)
     witness.settings["cluster.witness"] = True
     for node in cluster.nodes:
         node.spawn()
