@@ -142,7 +142,8 @@ pub const RECEIVE_MAXIMUM: u16 = 1024;
 pub const SEND_WINDOW_MAX: usize = 2048;
 
 /// A message is acknowledged promptly if that takes at most this much longer, in ms, than the
-/// connection's fastest one. Otherwise it has waited at the client, and the window does not grow.
+/// connection's fastest one, and at most twice as long. Otherwise it has waited at the client, and
+/// the window does not grow. A collector holds its messages for at least this time.
 pub const SEND_WINDOW_QUEUE_MS: u64 = 100;
 
 /// A collector acknowledges its batch within the time that it has held it, divided by this.

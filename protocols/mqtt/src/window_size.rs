@@ -102,13 +102,15 @@ impl WindowSize {
         };
         let latency_ms = now_ms.saturating_sub(sent.time_ms);
         self.lowest_latency_ms = self.lowest_latency_ms.min(latency_ms);
-        if latency_ms <= self.lowest_latency_ms + SEND_WINDOW_QUEUE_MS {
+        // On a short link, a longer queue at the client would only hold back its later responses.
+        let queue_ms_max = self.lowest_latency_ms.min(SEND_WINDOW_QUEUE_MS);
+        if latency_ms <= self.lowest_latency_ms + queue_ms_max {
             self.grow_for(sent.in_flight_count.into());
         }
         self.batch.add(now_ms, sent.time_ms);
         // A worker makes a request in this round or the one before.
         let is_recent = |time_ms: u64| time_ms + 2 * self.batch.held_ms >= self.batch.start_ms;
-        if !request_ms.is_some_and(is_recent) {
+        if self.batch.held_ms >= SEND_WINDOW_QUEUE_MS && !request_ms.is_some_and(is_recent) {
             self.grow_for(self.batch.count);
         }
     }

@@ -100,6 +100,19 @@ fn a_slow_worker_keeps_its_first_window_through_many_bursts() {
 }
 
 #[test]
+fn a_quick_burst_on_a_short_link_gives_a_worker_no_backlog() {
+    for (period_ms, count) in [(1, 5), (4, START)] {
+        let mut model = Model::new(START);
+        model.backlog = 600;
+        model.run(1, |model| match model.now_ms {
+            1 => 1,
+            _ => model.every(period_ms, count),
+        });
+        assert_eq!((model.completed_count, model.window.size), (600, START));
+    }
+}
+
+#[test]
 fn a_worker_that_publishes_may_acknowledge_in_groups() {
     for step_ms in [200_u64, 5000] {
         let mut model = Model::new(START);
