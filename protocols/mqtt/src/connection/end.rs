@@ -6,7 +6,7 @@ use super::{Closing, Connection, Output, State};
 use crate::encode;
 use crate::limits::WAITING_PUBLISHES_MAX;
 use crate::packet::Disconnect;
-use crate::reason::ReasonCode;
+use crate::reason::{ReasonCode, Response};
 
 impl Connection {
     pub(super) fn handle_disconnect(&mut self, disconnect: Disconnect) {
@@ -47,8 +47,11 @@ impl Connection {
     /// The server ends the connection: take-over, stop, trouble.
     pub fn handle_end(&mut self, reason: ReasonCode) {
         match self.state {
-            State::New => self.close(reason),
-            State::Opening => self.refuse(self.version, reason),
+            State::Opening if reason.code_in(Response::Connack) == reason.code() => {
+                self.refuse(self.version, reason);
+            }
+            // libmosquitto gives up after any refusal, but connects again after a plain close.
+            State::New | State::Opening => self.close(reason),
             State::Open => self.disconnect(reason),
             State::Closed => {}
         }

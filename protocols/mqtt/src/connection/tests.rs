@@ -138,7 +138,7 @@ fn a_refused_publish_disconnects_an_old_client_and_is_told_to_a_new_one() {
 }
 
 #[test]
-fn an_end_before_the_connack_tells_the_client_to_try_again() {
+fn an_end_before_the_connack_refuses_only_with_a_reason_that_it_may_have() {
     for reason in [
         ReasonCode::ServerShuttingDown,
         ReasonCode::SessionTakenOver,
@@ -147,8 +147,12 @@ fn an_end_before_the_connack_tells_the_client_to_try_again() {
         let mut connection = new();
         connection.handle_frame(0, &connect5());
         connection.handle_end(reason);
-        assert_eq!(connection.poll_send(), [0x20, 3, 0, 0x88, 0]);
+        assert!(connection.poll_send().is_empty() && !connection.is_open());
     }
+    let mut connection = new();
+    connection.handle_frame(0, &connect5());
+    connection.handle_end(ReasonCode::NotAuthorized);
+    assert_eq!(connection.poll_send(), [0x20, 3, 0, 0x87, 0]);
 }
 
 #[test]
