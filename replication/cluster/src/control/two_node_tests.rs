@@ -110,7 +110,7 @@ fn only_a_majority_of_supported_voters_stops_an_old_node() {
     assert!(may_stop(&pair(NodeRole::Standby), &[1]));
     assert!(!may_stop(&pair(NodeRole::Standby), &[2]));
     assert!(!may_stop(&pair(NodeRole::Partner), &[1]));
-    assert!(!may_stop(&Catalog::new(), &[2]));
+    assert!(!may_stop(&Catalog::new(), &[1, 2]));
 }
 
 #[test]

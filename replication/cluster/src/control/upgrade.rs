@@ -52,5 +52,6 @@ pub fn may_stop_old_node(
 ) -> bool {
     let voters = controller_members(catalog, founder).voters;
     let supported = voters.iter().filter(|node| is_supported(**node));
-    2 * supported.count() > voters.len()
+    // A new node has no catalog yet, which would make the founder alone a majority.
+    !catalog.nodes().is_empty() && 2 * supported.count() > voters.len()
 }
