@@ -241,9 +241,9 @@ fn is_damage(stored: &[u8], found: &[u8]) -> bool {
     if stored.starts_with(found) {
         return found.len() < stored.len();
     }
-    let is_zeroed = |bytes: &[u8]| text_file::decode_lossy(bytes).contains('\0');
     if stored.len() != found.len() {
-        return is_zeroed(found);
+        // An editor that saves UTF-32 or UTF-16 writes up to three zeros in a row.
+        return found.windows(4).any(|bytes| bytes == [0; 4]);
     }
     let differences = || stored.iter().zip(found).filter(|(old, new)| old != new);
     let flipped_bits: u32 = differences()
@@ -288,6 +288,7 @@ mod tests {
             (b"memory < \"130M\"\n", true),
             (b"memory = \"13", true),
             (b"mem\xff\xff\xff\xff\xff\xff\"130M\"\n", true),
+            (b"m\0\0\0=\0\0\0", false),
             (&[0; 16], true),
             (&[0; 40], true),
         ] {
