@@ -88,6 +88,19 @@ def test_the_command_that_the_status_names_gives_a_dead_letter_up(tmp_path, is_r
         assert "could not deliver" not in gateway.status_text()
 
 
+def test_giving_letters_up_spares_those_of_another_mirror(tmp_path):
+    with site_with_a_dead_letter(tmp_path) as (gateway, centre), Broker(tmp_path / "b") as other:
+        other.cli("topic", "create", "t", "-c", "max.message.bytes=1000")
+        apply(gateway, table(centre) + table(other).replace('"hq"', '"b"'))
+        centre.cli("topic", "alter", "t", "--set", "max.message.bytes=9000")
+        gateway.cli("produce", "t", stdin=LARGE)
+        wait_until(lambda: len(values(gateway, LETTERS)) == 2, "the second letter")
+        gateway.cli("mirror", "forget", "b", "--topic", LETTERS, check=False)
+        assert len(values(gateway, LETTERS)) == 2
+        gateway.cli("mirror", "forget", "hq", "--topic", LETTERS)
+        assert len(values(gateway, LETTERS)) == 1
+
+
 def test_the_topics_own_retention_ends_the_hold(tmp_path):
     with site_with_a_dead_letter(tmp_path) as (gateway, _centre):
         outlast_retention(gateway)

@@ -78,7 +78,8 @@ impl Runner {
 }
 
 /// Lists what a mirror's centre has lost of a partition as lost for good, and deletes the dead
-/// letters up to the reader's last one. Returns the number of the reader's records.
+/// letters that are the reader's, up to the first that another reader has yet to retry. Returns the
+/// number of the reader's records.
 pub(crate) async fn give_up(
     shard: Rc<Shard>,
     reader: Reader,
@@ -89,14 +90,14 @@ pub(crate) async fn give_up(
     if let Some(runner) = forwarders.runner(&reader.name).filter(|_| is_mirror) {
         records += runner.give_up_lost(source_key(&partition)).await;
     }
-    let mut letters = forwarders.undelivered_letters(&shard, &partition);
-    letters.retain(|(_, writer)| match writer {
+    let all = forwarders.undelivered_letters(&shard, &partition);
+    let letters = Vec::from_iter(all.iter().take_while(|(_, writer)| match writer {
         LetterWriter::Bridge(name) => reader == Reader::new(ReaderKind::Bridge, name),
         LetterWriter::Mirror(_)
         | LetterWriter::AnyMirror
         | LetterWriter::Downlink
         | LetterWriter::Other => is_mirror && writer.is_retried_by(&reader.name),
-    });
+    }));
     if let Some((last, _)) = letters.last()
         && forwarders.letter_writers.has_examined(&partition)
     {
