@@ -1,5 +1,6 @@
 """Who is online: wills over crashes, takeovers, and the order of a client's messages."""
 
+import os
 import signal
 import socket
 
@@ -86,6 +87,7 @@ def test_a_connection_that_its_client_has_closed_evicts_nobody(tmp_path):
         living = device(broker, "pump")
         connect = connect_packet("pump", will=("status/pump", "offline", 1, True))
         broker.process.send_signal(signal.SIGSTOP)
+        os.waitpid(broker.process.pid, os.WUNTRACED)
         attempts = [Client(broker.mqtt_port, connect=False) for _ in range(2)]
         for attempt, rest in zip(attempts, (b"", publish_packet("stale", "x")), strict=True):
             attempt.send(connect + rest)
