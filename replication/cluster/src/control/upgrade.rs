@@ -43,7 +43,7 @@ pub fn version_refusal(catalog: &CatalogSnapshot, visitor: Versions) -> Option<S
     })
 }
 
-/// Whether a node of a release before 0.7.0 is told to exit, besides getting no link. That needs a
+/// Whether a node of a release before 0.7.0 must exit, besides getting no link. That needs a
 /// majority of supported nodes, because one upgraded node must not end those that still serve.
 pub fn may_stop_old_node(
     catalog: &CatalogSnapshot,
