@@ -36,7 +36,9 @@ def test_a_closed_link_stops_intake_on_no_shard(tmp_path, bucket):
         table += f'windows = ["{hour:02}:00-{hour:02}:30"]\n'
         with Broker(tmp_path / "gateway", settings, table) as gateway:
             produce_all(lambda: gateway, 400, 8000)
-            assert tiered.offset(gateway, "t", EARLIEST_LOCAL) > 400
+            # The last records may be in the journal alone, where the limit does not count them.
+            wait_until(lambda: tiered.offset(gateway, "t", EARLIEST_LOCAL) > 400, "the deletion")
+            produce_all(lambda: gateway, 8000, 9000)
 
 
 @pytest.mark.timed
