@@ -39,6 +39,7 @@ mod oversized;
 mod refused;
 mod request;
 mod silence;
+mod stored;
 mod throttle;
 
 pub use authentication::Login;
@@ -71,6 +72,8 @@ struct Connection<P> {
     is_spare: bool,
     /// When it was last asked for metadata.
     asked_at: Option<Duration>,
+    /// When it reached the centre through a stored address, and began to wait for `bootstrap`.
+    deferred_at: Option<Duration>,
     versions: BTreeMap<i16, (i16, i16)>,
     pending: VecDeque<Pending<P>>,
     next_correlation_id: i32,
@@ -95,6 +98,7 @@ struct Dial {
     not_before: Duration,
     /// When it last failed, unless it has accepted a connection or answered a batch since.
     failed_at: Option<Duration>,
+    failed_attempt_began_at: Duration,
     /// Why it cannot be reached.
     fault: Option<String>,
     /// How often the bytes that a fetch asks for are halved: once more each time that only a part
@@ -220,6 +224,7 @@ impl<P> Link<P> {
             .filter(|_| !was_idle)
         {
             dial.failed_at = Some(now.monotonic);
+            dial.failed_attempt_began_at = connection.dialled_at;
         }
         if !connection.is_spare {
             self.handle_lost(now, random, &connection, cause, reason);
@@ -484,6 +489,7 @@ impl<P> Link<P> {
     pub fn drive(&mut self, now: &Now, random: &mut Random) {
         self.close_expired_spares(now, random);
         self.renew_sessions(now);
+        self.resume_stored(now);
         if (self.metadata.poll_timeout()).is_none_or(|at| at > now.monotonic) {
             return;
         }
@@ -536,6 +542,7 @@ impl<P> Link<P> {
             is_leader: false,
             is_spare,
             asked_at: None,
+            deferred_at: None,
             versions: BTreeMap::new(),
             pending: VecDeque::new(),
             next_correlation_id: 0,

@@ -143,11 +143,44 @@ fn the_stored_brokers_take_the_place_of_a_retired_bootstrap_broker() {
     for state in [State::Down, State::Firewalled] {
         let mut world = with_retired_bootstrap(state);
         world.append(0, 10);
-        world.finish(25_000);
+        // A silent bootstrap address times out twice.
+        world.finish(if state == State::Down { 2_000 } else { 45_000 });
         assert_eq!(world.judge(&BTreeSet::new()), 20);
         world.cut_at_once();
         assert_ne!(world.mirror.status().link, LinkState::Down);
     }
+}
+
+#[test]
+fn a_start_before_the_link_follows_bootstrap_to_a_new_centre() {
+    for seed in crate::seeds(0..20) {
+        println!("seed {seed}");
+        let mut world = running(seed, &[2]);
+        world.restart();
+        let mut successor = Centre::new(Random::new(seed, 3), 1);
+        "successor".clone_into(&mut successor.cluster_id);
+        let host = address_of(1).host;
+        world.strangers.insert(host, successor);
+        world.cut_for(Random::new(seed, 7).between(100, 20_000));
+        world.append(0, 10);
+        world.run_until(world.now_ms + 90_000);
+        assert!(world.has_warned("to successor"), "{:?}", world.warnings);
+        assert_eq!(world.centre.seen(TOPIC).len(), 10);
+    }
+}
+
+#[test]
+fn stored_addresses_behind_a_firewall_do_not_delay_a_start_before_the_link() {
+    let mut world = running(1, &[1]);
+    world.set_state(2, State::Firewalled);
+    world.set_state(3, State::Firewalled);
+    world.restart();
+    world.cut_for(2_000);
+    world.append(0, 10);
+    world.finish(8_000);
+    world.run_until(world.now_ms + 60_000);
+    assert!(!world.has_warned("broker-2") && !world.has_warned("broker-3"));
+    assert_eq!(world.judge(&BTreeSet::new()), 20);
 }
 
 #[test]

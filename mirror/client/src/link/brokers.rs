@@ -217,23 +217,33 @@ impl<P> Link<P> {
         }
     }
 
-    /// Dials the address that has not failed for the longest time; among equals, `bootstrap` comes
-    /// before the known brokers. One attempt is made at a time. But a dead leader that the owner
-    /// keeps dialling delays nothing, nor does one behind a firewall delay one that has worked.
+    /// Tries to reach any broker. The stored addresses are tried once `bootstrap` has failed, and
+    /// beside it, so that they do not delay it.
     pub(super) fn dial_any(&mut self, now: &Now) {
+        if (self.bootstrap.iter()).all(|address| self.failed_at(address).is_some()) {
+            self.dial_next(now, true);
+        }
+        self.dial_next(now, false);
+    }
+
+    /// Dials the address that has not failed for the longest time, of the stored ones or of the
+    /// others. One attempt is made at a time. But a dead leader that the owner keeps dialling
+    /// delays nothing, nor does one behind a firewall delay one that has worked.
+    fn dial_next(&mut self, now: &Now, is_stored: bool) {
         let has_worked = |address: &Address| {
             let dial = self.dials.get(address);
             dial.is_some_and(|dial| dial.cluster_id.is_some())
         };
         let attempts = self.connections.values().filter(|connection| {
             let is_retry = connection.is_leader && self.failed_at(&connection.address).is_some();
-            !connection.is_spare && !is_retry
+            !connection.is_spare && !is_retry && self.is_stored(&connection.address) == is_stored
         });
         let best_attempt = attempts.map(|attempt| has_worked(&attempt.address)).max();
         let candidates = self
             .bootstrap
             .iter()
             .chain(self.listed())
+            .filter(|address| self.is_stored(address) == is_stored)
             .filter(|address| {
                 let dial = self.dials.get(*address);
                 let is_free =

@@ -83,9 +83,7 @@ impl<P> Link<P> {
         let dial = self.dials.entry(address.clone()).or_default();
         let before = dial.cluster_id.replace(found.to_owned());
         // A stored address may have passed to another cluster before anything was forwarded.
-        let known = &self.brokers.known;
-        let is_stored = !self.bootstrap.contains(&address) && known.addresses.contains(&address);
-        let stored_id = is_stored.then(|| known.cluster_id.clone());
+        let stored_id = (self.is_stored(&address)).then(|| self.brokers.known.cluster_id.clone());
         let centre = self.clusters.centre.clone().or(stored_id);
         if let Some(centre) = centre.filter(|centre| centre != found) {
             if !self.is_replacement(&address, before.as_ref() == Some(&centre), found) {
@@ -103,7 +101,9 @@ impl<P> Link<P> {
             self.metadata.mark_all_stale();
         }
         self.clusters.centre = Some(found.to_owned());
-        self.handle_ready(now, id);
+        if !self.defer_stored(now, id) {
+            self.handle_ready(now, id);
+        }
         Ok(())
     }
 
