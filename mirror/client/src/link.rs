@@ -357,10 +357,12 @@ impl<P> Link<P> {
                 let response = answer.read()?;
                 self.check_rebootstrap(id, &response)?;
                 let bytes = answer.frame.len() as u64;
+                let listed_before = Vec::from_iter(self.metadata.addresses().cloned());
                 self.metadata.handle_metadata(now, random, &response, bytes);
                 self.repeat_after_timeout();
                 if !response.brokers.is_empty() {
                     self.note_brokers();
+                    self.close_unlisted(now, random, &listed_before);
                 }
                 for text in self.metadata.unmatched(&response) {
                     self.warnings.warn(now, Kind::Pattern, &text);
@@ -490,16 +492,22 @@ impl<P> Link<P> {
         self.close_expired_spares(now, random);
         self.renew_sessions(now);
         self.resume_stored(now);
+        if let Some(id) = self.leader_to_ask() {
+            let request = self.metadata.begin_brokers_request(id);
+            let sent = self.try_put(now, id, &request, Purpose::Metadata);
+            debug_assert!(sent.is_ok(), "a ready connection takes a Metadata request");
+        }
         if (self.metadata.poll_timeout()).is_none_or(|at| at > now.monotonic) {
             return;
         }
         if !self.is_up() {
             return self.dial_any(now);
         }
-        let Some(id) = self.choose_broker(now, self.metadata.need_of_request(now)) else {
+        let need = self.metadata.need_of_request(now);
+        let Some(id) = self.choose_broker(now, need) else {
             return;
         };
-        self.handle_asked(now, id);
+        self.handle_asked(now, id, need);
         // The chosen connection has room, and every ready one supports Metadata.
         if let Some(request) = self.metadata.begin_creation(now, id) {
             if (self.try_put(now, id, &request, Purpose::CreateTopics)).is_err() {

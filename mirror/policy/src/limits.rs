@@ -278,6 +278,10 @@ pub const IDLE_SPARE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The same for requests that records wait for, by the budget of a standing refusal.
 pub const URGENT_SPARE_INTERVAL: Duration = Duration::from_secs(24 * 60);
 
+/// What each refresh by a spare broker contributes to asking a leader whether that broker still
+/// belongs to the centre: 360 kB a month, or one in 15 refreshes with three brokers.
+pub const SPARE_CHECK_BYTES: u64 = 40;
+
 /// Spare connections that may be opened ahead of either budget.
 pub const SPARE_BURST: u32 = 8;
 

@@ -16,8 +16,8 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::random::Random;
 use mirror_policy::brokers::KnownBrokers;
 use mirror_policy::limits::{
-    IDLE_SPARE_INTERVAL, KNOWN_BROKERS_MAX, METADATA_AGE_DEFAULT, SPARE_BURST, SPARE_PATIENCE,
-    SPARE_PAUSE, URGENT_SPARE_INTERVAL,
+    IDLE_SPARE_INTERVAL, KNOWN_BROKERS_MAX, METADATA_AGE_DEFAULT, SPARE_BURST, SPARE_CHECK_BYTES,
+    SPARE_PATIENCE, SPARE_PAUSE, URGENT_SPARE_INTERVAL,
 };
 use mirror_policy::time::Now;
 
@@ -49,6 +49,8 @@ pub(super) struct Brokers {
     /// When the spare connections so far are paid for: the urgent ones, and the others.
     urgent_paid_at: Duration,
     idle_paid_at: Duration,
+    /// The budget for [`Link::leader_to_ask`].
+    check_bytes: u64,
 }
 
 impl Brokers {
@@ -153,8 +155,34 @@ impl<P> Link<P> {
         best.filter(|_| !is_dialling && !can_wait)
     }
 
-    pub(super) fn handle_asked(&mut self, now: &Now, id: ConnectionId) {
+    /// A leader that is to be asked for the list of brokers, between two fetches. Otherwise a spare
+    /// broker that is cut off from its cluster would answer every refresh.
+    pub(super) fn leader_to_ask(&mut self) -> Option<ConnectionId> {
+        if self.brokers.check_bytes < self.metadata.overhead_bytes() || self.metadata.is_asking() {
+            return None;
+        }
+        let id = *self.available().find(|(_, open)| open.is_leader)?.0;
+        self.brokers.check_bytes = 0;
+        Some(id)
+    }
+
+    /// Closes the unused connections to the brokers of `before` that the centre no longer lists.
+    pub(super) fn close_unlisted(&mut self, now: &Now, random: &mut Random, before: &[Address]) {
+        let unlisted = self.connections.iter().filter(|(_, connection)| {
+            let address = &connection.address;
+            let is_unused = connection.is_idle() && !connection.is_leader;
+            is_unused && before.contains(address) && self.listed().all(|listed| listed != address)
+        });
+        for id in Vec::from_iter(unlisted.map(|(id, _)| *id)) {
+            self.close(now, random, id, "the centre no longer lists the broker");
+        }
+    }
+
+    pub(super) fn handle_asked(&mut self, now: &Now, id: ConnectionId, need: Need) {
         if let Some(connection) = self.connections.get_mut(&id) {
+            if need.is_periodic && !connection.is_leader {
+                self.brokers.check_bytes += SPARE_CHECK_BYTES;
+            }
             connection.asked_at = Some(now.monotonic);
             self.brokers.last_asked = Some(connection.address.clone());
             self.brokers.has_timed_out = false;

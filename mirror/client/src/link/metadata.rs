@@ -224,7 +224,7 @@ impl Metadata {
         self.overhead_bytes() + self.topics.get(name).map_or(0, |topic| topic.bytes(name))
     }
 
-    fn overhead_bytes(&self) -> u64 {
+    pub(super) fn overhead_bytes(&self) -> u64 {
         EXCHANGE_BYTES + BROKER_BYTES * self.brokers.len() as u64
     }
 

@@ -37,6 +37,10 @@ struct Site {
     held: Option<(ConnectionId, Vec<u8>, Duration)>,
     /// The leader, which is also its epoch, in the view of brokers 2 and 3. Broker 1 names itself.
     leader: i32,
+    /// A broker that the others no longer list.
+    isolated: Option<u16>,
+    /// The broker that was last asked about topics.
+    asked: u16,
     nat_timeout: Duration,
     /// Only broker 1 can be reached.
     has_firewall: bool,
@@ -61,6 +65,8 @@ impl Site {
             open: BTreeMap::new(),
             held: None,
             leader: 1,
+            isolated: None,
+            asked: 0,
             nat_timeout: Duration::MAX,
             has_firewall: false,
             dials: 0,
@@ -171,10 +177,12 @@ impl Site {
             }],
             ..MetadataResponseTopic::default()
         };
-        let brokers = (1..=3).map(|node_id| MetadataResponseBroker {
-            node_id,
+        let unlisted = self.isolated.filter(|isolated| *isolated != broker);
+        let ports = (1..=3).filter(|port| Some(*port) != unlisted);
+        let brokers = ports.map(|port| MetadataResponseBroker {
+            node_id: port.into(),
             host: "centre".into(),
-            port: node_id,
+            port: port.into(),
             rack: None,
         });
         let response = MetadataResponse {
@@ -183,6 +191,7 @@ impl Site {
             ..MetadataResponse::default()
         };
         if !names.is_empty() {
+            self.asked = broker;
             self.requested.push(names);
         }
         response
@@ -210,6 +219,21 @@ fn an_isolated_leader_is_noticed_at_the_next_refresh_and_not_believed_again() {
         site.run_for(METADATA_AGE_DEFAULT.as_secs() + 1);
         for _ in 0..100 {
             assert_eq!(site.link.metadata.leader("t", 0), Some(address(2)));
+            site.run_for(60);
+        }
+    }
+}
+
+#[test]
+fn an_isolated_spare_broker_is_left_within_90_minutes() {
+    for idle_seconds in [700, 4_000, 86_400] {
+        let mut site = Site::new();
+        site.run_for(idle_seconds);
+        assert_ne!(site.asked, 1);
+        site.isolated = Some(site.asked);
+        site.run_for(90 * 60);
+        for _ in 0..100 {
+            assert_ne!(Some(site.asked), site.isolated);
             site.run_for(60);
         }
     }

@@ -124,6 +124,29 @@ impl Metadata {
         request
     }
 
+    /// Begins a request for the brokers alone.
+    pub(in crate::link) fn begin_brokers_request(
+        &mut self,
+        connection: ConnectionId,
+    ) -> MetadataRequest<'static> {
+        self.request = Some(Request {
+            connection,
+            topics: Vec::new(),
+            is_refresh: false,
+            is_listing: false,
+        });
+        MetadataRequest {
+            topics: Some(Vec::new()),
+            allow_auto_topic_creation: false,
+            ..MetadataRequest::default()
+        }
+    }
+
+    /// Whether a request awaits its response.
+    pub(in crate::link) const fn is_asking(&self) -> bool {
+        self.request.is_some()
+    }
+
     /// Takes a Metadata response of `bytes`. One without brokers says nothing (KIP-1102).
     pub(in crate::link) fn handle_metadata(
         &mut self,
