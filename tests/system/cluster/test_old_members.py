@@ -101,6 +101,24 @@ def test_an_old_spare_with_an_empty_card_is_refused_and_then_upgraded(make_clust
     wait_for_health(spare, healthy=True)
 
 
+def test_an_old_card_gets_no_vote_as_the_second_of_two_voters(make_cluster):
+    cluster = make_cluster(2, settings={"cluster.two.voters": True}, start=False)
+    first, second = cluster.nodes
+    first.seeds = [first.rpc_address]
+    cluster.start(first)
+    cluster.create_topic("t", replicas=[1])
+    produce(cluster, b"first")
+    second.program = old_binary(RELEASE_0_6_0)
+    second.spawn()
+    wait_until(lambda: "a release before 0.7.0" in first.log(), "the refusal")
+    second.kill()
+    assert_stores_more(cluster)
+    cluster.create_topic("u", replicas=[1])
+    second.program = None
+    cluster.start(second)
+    wait_for_health(first, healthy=True, critical_nodes=[1, 2])
+
+
 def test_one_upgraded_node_does_not_stop_an_old_majority(make_cluster):
     cluster = start_with(make_cluster, [old_binary(RELEASE_0_6_0)] * 3)
     *old_nodes, upgraded = cluster.nodes

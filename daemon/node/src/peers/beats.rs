@@ -409,7 +409,7 @@ fn report_down(shard: &Rc<Shard>, node: i32, reason: DownReason) {
     tell_all(shard, move |there| session::close(there, node));
 }
 
-fn tell_all(shard: &Rc<Shard>, message: impl Fn(&Rc<Shard>) + Clone + Send + 'static) {
+pub(super) fn tell_all(shard: &Rc<Shard>, message: impl Fn(&Rc<Shard>) + Clone + Send + 'static) {
     for target in 0..shard.shard_count() {
         shard.send(target, message.clone());
     }

@@ -3,6 +3,8 @@
 //! Releases 0.2.0 to 0.7.0 all offer protocol version 3, so this is the one place that probes. A
 //! node is older than 0.7.0 if it serves the controller's calls but not [`EndsCall`]. One that
 //! serves neither is still starting. [`super::start_probe`] asks the same at an earlier time.
+//!
+//! An empty node is admitted before it can be asked, so no node gets a vote until it has passed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,10 +18,11 @@ use runtime::data_directory::OLD_RELEASE_REFUSAL;
 use runtime::task;
 use tracing::warn;
 
+use super::beats::tell_all;
 use super::calls::{call, exchange};
 use super::limits::{PROBE_PAUSE, PROBE_TIMEOUT};
 use super::session::{self, Session};
-use super::until;
+use super::{raft_id, until};
 use crate::readers::start::EndsCall;
 use crate::shard::Shard;
 
@@ -31,7 +34,13 @@ pub(super) struct OldProcesses(RefCell<BTreeMap<i32, u64>>);
 pub(super) async fn check(shard: Rc<Shard>, session: Rc<Session>) {
     let card = &session.card;
     match until(&session.closed, is_supported(&shard, card.node)).await {
-        Some(true) => session.is_supported.set(true),
+        Some(true) => {
+            session.is_supported.set(true);
+            let node = raft_id(card.node);
+            tell_all(&shard, move |there| {
+                there.state().groups().set_peer_unverified(node, false);
+            });
+        }
         Some(false) => {
             let (node, address) = (card.node, session::address(card));
             warn!(node, %address, "refusing a node of a release before 0.7.0; upgrade it");

@@ -78,10 +78,9 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
     });
     let sessions = &shard.peers().sessions;
     sessions.borrow_mut().insert(node, Rc::clone(&session));
-    shard
-        .state()
-        .groups()
-        .set_peer_draining(raft_id(node), false);
+    let groups = shard.state().groups();
+    groups.set_peer_draining(raft_id(node), false);
+    groups.set_peer_unverified(raft_id(node), true);
     if shard.id() == beats::SHARD {
         task::spawn(release::check(Rc::clone(shard), Rc::clone(&session)));
     }

@@ -232,6 +232,11 @@ impl<H: Host> Groups<H> {
         self.shared.peer(node).is_draining.set(is_draining);
     }
 
+    /// While set, `node` becomes no voter, because its release may yet be refused.
+    pub fn set_peer_unverified(&self, node: NodeId, is_unverified: bool) {
+        self.shared.peer(node).is_unverified.set(is_unverified);
+    }
+
     /// Names the nodes, this one included, that lead only where no other voter can.
     pub fn set_drained_nodes(&self, nodes: Vec<NodeId>) {
         if *self.shared.drained_nodes.borrow() != nodes {

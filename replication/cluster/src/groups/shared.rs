@@ -54,6 +54,8 @@ pub(crate) struct Peer<H: Host> {
     /// `None` while it is down.
     pub(super) up_since: Cell<Option<Duration>>,
     pub(super) is_draining: Cell<bool>,
+    /// It may run a release that is about to be refused.
+    pub(super) is_unverified: Cell<bool>,
     /// It is down, and its data directory is known to be empty or corrupt, or was abandoned.
     pub(super) is_lost: Cell<bool>,
     pub(super) control: RefCell<VecDeque<GroupHeader>>,
@@ -101,6 +103,7 @@ impl<H: Host> Shared<H> {
             Rc::new(Peer {
                 up_since: Cell::new(None),
                 is_draining: Cell::new(false),
+                is_unverified: Cell::new(false),
                 is_lost: Cell::new(false),
                 control: RefCell::default(),
                 control_queued: Changes::default(),
@@ -181,6 +184,13 @@ impl<H: Host> Shared<H> {
     pub(crate) fn is_peer_draining(&self, node: NodeId) -> bool {
         let peers = self.peers.borrow();
         peers.get(&node).is_some_and(|peer| peer.is_draining.get())
+    }
+
+    pub(crate) fn is_peer_unverified(&self, node: NodeId) -> bool {
+        let peers = self.peers.borrow();
+        peers
+            .get(&node)
+            .is_some_and(|peer| peer.is_unverified.get())
     }
 
     fn is_disk_failing(&self, node: NodeId) -> bool {

@@ -371,7 +371,8 @@ impl<H: Host> Replica<H> {
             return None;
         }
         let may_vote = |node: &NodeId| {
-            current.is_voter(*node) || self.with_follower(*node, |one| one.is_in_sync) == Some(true)
+            let is_in_sync = self.with_follower(*node, |one| one.is_in_sync) == Some(true);
+            current.is_voter(*node) || (is_in_sync && !self.shared.is_peer_unverified(*node))
         };
         if wanted.voters.iter().all(may_vote) && self.may_complete_move() {
             return VoterSet::new(wanted.voters, wanted.learners).ok();
