@@ -182,7 +182,7 @@ impl Lane {
     }
 
     /// The skipped offsets at which the next batch would begin.
-    pub(super) fn reached_skipped(&self) -> Option<Range<i64>> {
+    pub(crate) fn reached_skipped(&self) -> Option<Range<i64>> {
         self.next_skipped()
             .filter(|range| range.start <= self.first_unread())
     }
@@ -198,6 +198,12 @@ impl Lane {
             }
             self.advance_cursor(now, skipped.end);
         }
+    }
+
+    /// Extends the replay to all that it has yet to skip.
+    pub(crate) fn send_skipped(&mut self) {
+        self.receipts.remove_skipped(&(self.read_offset..i64::MAX));
+        self.receipt_state.must_write = true;
     }
 
     /// The replay record to store now. It shares the lane's one write with the progress.

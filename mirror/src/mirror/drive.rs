@@ -181,7 +181,7 @@ impl Mirror {
 
     fn drive_lane(&mut self, now: &Now, lane: &mut Lane) {
         self.discard_outdated(lane);
-        lane.pass_skipped(now);
+        self.advance_skipped(now, lane);
         let must_wait = self.follow_centre(now, lane) || self.check_receipts(now, lane);
         if !must_wait && !is_resting(now, &self.options, lane) {
             self.advance_phase(now, lane);

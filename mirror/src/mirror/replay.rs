@@ -41,6 +41,19 @@ impl Mirror {
         self.drive(now);
     }
 
+    /// Steps over what a replay has not named, once the target's policy is known. A request may
+    /// have come before that, as after a start without a link.
+    pub(super) fn advance_skipped(&mut self, now: &Now, lane: &mut Lane) {
+        if lane.reached_skipped().is_none() || lane.awaits_rewind() {
+            return;
+        }
+        if self.is_compacted(lane) {
+            lane.send_skipped();
+        } else if self.require_settings(now, lane) {
+            lane.pass_skipped(now);
+        }
+    }
+
     fn ranges_of(&self, lane: &Lane, resend: Resend) -> Vec<Range<i64>> {
         match (resend, lane.centre_lost()) {
             (Resend::From(first_offset), _) => lane.replayable_from(first_offset),

@@ -18,6 +18,7 @@ use mirror_policy::cleanup::{CLEANUP_POLICY, CleanupPolicy, Difference, compare}
 use mirror_policy::expiry::{RETENTION_CONFIGS, Retention};
 use mirror_policy::limits::{EXCHANGE_BYTES, HANDSHAKE_BYTES, TARGET_CHECK_SHARE};
 use mirror_policy::time::Now;
+use mirror_state::progress::LaneKey;
 
 use super::Mirror;
 use crate::lane::Lane;
@@ -75,6 +76,7 @@ pub(super) struct Targets {
     /// Reads that do not wait for the budget.
     urgent: BTreeSet<String>,
     due: BTreeSet<(Duration, String)>,
+    waiting_lanes: BTreeSet<LaneKey>,
     /// The topics of the one request in flight.
     requested: Vec<String>,
     is_request_charged: bool,
@@ -95,6 +97,7 @@ impl Targets {
             compacted_sources: BTreeMap::new(),
             urgent: BTreeSet::new(),
             due: BTreeSet::new(),
+            waiting_lanes: BTreeSet::new(),
             requested: Vec::new(),
             is_request_charged: false,
             connection: None,
@@ -217,6 +220,22 @@ impl Mirror {
             || target.is_some_and(|entry| entry.settings.cleanup.is_compact())
     }
 
+    /// Whether the settings of a lane's target have been read. If not, they are requested, and the
+    /// lane is driven again after the response.
+    pub(super) fn require_settings(&mut self, now: &Now, lane: &Lane) -> bool {
+        let target = lane.target_topic.as_str();
+        if self.targets.settings(target, Duration::ZERO).is_some() {
+            return true;
+        }
+        self.targets.waiting_lanes.insert(lane.key);
+        if let Some(connection) = self.link.any_connection(now) {
+            self.current_settings(now, (connection, target), Duration::ZERO);
+        } else {
+            self.targets.urgent.insert(target.to_owned());
+        }
+        false
+    }
+
     /// A target has acknowledged a batch of so many bytes.
     pub(super) fn handle_target_used(&mut self, target: String, bytes: u64) {
         let targets = &mut self.targets;
@@ -294,6 +313,7 @@ impl Mirror {
     }
 
     fn take_settings(&mut self, now: &Now, response: &DescribeConfigsResponse<'_>) {
+        self.due.append(&mut self.targets.waiting_lanes);
         for target in std::mem::take(&mut self.targets.requested) {
             let mut results = response.results.iter();
             let result = results.find(|result| result.resource_name == target);
