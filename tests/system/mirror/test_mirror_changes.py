@@ -116,6 +116,21 @@ def test_a_renamed_mirror_continues_where_it_was(tmp_path, shards):
 
 
 @pytest.mark.default
+def test_a_mirror_that_is_renamed_during_an_outage_does_not_wait_for_the_centre(pair):
+    gateway, centre = pair
+    reload(gateway, mirror(centre))
+    write(gateway, "up", 0)
+    expect(centre, "up", [0])
+    centre.stop()
+    reload(gateway, mirror(centre, name="renamed"))
+    wait_until(lambda: "continuing a removed mirror" in gateway.log(), "the decision")
+    wait_until(lambda: not orphans(gateway), "the end of the orphan")
+    write(gateway, "up", 1)
+    centre.start()
+    expect(centre, "up", [0, 1])
+
+
+@pytest.mark.default
 def test_a_new_name_for_another_centre_or_after_forget_gets_the_history(pair, tmp_path):
     gateway, centre = pair
     write(gateway, "up", 0)

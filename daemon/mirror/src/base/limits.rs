@@ -8,6 +8,9 @@ pub(crate) const MIRROR_STATE_READ_BYTES: usize = 256 * 1024;
 /// Time for which a batch waits for more records from the bucket. Then it is sent as it is.
 pub(crate) const MIRROR_MORE_RECORDS_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Time for which a mirror with a new name waits for the centre, if its `bootstrap` is the old one.
+pub(crate) const RENAME_PATIENCE: Duration = Duration::from_secs(5);
+
 /// Pause before the topic with the progress of mirrors is looked for again.
 pub(crate) const MIRROR_STATE_RETRY: Duration = Duration::from_secs(1);
 

@@ -2,13 +2,15 @@
 //!
 //! A mirror without positions continues one that is neither configured nor forgotten, if that one
 //! has sent a topic to the same target in the same cluster. Only the centre can tell its cluster
-//! id, so a mirror with such a candidate starts after its first contact.
+//! id, so a mirror with such a candidate starts after its first contact. During an outage, it takes
+//! the cluster to which the same `bootstrap` has led before.
 
 use std::rc::Rc;
 
 use config::mirror::MirrorConfig;
 use kafka_lite::catalog::TopicId;
 use kafka_lite::primitive::Uuid;
+use mirror::progress::decode_brokers;
 use mirror::verify::{Query, Response, Subject};
 use mirror::{LaneKey, Progress, SiteSpelling, SourceKey, StateKey};
 use node::readers::{self, ReaderKind};
@@ -17,7 +19,7 @@ use runtime::task;
 use tracing::{debug, info};
 
 use super::MirrorService;
-use crate::base::limits::MIRROR_STATE_RETRY;
+use crate::base::limits::{MIRROR_STATE_RETRY, RENAME_PATIENCE};
 use crate::base::{names, state};
 use crate::forward::runner::Runner;
 use crate::link::connection::Host;
@@ -48,7 +50,8 @@ impl MirrorService {
                 mirror = %config.name, removed = %first.name,
                 "waiting for the centre, to learn whether this mirror continues a removed one"
             );
-            let cluster_id = self.identify_centre(new_runner()?, &first.topic).await;
+            let last_id = last_cluster_id(shard, config, &first.name).await;
+            let cluster_id = (self.identify_centre(new_runner()?, &first.topic, last_id)).await;
             candidates.retain(|candidate| candidate.cluster_id == cluster_id);
         }
         let furthest = candidates
@@ -68,9 +71,14 @@ impl MirrorService {
         Ok(())
     }
 
-    /// Runs a mirror without sources until it knows the centre's cluster id. Meanwhile, the status
-    /// shows the faults of its link.
-    async fn identify_centre(&self, runner: Rc<Runner>, topic: &str) -> String {
+    /// Runs a mirror without sources until it knows the centre's cluster id, or returns `last_id`
+    /// if the first attempt fails. Meanwhile, the status shows the faults of its link.
+    async fn identify_centre(
+        &self,
+        runner: Rc<Runner>,
+        topic: &str,
+        last_id: Option<String>,
+    ) -> String {
         let query = Query {
             run: 0,
             partition: 0,
@@ -81,11 +89,14 @@ impl MirrorService {
         self.add_runner(runner.shard(), Rc::clone(&runner));
         runner.input(|mirror, now| mirror.begin_verification(now, query.run));
         let cluster_id = loop {
-            let response = runner.query(topic, &query).await;
+            let response = task::timeout(RENAME_PATIENCE, runner.query(topic, &query)).await;
             // A centre that denies the topic still names itself.
             let cluster_id = runner.inspect(|mirror, _| mirror.centre_id().to_owned());
-            if !cluster_id.is_empty() || matches!(response, Response::Topic(..)) {
+            if !cluster_id.is_empty() || matches!(response, Ok(Response::Topic(..))) {
                 break cluster_id;
+            }
+            if let Some(last_id) = last_id {
+                break last_id;
             }
             task::sleep(MIRROR_STATE_RETRY).await;
         };
@@ -95,6 +106,13 @@ impl MirrorService {
         runners.retain(|other| !Rc::ptr_eq(other, &runner));
         cluster_id
     }
+}
+
+/// The cluster that the removed mirror `name` has found last, if it had the same `bootstrap`.
+async fn last_cluster_id(shard: &Rc<Shard>, config: &MirrorConfig, name: &str) -> Option<String> {
+    let key = StateKey::Brokers(name.to_owned()).encode();
+    let brokers = decode_brokers(&state::read(shard, key).await).ok()?;
+    (brokers.bootstrap == config.bootstrap).then_some(brokers.cluster_id)
 }
 
 /// Empty for a mirror that has positions of its own.
