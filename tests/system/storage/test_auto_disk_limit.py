@@ -71,6 +71,24 @@ def test_another_program_costs_only_the_space_of_new_records(tmp_path, loop_disk
             assert 5 * per_megabyte < offset(gateway, EARLIEST) < 20 * per_megabyte
 
 
+def test_a_stop_gives_another_program_none_of_the_preallocated_space(tmp_path, loop_disk):
+    disk, topics = loop_disk(megabytes=200), [f"s{number}" for number in range(16)]
+    settings = {"data.dir": str(disk.mount / "data"), "storage.bytes.max": "auto"}
+    with Broker(tmp_path, settings, mirror_table(f"127.0.0.1:{free_port()}")) as gateway:
+        gateway.cli("topic", "create", "t", *topics)
+        for topic in topics:
+            gateway.cli("produce", topic, stdin="first\n")
+        send(gateway, 400, 100_000)
+        spare = disk.mount / "data" / "sluice.spare"
+        with flood(disk.mount / "syslog"):
+            send(gateway, 50, 100_000)
+            wait_until(lambda: spare.exists() and spare.stat().st_size > 0, "the spare file")
+            before = (disk.mount / "syslog").stat().st_size
+            gateway.stop()
+            time.sleep(1)  # The other program writes five times a second.
+            assert (disk.mount / "syslog").stat().st_size - before < 1 << 20
+
+
 def test_a_lower_limit_that_the_owner_sets_holds_without_new_records(tmp_path):
     table = mirror_table(f"127.0.0.1:{free_port()}")
     with Broker(tmp_path, {"storage.bytes.max": "auto"}, table) as gateway:

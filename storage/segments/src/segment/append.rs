@@ -162,7 +162,8 @@ impl<D: Disk> Segment<D> {
         Ok(())
     }
 
-    /// Sets the length of the file and gives the preallocated rest back to the budget.
+    /// Sets the length of the file and gives the preallocated rest back to the budget. On a full
+    /// disk, the spare file takes it.
     pub(super) async fn set_length(&self, length: u32) -> Result<(), SegmentError> {
         let file = self.writer(Durability::OnSync).await?;
         let resize = Resize::SetLength(u64::from(length));
@@ -171,10 +172,14 @@ impl<D: Disk> Segment<D> {
             self.state.borrow_mut().poisoned |= !matches!(error, DiskError::Full { .. });
             return Err(error.into());
         }
-        let mut state = self.state.borrow_mut();
-        let given_back = state.reserved_bytes.saturating_sub(u64::from(length));
+        let reserved_bytes = self.state.borrow().reserved_bytes;
+        let given_back = reserved_bytes.saturating_sub(u64::from(length));
         self.store.budget().give_back(given_back);
-        state.reserved_bytes -= given_back;
+        self.state.borrow_mut().reserved_bytes -= given_back;
+        let spare = self.store.budget().spare();
+        if spare.bytes() > 0 || spare.wants_space() {
+            Box::pin(spare.keep(self.store.disk(), given_back)).await;
+        }
         Ok(())
     }
 
