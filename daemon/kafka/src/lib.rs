@@ -20,6 +20,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::fetch_session::{FetchSessionOptions, FetchSessions};
+use node::partition::Partition;
 use node::shard::service::Service;
 use node::shard::{ConnectionId, Shard};
 use runtime::task;
@@ -27,7 +28,9 @@ use runtime::task;
 pub use self::relay::serve_owner;
 
 use self::connection::{Connection, end_stalled_connections};
-use self::handlers::{PartialView, PendingProduces, ReadAhead, expire_produces, serve_transfers};
+use self::handlers::{
+    EmptyRuns, PartialView, PendingProduces, ReadAhead, expire_produces, serve_transfers,
+};
 
 /// What the Kafka API keeps on one shard, apart from groups.
 pub struct KafkaService {
@@ -36,6 +39,7 @@ pub struct KafkaService {
     fetch_sessions: RefCell<FetchSessions>,
     /// What is read from this shard's partitions before consumers ask for it.
     read_ahead: Rc<ReadAhead>,
+    empty_runs: EmptyRuns,
     /// The Produce requests of this shard's connections that wait for their commit.
     pending_produces: Rc<PendingProduces>,
     partial_view: PartialView,
@@ -60,6 +64,7 @@ impl KafkaService {
             connections: RefCell::default(),
             fetch_sessions: RefCell::new(FetchSessions::new(sessions)),
             read_ahead: ReadAhead::new(&shard.budgets().responses),
+            empty_runs: EmptyRuns::default(),
             pending_produces: Rc::default(),
             partial_view: PartialView::default(),
             relay: relay::Relay::default(),
@@ -114,6 +119,10 @@ impl Service for KafkaService {
         self.read_ahead.register(shard);
         task::spawn(end_stalled_connections(Rc::clone(shard)));
         task::spawn(expire_produces(Rc::clone(shard)));
+    }
+
+    fn handle_leadership_lost(&self, _shard: &Rc<Shard>, partition: &Partition) {
+        self.empty_runs.forget(partition);
     }
 
     fn handle_rights_changed(&self, shard: &Rc<Shard>) {

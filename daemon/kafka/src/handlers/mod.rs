@@ -94,7 +94,7 @@ use crate::connection::Connection;
 use crate::refusals;
 
 pub(crate) use elect_leaders::serve_transfers;
-pub(crate) use fetch::ReadAhead;
+pub(crate) use fetch::{EmptyRuns, ReadAhead};
 pub(super) use gate::admit;
 pub(crate) use partial_view::PartialView;
 pub(crate) use produce::{PendingProduces, StreamedProduce, expire_produces};

@@ -62,7 +62,9 @@ impl Fetch {
     /// Reads what fits the memory; `None` when the first batch does not.
     async fn read_little(&self, memory: Reservation) -> Option<Found> {
         let reads = self.read_all(memory.bytes(), false).await;
-        let mut before_records = reads.iter().take_while(|read| read.pieces.is_empty());
+        let mut before_records = reads
+            .iter()
+            .take_while(|read| read.is_idle || read.pieces.is_empty());
         before_records
             .all(|read| read.progress.next_offset().is_none())
             .then_some((reads, memory))

@@ -10,14 +10,17 @@
 //!                   later, together with those of others, and before only when others lack its
 //!                   memory. 4. without news it is the answer that was read before the wait.
 //! Source            Kafka Fetch 3–17; KIP-74 (sizes), KIP-227 (sessions), KIP-516 (topic ids).
-//! Reading order     [`handle`], [`memory`], [`read`], [`forecast`], [`read_ahead`], [`answer`].
+//! Reading order     [`handle`], [`memory`], [`read`], [`empty_batches`], [`forecast`],
+//!                   [`read_ahead`], [`answer`].
 
 mod answer;
+mod empty_batches;
 mod forecast;
 mod memory;
 mod read;
 mod read_ahead;
 
+pub(crate) use self::empty_batches::EmptyRuns;
 pub(crate) use self::read_ahead::ReadAhead;
 
 use std::collections::BTreeMap;
@@ -42,6 +45,7 @@ use security::acl::Operation;
 use security::quota::Direction;
 use storage::disk::Clock;
 
+use self::empty_batches::EmptyBatches;
 use self::read::{PartitionRead, ReadLimits, ReadOrder};
 use super::fan_out::locate;
 use super::{Reply, RequestContext};
@@ -101,10 +105,11 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         true => Isolation::ReadCommitted,
         false => Isolation::ReadUncommitted,
     };
+    let empty_batches = EmptyBatches::of(request, &body);
     let orders = context
         .partitions
         .iter()
-        .map(|part| resolve(shard, &request.connection, part, isolation))
+        .map(|part| resolve(shard, &request.connection, part, isolation, empty_batches))
         .collect();
     let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
     let fetch = Fetch {
@@ -226,6 +231,7 @@ fn resolve(
     connection: &Connection,
     wanted: &FetchPartition,
     isolation: Isolation,
+    empty_batches: EmptyBatches,
 ) -> Result<ReadOrder, ErrorCode> {
     let catalog = shard.catalog();
     let (topic, name, unknown) = match &wanted.topic {
@@ -246,6 +252,7 @@ fn resolve(
         index: wanted.partition,
         offset: wanted.fetch_offset,
         isolation,
+        empty_batches,
         current_leader_epoch: wanted.current_leader_epoch,
         last_fetched_epoch: wanted.last_fetched_epoch,
         max_bytes: byte_count(wanted.max_bytes),
@@ -327,7 +334,8 @@ impl Fetch {
         let parts = if has_backlog { self.shards_max() } else { 1 };
         let memory_bytes = usize::try_from(memory_bytes.div_ceil(parts)).unwrap_or(usize::MAX);
         let full_bytes = (self.max_bytes.min(memory_bytes) >> 1).max(1);
-        let bytes: usize = reads.iter().map(PartitionRead::byte_count).sum();
+        let with_records = reads.iter().filter(|read| !read.is_idle);
+        let bytes: usize = with_records.map(PartitionRead::byte_count).sum();
         bytes >= self.min_bytes.min(full_bytes)
             || reads.is_empty()
             || reads.iter().any(|read| !read.error_code.is_none())

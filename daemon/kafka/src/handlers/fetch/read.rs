@@ -12,6 +12,7 @@ use node::shard::{Shard, ShardId};
 use storage::ReadError;
 use storage::disk::Clock;
 
+use super::empty_batches::{EmptyBatches, read_records};
 use super::forecast::Progress;
 use super::read_ahead::{self, ReadBounds};
 use crate::limits::FETCH_READ_TIME_MAX;
@@ -24,6 +25,7 @@ pub(super) struct ReadOrder {
     pub(super) index: i32,
     pub(super) offset: i64,
     pub(super) isolation: Isolation,
+    pub(super) empty_batches: EmptyBatches,
     pub(super) current_leader_epoch: Option<i32>,
     pub(super) last_fetched_epoch: Option<i32>,
     pub(super) max_bytes: usize,
@@ -49,6 +51,8 @@ pub(super) struct PartitionRead {
     /// For `read_committed`, those with a batch in `pieces`. Each adds 17 bytes to at least 61.
     pub(super) aborted: Vec<AbortedTransaction>,
     pub(super) progress: Progress,
+    /// `pieces` has at most an empty batch, which does not end the wait.
+    pub(super) is_idle: bool,
 }
 
 impl PartitionRead {
@@ -63,6 +67,7 @@ impl PartitionRead {
             diverging: None,
             pieces: Vec::new(),
             progress: Progress::CaughtUp,
+            is_idle: false,
         }
     }
 
@@ -106,15 +111,17 @@ pub(super) async fn read_orders(
         let is_first = limits.at_least_one && found_bytes == 0;
         let read = match shard.state().partitions().get(order.topic_id, order.index) {
             None => PartitionRead::error(ErrorCode::NotLeaderOrFollower),
-            Some(partition) => read_partition(shard, &partition, order, (left, is_first)).await,
+            Some(partition) => read_records(shard, &partition, order, (left, is_first)).await,
         };
-        found_bytes += read.byte_count();
+        if !read.is_idle {
+            found_bytes += read.byte_count();
+        }
         reads.push((*place, read));
     }
     reads
 }
 
-async fn read_partition(
+pub(super) async fn read_partition(
     shard: &Rc<Shard>,
     partition: &Rc<Partition>,
     order: &ReadOrder,
@@ -139,6 +146,7 @@ async fn read_partition(
         diverging: diverging(partition, order),
         pieces: Vec::new(),
         progress: Progress::CaughtUp,
+        is_idle: false,
     };
     let stored = read.log_start_offset..=partition.log_end_offset();
     if read.diverging.is_some() || !stored.contains(&order.offset) {
@@ -236,7 +244,8 @@ fn error_code(error: &ReadError) -> ErrorCode {
 /// Takes away what is over the limit of the whole answer, from the end; the first batch stays.
 pub(super) fn cut_to(reads: &mut [PartitionRead], max_bytes: usize) {
     let mut total = 0;
-    for read in reads {
+    // An empty batch must not take the place of the first records.
+    for read in reads.iter_mut().filter(|read| !read.is_idle) {
         let found = read.byte_count();
         if total > 0 && found > 0 && total + found > max_bytes {
             read.pieces.clear();
