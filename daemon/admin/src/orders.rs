@@ -3,9 +3,11 @@
 //! The rules are in [`fleet::Inbox`]. The connection ignores its mirror's pause, windows, rate and
 //! cap, so no order can keep the next one away.
 
+mod download;
 mod fallback;
 mod in_force;
 mod login_trial;
+mod modules;
 mod pacing;
 mod renewal;
 
@@ -33,11 +35,13 @@ use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use site_service::ledger::{self, Ticket};
 use site_service::order_copy;
+use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tower_service::Service;
 use tracing::{info, warn};
 
 use self::in_force::Copies;
+use self::modules::Job;
 use self::pacing::Pacing;
 pub use self::renewal::OwnFiles;
 use self::renewal::Renewer;
@@ -67,6 +71,7 @@ struct Progress {
     missing: Option<MissingSettings>,
     /// Why the topic does not say which order is in force.
     copy_problem: Option<Problem>,
+    download: Option<watch::Receiver<download::State>>,
 }
 
 /// What moves to a helper thread for each call to the centre.
@@ -90,6 +95,8 @@ struct Task {
     /// As of the last read of the ledger.
     local: LocalState,
     copies: Copies,
+    download: Option<Job>,
+    download_ended: Arc<Notify>,
 }
 
 impl OrderStatus {
@@ -109,6 +116,11 @@ impl OrderStatus {
     pub(crate) fn finding(&self) -> Option<Finding> {
         let progress = lock(&self.0).clone()?;
         let (sent, received) = progress.meter.totals();
+        if let (Some(state), None) = (&progress.download, &progress.problem)
+            && let Some(finding) = modules::finding(&state.borrow(), progress.is_holding)
+        {
+            return Some(finding);
+        }
         if let (Some(cause), None) = (&progress.missing, &progress.problem) {
             let effect = match progress.is_holding {
                 true => OrderHold::FirstOrders.to_string(),
@@ -188,6 +200,8 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
         own_files: Arc::clone(&own_files),
         local: LocalState::default(),
         copies: Copies::default(),
+        download: None,
+        download_ended: Arc::default(),
     };
     let mut renewer = Renewer::start(&task, Arc::clone(&own_files)).await;
     loop {
@@ -215,8 +229,11 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
         });
         task.report();
         task.try_own_connection().await;
-        pacing.wait(&task.admin.process.site, pause).await;
-        if pacing.was_wanted() {
+        let is_due = tokio::select! {
+            () = pacing.wait(&task.admin.process.site, pause) => false,
+            () = task.download_ended.notified() => true,
+        };
+        if is_due || pacing.was_wanted() {
             lock(&task.link).inbox.retry_settings_now();
         }
     }
@@ -233,6 +250,7 @@ impl Task {
             warn!(%reason, "rejected an order");
         }
         self.progress.rejected = rejected;
+        self.progress.download = self.download.as_ref().map(|job| job.state.clone());
         *lock(&self.admin.orders.0) = Some(self.progress.clone());
     }
 
@@ -247,7 +265,10 @@ impl Task {
             process.site.handle_orders_read(began);
         }
         let served = match read {
-            Ok(()) => self.follow_inbox().await,
+            Ok(()) => {
+                self.update_download();
+                self.follow_inbox().await
+            }
             Err(problem) => Err(problem),
         };
         self.progress.is_holding = process.site.is_awaiting_orders();
@@ -259,6 +280,7 @@ impl Task {
         let readiness = is_read.then(|| lock(&self.link).inbox.readiness(&ledger));
         if let Some(readiness) = &readiness {
             self.note_readiness(readiness);
+            self.download.take_if(|_| *readiness != Readiness::Pending);
         }
         if self.are_settings_running().await {
             if matches!(readiness, Some(Readiness::Ready | Readiness::Missing(_))) {
@@ -267,6 +289,7 @@ impl Task {
             // A node that has joined a site with ordered settings does not need the centre.
             let is_informed = is_read || process.config.cluster.is_some();
             let has_order = ledger.in_force().is_some()
+                && self.download.is_none()
                 && !lock(&self.link).inbox.lacks_order_in_force(&ledger);
             let has_settings = (is_informed && has_order) || readiness == Some(Readiness::Ready);
             if self.progress.is_holding && has_settings {
@@ -373,7 +396,9 @@ impl Task {
         let signer = format!("fleet-key:{}", claim.signer.short_name());
         let caller = Caller::of_order(&self.admin.control, &signer, order);
         let ticket = self.ticket(order, claim);
-        let (status, body) = self.respond(order, &caller, ticket).await;
+        let Some((status, body)) = self.respond(order, &caller, ticket).await else {
+            return lock(&self.link).inbox.postpone_settings(now);
+        };
         // The response must reach the inbox, whatever happens to this read.
         let (ledger, _) = self.ledger().await.unwrap_or_default();
         let response = (status, body.as_str());
@@ -390,21 +415,26 @@ impl Task {
     }
 
     /// A request's serial is committed before its call. That of settings is committed with them,
-    /// or alone once they have been refused for good.
-    async fn respond(&self, order: &Order, caller: &Caller, ticket: Ticket) -> (u16, String) {
+    /// or alone once they have been refused for good. `None` while they wait for modules.
+    async fn respond(
+        &mut self,
+        order: &Order,
+        caller: &Caller,
+        ticket: Ticket,
+    ) -> Option<(u16, String)> {
         if order.slot == Slot::Request
             && let Err(reason) = self.accept(ticket.clone()).await
             && !order.is_read()
         {
-            return (503, reason);
+            return Some((503, reason));
         }
-        let called = self.call(order, caller.clone(), ticket.clone()).await;
-        let (status, body) = called.unwrap_or_else(|reason| (400, reason));
+        let called = self.call_with_modules(order, caller.clone(), ticket.clone());
+        let (status, body) = called.await?;
         if order.slot == Slot::Settings && (400..500).contains(&status) {
             // The ledger shows whether it worked.
             drop(self.accept(ticket).await);
         }
-        (status, body)
+        Some((status, body))
     }
 
     async fn accept(&self, ticket: Ticket) -> Result<(), String> {

@@ -104,9 +104,9 @@ impl Config {
     fn shared_transforms(&self) -> String {
         sorted(self.transforms.iter().map(|one| {
             // A built-in transform has no file.
-            let module = read_module(&one.file)
-                .ok()
-                .map(|bytes| crc32c::crc32c(&bytes));
+            let named = one.sha256.map(|hash| hash.0.to_vec());
+            let module = named.or_else(|| read_module(&one.file).ok());
+            let module = module.map(|bytes| crc32c::crc32c(&bytes));
             // Nothing outside a chain, so that the checksum stays that of earlier releases.
             let previous = self
                 .previous_in_chain(&one.definition.name)

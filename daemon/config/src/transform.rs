@@ -7,7 +7,9 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use transform::limits::{
     MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, MODULE_BYTES_MAX, TIMEOUT_MAX, TRANSFORMS_MAX,
 };
-use transform::{Builtin, Definition, MemoryPool, Module, Place, Processor, Progress, Turn};
+use transform::{
+    Builtin, Definition, MemoryPool, Module, ModuleHash, Place, Processor, Progress, Turn,
+};
 
 use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::tables::Table;
@@ -25,6 +27,12 @@ const KEYS: &[Key] = &[
     Key::new("file", UNSET, "FILE",
         "The WebAssembly module; set this or builtin",
         |table, text| set(&mut table.file, path(text))),
+    Key::new("sha256", UNSET, "HASH",
+        "The module's SHA-256; the site then stores it. `sluice fleet apply` fills it in",
+        |table, text| {
+            let hash = ModuleHash::try_from(clean(text).to_owned());
+            set_some(&mut table.sha256, hash.map_err(str::to_owned))
+        }),
     Key::new("builtin", UNSET, "NAME",
         "A built-in transform",
         |table, text| set_some(&mut table.definition.builtin, Builtin::parse(clean(text)))),
@@ -70,14 +78,19 @@ const FOREIGN_KEYS: [(&str, &str); 5] = [
 /// modules need about half of it at 130 MB.
 const POOL_PERCENT: u64 = 25;
 
+/// A part of each line about a module that the site lacks. The format between nodes has only text.
+pub const MODULE_NOT_STORED: &str = "the site does not have its module";
+
 /// A transform that the configuration declares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransformConfig {
     /// `file`; empty for a built-in.
     pub file: PathBuf,
-    /// What that file held when a running node last read its settings.
-    pub contents: Option<transform::ModuleHash>,
-    /// Its size then.
+    /// `sha256`. With it, the module is the stored one unless the file has this hash.
+    pub sha256: Option<ModuleHash>,
+    /// That, or what the file held when a running node last read its settings.
+    pub contents: Option<ModuleHash>,
+    /// The size of the file then; 0 with `sha256`.
     pub file_bytes: usize,
     /// The other keys.
     pub definition: Definition,
@@ -104,6 +117,9 @@ impl Table for TransformConfig {
             (false, Some(_)) => return Err("transform: set file or builtin, not both".to_owned()),
             (true, Some(_)) | (false, None) => {}
         }
+        if self.sha256.is_some() && self.definition.builtin.is_some() {
+            return Err("transform.sha256: a built-in has no module".to_owned());
+        }
         let checked = self.definition.check();
         checked.map_err(|reason| format!("transform: {reason}"))
     }
@@ -118,7 +134,35 @@ impl Table for TransformConfig {
     }
 }
 
+impl TransformConfig {
+    /// Where an operator keeps the module, relative to the directory of the site's file.
+    pub fn local_copy(&self) -> Option<PathBuf> {
+        let directory = fleet::bundle_modules::DIRECTORY;
+        let mut parents = self.file.ancestors().skip(1);
+        let parent = parents.find(|parent| parent.ends_with(directory));
+        let inner = self
+            .file
+            .strip_prefix(parent.or_else(|| self.file.parent())?);
+        let name = Path::new(directory).join(inner.ok()?);
+        fleet::bundle_modules::is_module_name(name.to_str()?).then_some(name)
+    }
+
+    /// Says that neither the site's store nor the file has the module with this hash.
+    pub fn describe_missing(&self, hash: ModuleHash) -> String {
+        format!(
+            "{MODULE_NOT_STORED} {} yet; `sluice fleet apply` sends it, or put it at {}",
+            hash.short(),
+            self.file.display()
+        )
+    }
+}
+
 impl Config {
+    /// The hashes that the declared transforms name.
+    pub fn pinned_modules(&self) -> impl Iterator<Item = ModuleHash> {
+        self.transforms.iter().filter_map(|table| table.sha256)
+    }
+
     /// The name of the declared transform that runs right before this one in its chain.
     pub(crate) fn previous_in_chain(&self, name: &str) -> Option<&str> {
         let mut earlier = self.transforms.iter().rev().map(|table| &table.definition);
@@ -251,25 +295,39 @@ pub fn check_memory<'a>(
     ))
 }
 
-/// Checks that the declared modules can be read, start, and fit into `memory_bytes`.
+/// Compiles a module and starts it once, outside the memory of the running transforms.
+///
+/// # Errors
+/// Why it does not start.
+pub fn try_module(bytes: &[u8], definition: &Definition) -> Result<(), String> {
+    let module = Module::compile(bytes, &MemoryPool::new(usize::MAX));
+    start_once(
+        &Arc::new(module.map_err(|error| error.to_string())?),
+        definition,
+    )
+}
+
+/// Checks that the declared modules can be read, start, and fit into `memory_bytes`. One with
+/// `sha256` needs no file, so only a running node can check it.
 ///
 /// # Errors
 /// One line that names the transform.
 pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), String> {
     let mut sizes = Vec::new();
     for TransformConfig {
-        file, definition, ..
+        file,
+        definition,
+        sha256,
+        ..
     } in &config.transforms
     {
-        if definition.builtin.is_some() {
+        if definition.builtin.is_some() || sha256.is_some() {
             sizes.push((definition, 0));
             continue;
         }
         let refused = |reason| format!("transform.file: {reason} (transform {})", definition.name);
         let bytes = read_module(file).map_err(refused)?;
-        let module = Module::compile(&bytes, &MemoryPool::new(usize::MAX));
-        let module = module.map_err(|error| error.to_string());
-        let started = module.and_then(|module| start_once(&Arc::new(module), definition));
+        let started = try_module(&bytes, definition);
         started.map_err(|reason| refused(format!("{}: {reason}", file.display())))?;
         sizes.push((definition, bytes.len()));
     }

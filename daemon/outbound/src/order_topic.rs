@@ -1,7 +1,9 @@
-//! A gateway's blocking client for its topic of orders at the centre, which has one partition.
+//! A gateway's blocking client for its topic of orders at the centre.
 //!
 //! While nothing happens, each read costs one small Fetch request on a kept connection, also if
 //! the topic does not exist yet.
+
+mod pieces;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -31,6 +33,7 @@ use kafka_lite::record_batch::{
 };
 use mirror::{Address, KnownBrokers};
 
+pub use self::pieces::PieceReader;
 use crate::kafka::{Connection, Frame, Problem, ProblemKind};
 use crate::metadata::{self, topic_of};
 use crate::{Meter, known_brokers};
@@ -131,6 +134,7 @@ fn host_port(address: &Address) -> HostPort {
 /// A position in the topic, and the connection to its leader.
 pub struct OrderTopic {
     name: String,
+    partition: i32,
     mirror: MirrorConfig,
     meter: Meter,
     connection: Option<Connection>,
@@ -151,6 +155,7 @@ impl OrderTopic {
     pub const fn new(name: String, mirror: MirrorConfig, meter: Meter) -> Self {
         Self {
             name,
+            partition: 0,
             mirror,
             meter,
             connection: None,
@@ -316,8 +321,20 @@ impl OrderTopic {
         Ok(partition.ok_or_else(|| self.incomplete())?.error_code)
     }
 
-    /// Connects to the leader, or to the controller while the topic does not exist.
+    /// Connects, and starts again if the topic is another one.
     fn connect(&mut self, inbox: &mut Inbox) -> Result<Connection, Problem> {
+        let (connection, topic_id, cluster_id) = self.connect_to_leader()?;
+        if topic_id.is_none() || topic_id != self.topic_id || cluster_id != self.cluster_id {
+            self.topic_id = topic_id;
+            self.cluster_id = cluster_id;
+            self.restart_at(0, inbox);
+        }
+        Ok(connection)
+    }
+
+    /// Connects to the leader, or to the controller while the topic does not exist. Also returns
+    /// the ids of the topic and the cluster.
+    fn connect_to_leader(&mut self) -> Result<(Connection, Option<Uuid>, Option<String>), Problem> {
         let security = Security::load(&self.mirror);
         let security = security.map_err(|line| Problem::new(line, "correct the file"))?;
         let meter = self.meter.clone();
@@ -326,11 +343,6 @@ impl OrderTopic {
         let response: MetadataResponse<'_> = frame.decode()?;
         let (topic_id, node) = self.find_leader(&response)?;
         let cluster_id = response.cluster_id.as_deref().map(str::to_owned);
-        if topic_id.is_none() || topic_id != self.topic_id || cluster_id != self.cluster_id {
-            self.topic_id = topic_id;
-            self.cluster_id = cluster_id;
-            self.restart_at(0, inbox);
-        }
         let broker = (response.brokers.iter()).find(|broker| Some(broker.node_id) == node);
         let wanted = broker.map(|broker| HostPort {
             host: broker.host.to_string(),
@@ -347,7 +359,7 @@ impl OrderTopic {
             Some(_) | None => (address, connection),
         };
         self.address = Some(address);
-        Ok(connection)
+        Ok((connection, topic_id, cluster_id))
     }
 
     /// A broker that is cut off from its cluster returns no records and no error. The others stop
@@ -434,7 +446,9 @@ impl OrderTopic {
             return Ok((None, response.controller_id));
         }
         self.check(topic.error)?;
-        let leader = topic.partition(0).and_then(|partition| partition.leader);
+        let leader = topic
+            .partition(self.partition)
+            .and_then(|partition| partition.leader);
         Ok((Some(listed.topic_id), leader))
     }
 
@@ -510,7 +524,7 @@ impl OrderTopic {
         let mut max_wait_ms = 0;
         let mut withheld_count = 0;
         loop {
-            let request = self.fetch_request(max_wait_ms);
+            let request = self.fetch_request(max_wait_ms, FETCH_BYTES);
             let Some(frame) = connection.call_unless_too_large(version, &request)? else {
                 self.next_offset += 1;
                 inbox.handle_rejected(Rejection::Oversized);
@@ -533,17 +547,18 @@ impl OrderTopic {
         }
     }
 
-    fn fetch_request(&self, max_wait_ms: i32) -> FetchRequest<'_> {
+    fn fetch_request(&self, max_wait_ms: i32, max_bytes: i32) -> FetchRequest<'_> {
         FetchRequest {
             max_wait_ms,
             min_bytes: i32::from(max_wait_ms > 0),
-            max_bytes: FETCH_BYTES,
+            max_bytes,
             topics: vec![FetchTopic {
                 topic: self.name.as_str().into(),
                 topic_id: self.topic_id.unwrap_or_default(),
                 partitions: vec![FetchPartition {
+                    partition: self.partition,
                     fetch_offset: self.next_offset,
-                    partition_max_bytes: FETCH_BYTES,
+                    partition_max_bytes: max_bytes,
                     ..FetchPartition::default()
                 }],
             }],

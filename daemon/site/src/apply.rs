@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use admin_api::site::{ChangeReport, Outcome};
 use config::site::history::{FILES_KEY, History, Step};
+use config::transform::MODULE_NOT_STORED;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::CollectByInsert;
 use node::shard::Shard;
@@ -129,6 +130,10 @@ pub fn change(
             .collect_by_insert();
         let files = Vec::from_iter(files.into_iter().flatten());
         let (mut outcome, text) = merge(shard, responses, order.is_some());
+        let mut warnings = outcome.warnings.iter();
+        if let Some(line) = warnings.find(|line| !is_dry && line.contains(MODULE_NOT_STORED)) {
+            return Err(Refusal::Unavailable(line.clone()));
+        }
         if order.as_ref().is_some_and(|order| order.is_restore) {
             outcome.warnings.append(&mut outcome.failed_uplinks);
         }

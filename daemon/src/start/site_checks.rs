@@ -58,7 +58,7 @@ pub(super) async fn check(
     let (next, warnings) = checked.await?;
     let settings = Arc::clone(&next);
     let on_shard = admin.control.run(0, |shard: Rc<Shard>| async move {
-        let of_transforms = transform_service::manage::check_settings(&shard, &settings)?;
+        let of_transforms = transform_service::pinned::check_settings(&shard, &settings).await?;
         let check_routes = routes::settings_check(&shard, &settings);
         shard.yield_if_due().await;
         let bypasses = mqtt_server::rules::bypasses(&shard, &settings);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use admin::{Admin, process_info};
 use config::site::history::History;
 use config::site::{changes, edits};
+use config::transform::MODULE_NOT_STORED;
 use config::{Config, ineffective};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use node::shard::Process;
@@ -143,7 +144,13 @@ impl SiteSettings {
         let checked = async {
             let (proposed, ignored) = edited.await?;
             source.ignored_edits = ignored;
-            site_checks::check(&self.admin, Arc::new(proposed), true).await
+            let (next, review) = site_checks::check(&self.admin, Arc::new(proposed), true).await?;
+            let is_changed = next.transforms != process.settings().transforms;
+            let mut warnings = review.warnings.iter();
+            match warnings.find(|line| is_changed && line.contains(MODULE_NOT_STORED)) {
+                Some(line) => Err(line.clone()),
+                None => Ok((next, review)),
+            }
         };
         let checked = checked.await;
         *lock(&process.site.reload_problem) = checked.is_err().then_some(REFUSED);

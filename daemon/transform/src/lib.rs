@@ -23,6 +23,7 @@ mod memory;
 mod metrics;
 mod mirrored;
 mod modules;
+pub mod pinned;
 mod positions;
 mod progress;
 mod redaction;
@@ -405,6 +406,16 @@ fn led_partitions(shard: &Shard, topic: &str) -> Vec<Rc<Partition>> {
     let indexes = (0..).take(topic.partitions.len());
     let present = indexes.filter_map(|index| partitions.get(topic_id, index));
     present.filter(|partition| partition.is_ready()).collect()
+}
+
+/// The hash of a transform's module; `None` for a built-in, and for a file that cannot be read.
+fn module_hash(declared: &[TransformConfig], deployment: &Deployment) -> Option<ModuleHash> {
+    let Deployment { definition, .. } = deployment;
+    let mut tables = declared.iter();
+    match tables.find(|table| table.definition.name == definition.name) {
+        Some(table) => table.contents,
+        None => definition.builtin.is_none().then_some(deployment.module),
+    }
 }
 
 /// All transforms by name. One in the configuration hides a deployed one of the same name.

@@ -15,7 +15,7 @@ use transform::state::StateKey;
 use transform::{Deployment, MemoryPool, Module, ModuleHash, Processor};
 
 use super::running::release_idle_instances;
-use super::{TransformService, run_on, store};
+use super::{TransformService, pinned, run_on, store};
 
 /// The shard that compiles and deploys.
 pub const HOME_SHARD: ShardId = 0;
@@ -146,6 +146,11 @@ async fn fetch(shard: &Rc<Shard>, deployment: &Deployment) -> Result<Bytes, Stri
         let settings = shard.settings();
         let mut declared = settings.transforms.iter();
         let found = declared.find(|one| one.definition.name == deployment.definition.name);
+        if let Some(table) = found
+            && let Some(hash) = table.sha256
+        {
+            return pinned::read(shard, table, hash).await;
+        }
         let file = found.map(|one| one.file.clone()).unwrap_or_default();
         let read = compiler(shard)?.helper.run(move || read_module(&file));
         return read.await.map(Bytes::from);

@@ -7,14 +7,19 @@ use node::shard::Shard;
 use node::site::routes::{TransformList, check_transforms};
 use transform::{Builtin, Definition, Deployment, Place};
 
-use super::{copies, deployments};
+use super::{copies, deployments, module_hash};
 
 pub(super) fn list(settings: &Config, catalog: &CatalogSnapshot) -> TransformList {
     let mut all = Vec::from_iter(deployments(&settings.transforms, catalog).into_values());
     all.stable_sort_by_key(Deployment::chain_order);
+    let modules = Vec::from_iter(all.iter().filter_map(|deployment| {
+        let hash = module_hash(&settings.transforms, deployment)?;
+        Some((deployment.definition.name.clone(), hash))
+    }));
     let all = all.into_iter();
     let copies = copies::stored(catalog).into_iter();
     TransformList {
+        modules,
         definitions: all.map(|deployment| deployment.definition).collect(),
         copies: Vec::from_iter(copies.map(|(input, output)| (input.to_owned(), output.to_owned()))),
     }

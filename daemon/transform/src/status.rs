@@ -12,12 +12,12 @@ use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use transform::{Definition, Deployment, LogLine, Occurrences, Place, Processor};
+use transform::{Definition, Deployment, LogLine, ModuleHash, Occurrences, Place, Processor};
 
 use super::limits::{CALL_TIMEOUT, STATUS_PARTITIONS_MAX};
 use super::mirrored::missing_mirror;
 use super::running::Running;
-use super::{PAUSED, TransformService, registry};
+use super::{PAUSED, TransformService, module_hash, registry};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct StatusCall {
@@ -312,13 +312,15 @@ pub async fn list(shard: &Rc<Shard>) -> Value {
         let definitions = in_order.iter().map(|member| &member.definition);
         let chain = definitions.filter(|member| member.shares_chain_with(&deployment.definition));
         let chain = Vec::from_iter(chain.map(|member| member.name.clone()));
-        transform_json(deployment, is_paused, &chain, &shards)
+        let hash = module_hash(&shard.settings().transforms, deployment);
+        transform_json(deployment, hash, is_paused, &chain, &shards)
     };
     json!({"transforms": Vec::from_iter(all.iter().map(describe)), "silent_nodes": silent})
 }
 
 fn transform_json(
     deployment: &Deployment,
+    hash: Option<ModuleHash>,
     is_paused: bool,
     chain: &[String],
     shards: &[ShardStatus],
@@ -351,7 +353,6 @@ fn transform_json(
     });
     let mut occurrences = Occurrences::default();
     (parts.clone()).for_each(|(_, part)| occurrences.merge(&part.occurrences));
-    let has_stored_module = !deployment.is_declared && definition.builtin.is_none();
     let mut described = json!({
         "name": definition.name,
         "on": definition.on,
@@ -365,7 +366,7 @@ fn transform_json(
         "timeout_ms": definition.timeout_ms,
         "declared": deployment.is_declared,
         "builtin": definition.builtin,
-        "module_sha256": has_stored_module.then_some(deployment.module),
+        "module_sha256": hash,
         "state": state,
         "fault": fault,
         "warnings": occurrences.warnings(),

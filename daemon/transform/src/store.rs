@@ -4,7 +4,7 @@
 //!                   on one that a failover could undo. 2. a topic that cannot be read whole serves
 //!                   nothing: without its checkpoint a transform would begin again.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, LazyCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,7 +27,10 @@ use transform::state::{Checkpoint, StateKey};
 
 use super::calls::{self, Request};
 use super::limits::UNUSED_RECORD_AGE;
-use super::registry;
+use super::{pinned, registry};
+
+/// The end of the error for a chunk that does not exist.
+pub(super) const NOT_STORED: &str = "the module is not stored; deploy it again";
 
 enum Value {
     /// The offset of the chunk.
@@ -145,7 +148,7 @@ impl Store {
     pub(super) async fn read(&self, key: &[u8]) -> Result<Bytes, String> {
         let key = self.key_when_loaded(key).await?;
         self.log.confirm().await.map_err(text)?;
-        let missing = || "the module is not stored; deploy it again".to_owned();
+        let missing = || NOT_STORED.to_owned();
         let offset = match self.entries.borrow().get(&key).map(|entry| &entry.value) {
             Some(Value::Chunk(offset)) => *offset,
             Some(Value::Checkpoint(_)) | None => return Err(missing()),
@@ -265,9 +268,11 @@ impl Store {
     fn unused(&self) -> Vec<StateKey> {
         let catalog = self.shard.catalog();
         let registry = registry(&[], &catalog);
+        let pinned = LazyCell::new(|| pinned::needed(&self.shard.settings(), &catalog));
+        let is_pinned = |module| (*pinned).as_ref().is_none_or(|all| all.contains(&module));
         let exists = |topic_id: &Uuid| catalog.topic_by_id(&topic_id.0).is_some();
         let is_used = |key: &StateKey| match key {
-            StateKey::Chunk { module, .. } => registry.needs_module(*module),
+            StateKey::Chunk { module, .. } => registry.needs_module(*module) || is_pinned(*module),
             StateKey::Checkpoint { id, topic_id, .. } => {
                 registry.needs_checkpoints(*id) && exists(topic_id)
             }

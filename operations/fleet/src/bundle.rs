@@ -1,6 +1,6 @@
 //! A bundle: the files of one machine, as a tar archive with the layout of `/etc/sluice`.
 //!
-//! Invariant         a bundle has only the names in [`FILES`].
+//! Invariant         a bundle has only the names in [`FILES`], after its [`crate::bundle_modules`].
 //! Layout            docs/formats/site.md
 
 use std::collections::BTreeMap;
@@ -80,8 +80,11 @@ pub const LOGIN_FILES: [&str; 7] = [
 /// Largest file in a bundle, in bytes; enough for all public authorities.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Largest archive in bytes.
-pub const ARCHIVE_BYTES_MAX: u64 = 16 << 20;
+/// Largest archive in bytes, with its modules.
+pub const ARCHIVE_BYTES_MAX: u64 = 128 << 20;
+
+pub(crate) const CORRUPT: &str =
+    "it is incomplete, or no bundle of `sluice site init`; copy it again";
 
 /// The CRC-32 of the files before it. Tar itself protects only its headers.
 const CHECKSUM: &str = "site/checksum";
@@ -95,6 +98,21 @@ pub fn installed(name: &str) -> String {
 pub fn is_secret(name: &str) -> bool {
     let passwords = [CENTRE_PASSWORD, PROXY_PASSWORD, USERS];
     [SECRET, ORDER_SECRET, KEY, CENTRE_KEY].contains(&name) || passwords.contains(&name)
+}
+
+pub(crate) fn append_file(
+    archive: &mut tar::Builder<Vec<u8>>,
+    name: &str,
+    bytes: &[u8],
+    seconds: u64,
+) -> io::Result<()> {
+    let mut header = tar::Header::new_ustar();
+    header.set_size(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
+    header.set_mode(if is_secret(name) { 0o600 } else { 0o644 });
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(seconds);
+    archive.append_data(&mut header, name, bytes)
 }
 
 /// Files of one machine, by name. It has no `Debug`, so that no secret can reach a log.
@@ -191,13 +209,7 @@ impl Bundle {
         let mut archive = tar::Builder::new(Vec::new());
         let files = self.0.iter().map(|(name, text)| (*name, text.as_str()));
         for (name, text) in files.chain([(CHECKSUM, checksum)]) {
-            let mut header = tar::Header::new_ustar();
-            header.set_size(u64::try_from(text.len()).unwrap_or(u64::MAX));
-            header.set_mode(if is_secret(name) { 0o600 } else { 0o644 });
-            header.set_uid(0);
-            header.set_gid(0);
-            header.set_mtime(seconds);
-            archive.append_data(&mut header, name, text.as_bytes())?;
+            append_file(&mut archive, name, text.as_bytes(), seconds)?;
         }
         archive.into_inner()
     }
@@ -207,7 +219,6 @@ impl Bundle {
     /// # Errors
     /// What is wrong with it.
     pub fn decode(bytes: &[u8]) -> Result<(Self, Manifest), String> {
-        const CORRUPT: &str = "it is incomplete, or no bundle of `sluice site init`; copy it again";
         let (mut bundle, mut checksum) = (Self::default(), None);
         let mut archive = tar::Archive::new(bytes);
         archive.set_ignore_zeros(true);

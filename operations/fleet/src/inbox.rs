@@ -24,6 +24,7 @@ use crate::in_force::{LocalChanges, LocalState, SignedOrder};
 use crate::key::PublicKey;
 use crate::ledger::{Claim, Ledger, Standing, position};
 use crate::limits::{BACKOFF_INTERVALS_MAX, BACKOFF_MAX};
+use crate::modules::Indexes;
 use crate::order::{Order, OrderResult, Rejection, Slot};
 use crate::renewal::Mailbox;
 
@@ -50,6 +51,8 @@ pub enum Action {
 pub struct Inbox {
     /// The orders with this node's bundle.
     pub bundles: Mailbox,
+    /// Where the centre has the modules of the orders.
+    pub modules: Indexes,
     site: String,
     keys: Vec<PublicKey>,
     node: i32,
@@ -91,6 +94,7 @@ impl Inbox {
     pub fn new(site: &str, keys: &[PublicKey], node: i32, interval: Duration) -> Self {
         Self {
             bundles: Mailbox::default(),
+            modules: Indexes::default(),
             site: site.to_owned(),
             keys: keys.to_vec(),
             node,
@@ -156,6 +160,7 @@ impl Inbox {
                 return;
             }
         }
+        self.modules.handle_record(key, value);
         self.handle_other_record(key, value);
     }
 
@@ -169,6 +174,7 @@ impl Inbox {
     pub fn handle_topic_reset(&mut self) {
         self.restore = Restore::default();
         self.bundles.clear();
+        self.modules = Indexes::default();
         for slot in Slot::ALL {
             let state = self.state(slot);
             *state = SlotState {
@@ -305,6 +311,12 @@ impl Inbox {
         state.retry_at = now + state.backoff.fail_without_jitter(first, longest);
         state.unsent = Some(result.clone()).filter(|new| state.published.as_ref() != Some(new));
         Some(result)
+    }
+
+    /// The settings of an [`Action::Run`] wait for their modules. They get no result yet, and are
+    /// due again at any later time.
+    pub fn postpone_settings(&mut self, now: Duration) {
+        self.settings.retry_at = now + Duration::from_nanos(1);
     }
 
     /// The centre has stored the result of an [`Action::Publish`].

@@ -3,7 +3,8 @@
 //! An [`Order`] is signed with a [`SigningKey`]. On a gateway, the [`Inbox`] decides which order
 //! runs and which result is published, and the [`Ledger`] in the catalog keeps an order from
 //! running twice. At the centre, [`rollout`] decides which sites get a change, and when.
-//! A [`renewal`] is an order that carries the [`bundle`] of one node.
+//! A [`renewal`] is an order that carries the [`bundle`] of one node. The [`modules`] that an order
+//! names travel beside it.
 //!
 //! The layouts are in docs/formats/fleet-orders.md.
 
@@ -11,12 +12,14 @@
 
 pub mod advice;
 pub mod bundle;
+pub mod bundle_modules;
 mod gate;
 mod in_force;
 mod inbox;
 mod key;
 mod ledger;
 pub mod limits;
+pub mod modules;
 mod order;
 pub mod renewal;
 pub mod rollout;

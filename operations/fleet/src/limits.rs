@@ -43,3 +43,23 @@ pub const RESTORE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Such attempts that newer orders wait for. Then those run first, since they may be the remedy.
 pub const RESTORE_ATTEMPTS_FIRST: u32 = 5;
+
+/// Bytes of a module, as a broker accepts them. A larger one is not downloaded.
+pub const MODULE_BYTES_MAX: usize = 10 << 20;
+
+/// Bytes of a module that are compressed together, and that a site stores as one record.
+pub const MODULE_CHUNK_BYTES: usize = 256 << 10;
+
+/// Compressed bytes in one record at the centre. An outage costs at most one, and a mirror's
+/// records wait behind one. Its key and its fetch add about 2 %.
+pub const MODULE_PIECE_BYTES: usize = 16 << 10;
+
+/// Modules that a reader knows in one topic of orders: those of four orders with the most
+/// transforms. Further ones count as missing.
+pub const MODULE_INDEXES_MAX: usize = 256;
+
+/// First and longest pause of a download that cannot go on.
+pub const DOWNLOAD_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// Time without a new chunk, beyond `fleet.interval`, after which a site's next node downloads.
+pub const DOWNLOAD_TAKEOVER_TIME: Duration = Duration::from_secs(120);

@@ -93,7 +93,10 @@ pub fn figures(gateway: &Gateway, now_ms: i64) -> Vec<Figure> {
             remark,
         }
     };
-    Vec::from_iter(readings.map(figure))
+    let modules = gateway.modules.iter();
+    let modules =
+        modules.map(|(name, hash)| ("Module", Some((hash.clone(), format!("of {name}")))));
+    readings.into_iter().chain(modules).map(figure).collect()
 }
 
 fn records(number: u64) -> String {

@@ -52,9 +52,12 @@ pub struct Baseline {
     pub(crate) gaps: BTreeSet<Gap>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) early_records: BTreeSet<EarlyRecords>,
-    /// See [`early::ingest_modules`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) ingest_modules: Option<Vec<(String, String)>>,
+    /// The name and the input topic of each module on ingest. Only releases up to 0.7.0 wrote it.
+    #[serde(default, skip_serializing)]
+    pub(crate) ingest_modules: Vec<(String, String)>,
+    /// See [`early::modules`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) modules: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) copied_fields: BTreeSet<CopiedField>,
     /// The topics whose timestamps may be those of devices.
@@ -73,7 +76,10 @@ impl Baseline {
     pub fn assumed(site: &Site, may_predate_baselines: bool) -> Self {
         let catalog = &site.catalog;
         if catalog.user_topics_count() == 0 {
-            return Self::default();
+            return Self {
+                modules: early::modules(site),
+                ..Self::default()
+            };
         }
         let has_run = |uplink: &Uplink| match uplink.destination {
             Destination::Mirror(_) => catalog.topic(MIRROR_TOPIC).is_some(),
@@ -102,6 +108,7 @@ impl Baseline {
             subscriptions: site.settings.subscriptions.clone(),
             selections: selections.collect(),
             deliveries: gap::deliveries(site, rules),
+            modules: early::modules(site),
             ..Self::default()
         }
     }
@@ -115,7 +122,6 @@ impl Baseline {
         next.early_records = early::after(self, site);
         next.copied_fields = keys::after(self, site);
         next.timed_topics = keys::timed_topics(self, site);
-        next.ingest_modules = early::ingest_modules(site);
         for uplink in &site.settings.uplinks {
             (next.addresses).push((uplink.destination.clone(), uplink.addresses.clone()));
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use mqtt_mapping::mapping::matches_pattern;
 use serde::{Deserialize, Serialize};
-use transform::{Builtin, Definition, Place};
+use transform::{Builtin, Definition, ModuleHash, Place};
 
 use crate::baseline::Baseline;
 use crate::check::{Routes, Warning};
@@ -35,7 +35,12 @@ impl EarlyRecords {
             let is_in_place = match transform.on {
                 Place::Ingest => true,
                 Place::Mirror => self.filter.is_some(),
-                Place::Topic => false,
+                Place::Topic => {
+                    transform.builtin.is_none()
+                        && self.filter.is_none()
+                        && self.is_held
+                        && transform.output_topics.contains(&self.topic)
+                }
             };
             is_in_place && matches_pattern(&self.input, &transform.input_topic)
         };
@@ -68,6 +73,7 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<EarlyRecords> 
     let mut all = Vec::from_iter(previous.early_records.iter().cloned());
     if site.is_new {
         add_inputs(&mut all, previous, site);
+        add_outputs(&mut all, previous, site);
         add_moved(&mut all, previous, site);
     }
     let mut kept = BTreeSet::new();
@@ -83,21 +89,37 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<EarlyRecords> 
     kept
 }
 
-/// The name and the input topic of each module on ingest, while the gateway is new.
-pub(crate) fn ingest_modules(site: &Site) -> Option<Vec<(String, String)>> {
+/// The name and the version of each transform whose module writes to topics. Any gateway may be
+/// restored from a backup, and then counts as new.
+pub(crate) fn modules(site: &Site) -> Vec<(String, String)> {
     let all = site.transforms.definitions.iter();
     let modules =
-        all.filter(|transform| transform.on == Place::Ingest && transform.builtin.is_none());
-    let modules = modules.map(|module| (module.name.clone(), module.input_topic.clone()));
-    site.is_new.then(|| modules.collect())
+        all.filter(|transform| transform.on != Place::Mirror && transform.builtin.is_none());
+    Vec::from_iter(modules.map(|module| (module.name.clone(), version(module, site))))
+}
+
+/// A digest of all that decides what a module makes of a record.
+fn version(transform: &Definition, site: &Site) -> String {
+    let mut hashes = site.transforms.modules.iter();
+    let hash = hashes.find_map(|(name, hash)| (*name == transform.name).then_some(hash));
+    let parts = (
+        hash,
+        transform.on,
+        &transform.input_topic,
+        &transform.variables,
+    );
+    ModuleHash::of(&kafka_lite::serialize::to_postcard(&parts)).short()
 }
 
 /// Whether a transform on ingest may withhold something that `previous` has let in.
-fn is_added(transform: &Definition, previous: &Baseline) -> bool {
+fn is_added(transform: &Definition, previous: &Baseline, site: &Site) -> bool {
     let input = &transform.input_topic;
     if transform.builtin.is_none() {
-        let module = (transform.name.clone(), input.clone());
-        return (previous.ingest_modules.as_ref()).is_some_and(|known| !known.contains(&module));
+        let name = || transform.name.clone();
+        return !previous
+            .modules
+            .contains(&(name(), version(transform, site)))
+            && !previous.ingest_modules.contains(&(name(), input.clone()));
     }
     let mut removed = Redacted::by(transform).into_iter();
     removed.any(|redacted| of_input(&previous.protections, input, &redacted).is_none())
@@ -107,7 +129,7 @@ fn is_added(transform: &Definition, previous: &Baseline) -> bool {
 fn add_inputs(all: &mut Vec<EarlyRecords>, previous: &Baseline, site: &Site) {
     for transform in &site.transforms.definitions {
         let input = &transform.input_topic;
-        if transform.on != Place::Ingest || !is_added(transform, previous) {
+        if transform.on != Place::Ingest || !is_added(transform, previous, site) {
             continue;
         }
         let early = EarlyRecords {
@@ -117,6 +139,23 @@ fn add_inputs(all: &mut Vec<EarlyRecords>, previous: &Baseline, site: &Site) {
             is_held: false,
         };
         add_with_copies(all, early, previous, site);
+    }
+}
+
+/// Adds the outputs that an earlier version of a module between topics has written.
+fn add_outputs(all: &mut Vec<EarlyRecords>, previous: &Baseline, site: &Site) {
+    for transform in &site.transforms.definitions {
+        let mut known = previous.modules.iter();
+        let is_replaced = transform.builtin.is_none()
+            && known.any(|(name, old)| *name == transform.name && *old != version(transform, site));
+        for output in transform.output_topics.iter().filter(|_| is_replaced) {
+            all.push(EarlyRecords {
+                topic: output.clone(),
+                input: transform.input_topic.clone(),
+                filter: None,
+                is_held: true,
+            });
+        }
     }
 }
 

@@ -116,6 +116,8 @@ pub struct TransformList {
     pub definitions: Vec<Definition>,
     /// The input and output topic of each copy that inherits a redaction on a mirror.
     pub copies: Vec<(String, String)>,
+    /// The hash of each transform's module, by the name of the transform.
+    pub modules: Vec<(String, transform::ModuleHash)>,
 }
 
 /// The settings, transforms and topics of a site at one moment.

@@ -137,7 +137,7 @@ impl Gateway {
         };
         let transforms = TransformList {
             definitions: wanted.transforms.values().cloned().collect(),
-            copies: Vec::new(),
+            ..TransformList::default()
         };
         Site::new(settings, transforms, self.catalog.snapshot())
     }

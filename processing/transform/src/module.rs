@@ -30,6 +30,12 @@ impl ModuleHash {
         Self(Sha256::digest(bytes).into())
     }
 
+    /// Its first 12 digits, for messages and pages.
+    #[must_use]
+    pub fn short(&self) -> String {
+        format!("{:012x}", self.prefix() >> 16)
+    }
+
     /// Its first 8 bytes as a number.
     #[must_use]
     pub fn prefix(&self) -> u64 {
@@ -148,6 +154,14 @@ impl Module {
             linker,
             charge,
         })
+    }
+
+    /// Checks the size and the first bytes of a file, without compiling it.
+    ///
+    /// # Errors
+    /// [`ModuleError`].
+    pub fn check_header(bytes: &[u8]) -> Result<(), ModuleError> {
+        check_file(bytes)
     }
 
     /// The memory that a module of this size is charged.

@@ -1,6 +1,7 @@
 //! The connection for orders: that of the node's files, or while it fails that of the running
 //! mirror. The files always get their turn again, so no order can keep the next one away.
 
+use config::Config;
 use config::bundle::renewal::fleet_mirror;
 use config::mirror::MirrorConfig;
 use config::site::edits::login_fingerprint;
@@ -13,13 +14,18 @@ use super::login_trial::read_topic;
 use super::{Link, Task};
 
 impl Task {
-    /// `fleet.mirror` as applied settings have changed or renamed it, if it connects differently.
-    fn applied_mirror(&self) -> Option<MirrorConfig> {
-        let running = self.admin.process.settings();
+    /// `fleet.mirror` as applied settings have changed or renamed it.
+    pub(super) fn running_mirror<'a>(&self, running: &'a Config) -> Option<&'a MirrorConfig> {
         let is_added =
             |mirror: &&MirrorConfig| self.files.mirrors.iter().all(|own| own.name != mirror.name);
-        let named = fleet_mirror(&running, &self.files).ok();
-        let applied = named.or_else(|| running.mirrors.iter().find(is_added))?;
+        let named = fleet_mirror(running, &self.files).ok();
+        named.or_else(|| running.mirrors.iter().find(is_added))
+    }
+
+    /// That mirror, if it connects differently.
+    fn applied_mirror(&self) -> Option<MirrorConfig> {
+        let running = self.admin.process.settings();
+        let applied = self.running_mirror(&running)?;
         let own_login = login_fingerprint(&self.files.site_text, &self.own_mirror.name);
         (login_fingerprint(&running.site_text, &applied.name) != own_login).then(|| applied.clone())
     }

@@ -70,8 +70,10 @@ impl Task {
             is_restore: true,
             ..self.ticket(&order, claim)
         };
-        let called = self.call(&order, caller.clone(), ticket).await;
-        let (status, body) = called.unwrap_or_else(|reason| (400, reason));
+        let called = self.call_with_modules(&order, caller.clone(), ticket).await;
+        let Some((status, body)) = called else {
+            return lock(&self.link).inbox.postpone_restore(now);
+        };
         lock(&self.link).inbox.handle_restored(now, (status, &body));
         caller.report_order(&order, status);
         let serial = order.serial;

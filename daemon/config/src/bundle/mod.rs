@@ -1,10 +1,11 @@
 //! The bundle that this machine was installed from, and its renewals.
 //!
 //! Reading order     this file, [`overlay`], [`fit`], [`renewable`], [`renewal`], [`store`].
-//!                   [`plan`] and [`theft`] are for the operator's directory.
+//!                   [`plan`], [`modules`] and [`theft`] are for the operator's directory.
 //! Layout            docs/formats/site.md
 
 pub mod fit;
+pub mod modules;
 pub mod overlay;
 pub mod plan;
 pub mod renewable;

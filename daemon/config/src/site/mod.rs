@@ -8,6 +8,7 @@ pub mod changes;
 pub mod confine;
 pub mod edits;
 pub mod history;
+pub mod ordered_file;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -107,6 +108,10 @@ impl Config {
     /// Notes the contents of the declared modules, so that a replaced file counts as a change.
     pub fn hash_modules(&mut self) {
         for transform in &mut self.transforms {
+            if transform.sha256.is_some() {
+                transform.contents = transform.sha256;
+                continue;
+            }
             // A built-in has no file, and a transform reports a missing one itself.
             let bytes = read_module(&transform.file).ok();
             transform.file_bytes = bytes.as_ref().map_or(0, Vec::len);

@@ -90,6 +90,31 @@ impl SiteText {
         }
     }
 
+    /// Sets `sha256` of a transform, right after its `file`.
+    pub fn set_module_hash(&mut self, transform: &str, hash: &str) {
+        let sections = self.sections.iter_mut();
+        for section in
+            sections.filter(|table| table.table == TRANSFORM && table.name() == transform)
+        {
+            let entries = &mut section.entries;
+            entries.retain(|entry| entry.key != "sha256");
+            let position = entries.iter().position(|entry| entry.key == "file");
+            let entry = Entry {
+                key: "sha256".to_owned(),
+                values: vec![hash.to_owned()],
+                is_array: false,
+                place: String::new(),
+            };
+            entries.insert(position.map_or(0, |position| position + 1), entry);
+        }
+    }
+
+    /// Whether an export would shorten an address.
+    pub fn has_secret_address(&self) -> bool {
+        let mut entries = self.sections.iter().flat_map(|section| &section.entries);
+        entries.any(|entry| !entry.is_variable() && entry.without_secrets() != *entry)
+    }
+
     /// Completes each address that an export has shortened, from one of `current` that is shown
     /// the same. So a secret never goes to another host. Returns the tables that have changed.
     pub(super) fn reveal_addresses(&mut self, current: &Self) -> Result<Vec<Section>, String> {

@@ -434,6 +434,10 @@ impl SharedLink for Runner {
         self.gate(&now(&self.shard))
     }
 
+    fn is_open(&self) -> bool {
+        self.inspect(Mirror::may_connect)
+    }
+
     fn is_busy(&self) -> bool {
         self.mirror.borrow().is_wanted()
     }

@@ -23,7 +23,7 @@ use node::verdict::{self, Scope};
 use runtime::lock::lock;
 use runtime::metrics::{Sample, Value as Measured};
 use runtime::task;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use storage::disk::Clock;
 
 use super::OperatorState;
@@ -128,6 +128,8 @@ struct Facts {
     startup_bytes: u64,
     /// The revision of the applied site settings; 0 for those of the files.
     revision: u64,
+    /// The start of each module's hash, by the name of its transform.
+    modules: Map<String, Value>,
 }
 
 impl Facts {
@@ -163,6 +165,7 @@ impl Facts {
             lacks_settings: shard.process().site.lacks_settings.load(Ordering::Relaxed),
             overdue: overdue(shard).await,
             renewal,
+            modules: modules(shard),
             flash,
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
@@ -212,6 +215,7 @@ impl Facts {
             "serial": self.order.map(|(serial, _)| serial),
             "changed": self.order.map(|(_, is_changed)| is_changed),
             "lacks_settings": self.lacks_settings.then_some(true),
+            "modules": (!self.modules.is_empty()).then_some(&self.modules),
             "run": *RUN,
             "renewal": self.renewal,
             "expiry": self.numbers(EXPIRY_METRIC).min(),
@@ -234,6 +238,15 @@ impl Facts {
         }
         value
     }
+}
+
+fn modules(shard: &Shard) -> Map<String, Value> {
+    let (settings, catalog) = (shard.settings(), shard.catalog());
+    let list = (shard.transforms()).map(|all| all.transform_list(&settings, &catalog));
+    let modules = list.unwrap_or_default().modules.into_iter();
+    modules
+        .map(|(name, hash)| (name, json!(hash.short())))
+        .collect()
 }
 
 /// The lag of the mirrors and bridges whose records wait for longer than their settings explain.

@@ -271,6 +271,9 @@ pub trait SharedLink {
     /// Until when it may not be used, by the shard's clock.
     fn closed_until(&self) -> Option<Duration>;
 
+    /// Whether nothing but its rate limits it now.
+    fn is_open(&self) -> bool;
+
     /// Whether the mirror has something to send.
     fn is_busy(&self) -> bool;
 

@@ -112,4 +112,9 @@ pub static REQUIREMENTS: &[Requirement] = &[
         release: [0, 8, 0],
         condition: Condition::SiteKeys(&["unchecked.topics"]),
     },
+    Requirement {
+        name: "module-hashes",
+        release: [0, 8, 0],
+        condition: Condition::SiteKeys(&["sha256"]),
+    },
 ];

@@ -34,6 +34,8 @@ pub(super) struct Restore {
     backoff: Backoff,
     pub(super) retry_at: Duration,
     refusal: Option<String>,
+    /// It has had to wait for modules, which must not delay a newer order.
+    is_postponed: bool,
     /// This node's report when the topic last had it. The nodes' files can differ, and they must
     /// not correct each other for ever.
     agreed: Option<SettingsReport>,
@@ -146,6 +148,7 @@ impl Inbox {
     pub(super) fn is_restore_first(&self, ledger: &Ledger) -> bool {
         matches!(self.lost_order(ledger), Ok(Some(_)))
             && self.restore.refusal.is_none()
+            && !self.restore.is_postponed
             && self.restore.backoff.failures() < RESTORE_ATTEMPTS_FIRST
     }
 
@@ -156,6 +159,13 @@ impl Inbox {
         let restore = &mut self.restore;
         restore.retry_at = now + restore.backoff.fail_without_jitter(RESTORE_PAUSE, longest);
         restore.refusal = (400..500).contains(&status).then(|| body.trim().to_owned());
+    }
+
+    /// As [`Self::postpone_settings`], for [`Action::Restore`].
+    pub fn postpone_restore(&mut self, now: Duration) {
+        let restore = &mut self.restore;
+        restore.retry_at = now + Duration::from_nanos(1);
+        (restore.is_postponed, restore.refusal) = (true, None);
     }
 
     /// Whether the node has its settings, once the topic has been read to its end.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::backlog::Backlog;
 use super::exchange::Exchange;
 use crate::key::PublicKey;
+use crate::modules::Inventory;
 use crate::order::{Order, OrderResult, Slot};
 use crate::renewal::{self, Delivery};
 
@@ -45,6 +46,8 @@ pub struct NodeStatus {
     pub is_changed_locally: bool,
     /// It is new or restored, and cannot take the settings that were in force.
     pub lacks_settings: bool,
+    /// The module that an order waits for, and why. That is not among its problems.
+    pub awaited_module: Option<String>,
     /// Its overdue records.
     pub backlog: Backlog,
     /// How far it is with its bundle; `None` before release 0.5.0.
@@ -77,6 +80,8 @@ pub struct Site {
     pub has_windows: bool,
     /// The bundles that it was sent.
     pub bundles: Delivery,
+    /// The modules that it was sent.
+    pub modules: Inventory,
     signer: PublicKey,
     settings: Exchange,
     request: Exchange,
@@ -103,6 +108,7 @@ impl Site {
             nodes: Vec::new(),
             has_windows: false,
             bundles: Delivery::default(),
+            modules: Inventory::default(),
             signer,
             settings: Exchange::default(),
             request: Exchange::default(),
@@ -123,6 +129,7 @@ impl Site {
     pub fn handle_record(&mut self, key: &[u8], value: Option<&[u8]>) {
         let value = value.unwrap_or_default();
         (self.bundles).handle_record(key, value, &self.name, self.signer);
+        self.modules.handle_record(key, value);
         for (slot, exchange) in Slot::ALL
             .into_iter()
             .zip([&mut self.settings, &mut self.request])
@@ -193,6 +200,11 @@ impl Site {
     /// Whether the site has sent status records, and all its nodes have stopped doing so.
     pub fn is_silent(&self) -> bool {
         !self.nodes.is_empty() && self.live_nodes().next().is_none()
+    }
+
+    /// What its last status records say of a module that it waits for.
+    pub fn awaited_module(&self) -> Option<&str> {
+        (self.nodes.iter()).find_map(|node| node.awaited_module.as_deref())
     }
 
     /// Its health now. Without a current status record, it has no nodes.

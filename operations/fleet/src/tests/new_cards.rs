@@ -200,3 +200,26 @@ fn a_backup_waits_for_a_later_order_that_it_cannot_verify() {
         assert_eq!(card.serve(&mut topic, 0), Readiness::Ready);
     }
 }
+
+#[test]
+fn an_order_in_force_that_waits_for_its_modules_delays_no_newer_one() {
+    let mut topic = vec![record(&settings(1), 1)];
+    Card::default().serve(&mut topic, 0);
+    topic.push(record(&settings(2), 1));
+    let (card, now) = (Card::default(), Duration::ZERO);
+    let mut inbox = Inbox::new(SITE, &keys(), 1, Duration::from_secs(1));
+    for (key, value) in &topic {
+        inbox.handle_record(key.as_bytes(), Some(value));
+    }
+    inbox.set_local_state(card.local_state());
+    for now in [now, now + Duration::from_secs(1)] {
+        let action = inbox.poll(now, &card.ledger, &[1]);
+        assert!(matches!(action, Some(Action::Restore(..))), "{action:?}");
+        inbox.postpone_restore(now);
+        let action = inbox.poll(now, &card.ledger, &[1]);
+        assert!(matches!(action, Some(Action::Run(..))), "{action:?}");
+        inbox.postpone_settings(now);
+        assert_eq!(inbox.poll(now, &card.ledger, &[1]), None);
+        assert_eq!(inbox.readiness(&card.ledger), Readiness::Pending);
+    }
+}

@@ -84,6 +84,8 @@ pub struct Gateway {
     pub is_changed_locally: Option<bool>,
     /// How far it is with its bundle. Release 0.4.0 does not send it.
     pub renewal: Option<renewal::Status>,
+    /// Each transform with a module, and the start of that module's hash.
+    pub modules: Vec<(String, String)>,
     /// When the first of its certificates expires, in seconds since 1970.
     expiry_seconds: Option<u64>,
     lacks_settings: bool,
@@ -152,6 +154,12 @@ fn decode_renewal(value: &Value) -> Option<renewal::Status> {
     let mut status: renewal::Status = serde_json::from_value(value.clone()).ok()?;
     status.name = status.name.as_deref().map(plain);
     Some(status)
+}
+
+fn decode_modules(value: &Value) -> Vec<(String, String)> {
+    let listed = value.get("modules").and_then(Value::as_object);
+    let decode = |(name, hash): (&String, &Value)| Some((plain(name), plain(hash.as_str()?)));
+    listed.into_iter().flatten().filter_map(decode).collect()
 }
 
 fn decode_overdue(value: &Value) -> Option<Backlog> {
@@ -228,6 +236,7 @@ impl Gateway {
             is_changed_locally: value.get("changed").and_then(Value::as_bool),
             lacks_settings: value.get("lacks_settings") == Some(&Value::Bool(true)),
             renewal: value.get("renewal").and_then(decode_renewal),
+            modules: decode_modules(&value),
             expiry_seconds: number("expiry"),
             run: number("run"),
             twin: None,
@@ -344,17 +353,24 @@ impl Gateway {
     /// What a rollout judges. A record that does not count losses is no evidence of health.
     #[must_use]
     pub fn for_rollout(&self, now_ms: i64) -> Option<NodeStatus> {
+        // A download is a part of the change, and a status record may still show it afterwards.
+        let is_download = |finding: &&Finding| finding.name == fleet::modules::CHECK;
+        let download = self.findings.iter().find(is_download);
+        let problems = self.problems.saturating_sub(download.is_some().into());
+        let worst = self.findings.iter().find(|finding| !is_download(finding));
         Some(NodeStatus {
             node: self.node,
             seen_ms: self.seen_ms,
             is_silent: self.state(now_ms) == State::Silent,
             level: match self.health {
                 State::Ok => Level::Ok,
+                State::Warning if download.is_some() && problems == 0 => Level::Ok,
                 State::Warning => Level::Warning,
                 State::Error | State::Silent => Level::Error,
             },
-            problems: self.problems,
-            problem: self.problem().map(str::to_owned),
+            problems,
+            problem: worst.map(|finding| finding.detail.clone()),
+            awaited_module: download.map(|finding| finding.detail.clone()),
             lost_records: self.missing_records?,
             serial: self.serial,
             is_changed_locally: self.is_changed_locally == Some(true),

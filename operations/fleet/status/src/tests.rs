@@ -165,3 +165,25 @@ fn an_order_shows_its_date() {
         format!("order {}", u64::MAX)
     );
 }
+
+#[test]
+fn a_download_is_no_problem_for_a_rollout_and_hides_no_other() {
+    use fleet::rollout::Level;
+    let download = Finding::warning(fleet::modules::CHECK, "an order waits");
+    for (findings, level) in [
+        (vec![download.clone()], Level::Ok),
+        (vec![download, paused()], Level::Warning),
+    ] {
+        let fields = json!({"findings": findings, "problems": findings.len(), "lost": 0});
+        let node = gateway("a", &fields).for_rollout(NOW_MS).unwrap();
+        assert_eq!(
+            (node.level, node.problems + 1),
+            (level, findings.len() as u64)
+        );
+        assert_eq!(
+            node.problem,
+            findings.get(1).map(|other| other.detail.clone())
+        );
+        assert_eq!(node.awaited_module.as_deref(), Some("an order waits"));
+    }
+}

@@ -50,6 +50,9 @@ fn transform(context: &Context, status: &Value) -> Markup {
                     (topic_link(output))
                 }
             }
+            @if !status.text("module_sha256").is_empty() {
+                p.note { "Module " code { (status.text("module_sha256")) } }
+            }
             @if !status.text("fault").is_empty() {
                 p.banner.warning { (shortened(status.text("fault"))) }
             }

@@ -1,13 +1,12 @@
 //! `sluice fleet apply`. The rules are in [`fleet::rollout`].
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use admin_api::site::Outcome;
 use clap::Args;
-use config::fleet::site_name;
-use config::load::{parse_site, read_site};
+use config::site::ordered_file::{LocalModules, SiteFile};
 use config::value::printable;
 use fleet::rollout::{Rollout, Site, Stop};
 use fleet::{Order, Slot};
@@ -18,17 +17,21 @@ use super::failed;
 use super::rollout::{roll_out, rollout_options};
 use crate::command::client::{CommandError, path_parser, topic_name};
 use crate::command::output::Table;
-use crate::command::show;
 use crate::command::site::describe_outcome;
+use crate::command::{complain, show};
 
 const HELP: &str = "\
 Each file is the export of one site, and is named after it. A site that is offline takes its order
 when it returns. Run the command again to continue a rollout that has stopped; sites that already
-have their file are skipped. To go back, apply the earlier files.
+have their file are skipped. To go back, apply the earlier files. The modules that a file names are
+sent with it, from the directory site-files beside it.
 
 Examples:
   sluice fleet apply sites/plant-7.toml --key fleet.key --dry-run
   sluice fleet apply sites/*.toml --key fleet.key --first 5 --watch 10m";
+
+/// How release 0.7.0 refuses a file with the hash of a module.
+const UNKNOWN_HASH: &str = "unknown key `transform.sha256`";
 
 /// Arguments of `sluice fleet apply`.
 #[derive(Debug, Args)]
@@ -49,6 +52,9 @@ pub struct ApplyArguments {
     /// Also replace settings that were changed at a site since its last order
     #[arg(long)]
     overwrite: bool,
+    /// Send the values of modules' variables, which the centre can read
+    #[arg(long)]
+    send_variables: bool,
     /// The topic of the status records
     #[arg(long, default_value = mirror::STATUS_TOPIC, value_parser = topic_name)]
     topic: String,
@@ -103,20 +109,29 @@ type Row = (State, Vec<String>);
 
 impl ApplyArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let orders = self.orders().map_err(CommandError::Usage)?;
+        let mut modules = LocalModules::default();
+        let files = self.read_files(&mut modules).map_err(CommandError::Usage)?;
+        let order =
+            |file: &SiteFile| Order::apply(&file.site, &file.text, self.dry_run, self.overwrite);
+        let orders = Vec::from_iter(files.iter().map(order));
         let names = Vec::from_iter(orders.iter().map(|order| order.site.as_str()));
         let mut centre = self.options.open(&names)?;
         centre.read_status(&self.topic)?;
-        for (site, file) in centre.sites.iter().zip(&self.files) {
+        for (site, file) in centre.sites.iter().zip(&files) {
             check_site_names(&centre, site, file).map_err(CommandError::Usage)?;
         }
-        for (site, file) in centre.sites.iter_mut().zip(&self.files) {
-            site.has_windows = reports_in_windows(file).map_err(CommandError::Usage)?;
+        for (site, file) in centre.sites.iter_mut().zip(&files) {
+            site.has_windows = file.reports_in_windows;
         }
+        modules.notices.iter().for_each(complain);
+        advise_bundles(&files);
         if self.dry_run {
             centre.request(orders, self.options.timeout)?;
             let rows = centre.sites.iter().map(|site| row_of(site, Slot::Request));
             return self.finish(&centre.sites, &Vec::from_iter(rows), None);
+        }
+        for (index, file) in files.iter().enumerate() {
+            centre.send_modules(index, file, &modules)?;
         }
         let options = rollout_options(self.first, self.watch, self.options.timeout);
         let mut rollout = Rollout::new(orders, &centre.sites, options);
@@ -134,19 +149,16 @@ impl ApplyArguments {
     }
 
     /// Checks all files before anything is sent.
-    fn orders(&self) -> Result<Vec<Order>, String> {
-        let (mut orders, mut sites) = (Vec::new(), BTreeSet::new());
-        for file in &self.files {
-            let (site, text) = read_file(file)?;
-            orders.push(Order::apply(&site, &text, self.dry_run, self.overwrite));
-            if !sites.insert(site) {
-                return Err(format!(
-                    "{}: another file is for the same site",
-                    file.display()
-                ));
+    fn read_files(&self, modules: &mut LocalModules) -> Result<Vec<SiteFile>, String> {
+        let (mut files, mut sites) = (Vec::new(), BTreeSet::new());
+        for path in &self.files {
+            let file = SiteFile::read(path, self.send_variables, modules)?;
+            if !sites.insert(file.site.clone()) {
+                return Err(format!("{}: another file is for the same site", file.name));
             }
+            files.push(file);
         }
-        Ok(orders)
+        Ok(files)
     }
 
     /// Prints what has become of each site. An offline site fails the command only if no site has
@@ -204,51 +216,27 @@ const fn advice(stop: &Stop) -> &'static str {
     }
 }
 
-/// The name of a file's site, and its text.
-fn read_file(file: &Path) -> Result<(String, String), String> {
-    let name = file.display().to_string();
-    let stem = file.file_name().unwrap_or_default().to_string_lossy();
-    let site = site_name(stem.strip_suffix(".toml").unwrap_or(&stem));
-    let site =
-        site.map_err(|reason| format!("{name}: it must be named after its site: {reason}"))?;
-    let opened = config::text_file::open(file).map_err(|reason| format!("{name}: {reason}"))?;
-    let text = read_site(&name, opened)?;
-    if text.trim().is_empty() {
-        return Err(format!(
-            "{name} is empty; to remove all settings, write a comment into it"
+/// A new gateway stores records before it has its orders, and must then hold their topic back.
+fn advise_bundles(files: &[SiteFile]) {
+    let mut names = BTreeSet::new();
+    names.extend(files.iter().flat_map(|file| &file.ingest_transforms));
+    for name in names {
+        complain(format_args!(
+            "transform {name} runs on ingest, so put its table and its module into each site's \
+             bundle too (settings.toml and site-files of `sluice site init`); otherwise a new card \
+             holds that topic back"
         ));
     }
-    let settings = parse_site(&name, text.as_bytes())?.site_text;
-    if settings.to_stored() != settings.to_exported() {
-        return Err(format!(
-            "{name}: orders are not encrypted, so a module's variable or a secret in an address \
-             must be \"(hidden)\", as in an export; set its value at the site"
-        ));
-    }
-    Ok((site, text))
-}
-
-/// Whether `windows` can keep the status records of a site with this file from arriving.
-fn reports_in_windows(file: &Path) -> Result<bool, String> {
-    let (site, text) = read_file(file)?;
-    let mirrors = parse_site(&site, text.as_bytes())?.mirrors;
-    let mut reporting = mirrors
-        .iter()
-        .filter(|mirror| mirror.status_interval.is_some());
-    Ok(reporting.any(|mirror| !mirror.windows.is_empty()))
 }
 
 /// Refuses a file that was copied from another site, because the records of both sites would then
 /// arrive under one name. A site that does not report under its own name may use any name.
-fn check_site_names(centre: &Centre, site: &Site, file: &Path) -> Result<(), String> {
-    let name = file.display().to_string();
-    let (_, text) = read_file(file)?;
-    let mirrors = parse_site(&name, text.as_bytes())?.mirrors;
-    let names = Vec::from_iter(mirrors.iter().filter_map(|mirror| mirror.site.as_deref()));
-    if names.contains(&site.name.as_str()) || site.health().nodes == 0 {
+fn check_site_names(centre: &Centre, site: &Site, file: &SiteFile) -> Result<(), String> {
+    let (name, names) = (&file.name, &file.mirror_sites);
+    if names.contains(&site.name) || site.health().nodes == 0 {
         return Ok(());
     }
-    match names.into_iter().find(|other| centre.has_status(other)) {
+    match names.iter().find(|other| centre.has_status(other)) {
         None => Ok(()),
         Some(other) => Err(format!(
             "{name}: its mirror has site = \"{}\", which is another site of the fleet; write \
@@ -269,7 +257,8 @@ fn row_of(site: &Site, slot: Slot) -> Row {
         } else {
             State::NoResult
         };
-        return (state, Vec::new());
+        let awaited = site.awaited_module().filter(|_| slot == Slot::Settings);
+        return (state, Vec::from_iter(awaited.map(str::to_owned)));
     };
     let is_dry = slot == Slot::Request;
     let outcome = body_of(result).and_then(|body| {
@@ -277,6 +266,11 @@ fn row_of(site: &Site, slot: Slot) -> Row {
     });
     let mut lines = match &outcome {
         Ok(outcome) => describe_outcome(outcome, is_dry),
+        Err(reason) if reason.contains(UNKNOWN_HASH) => vec![
+            "its release takes no modules with orders; upgrade the site's gateways, and apply the \
+             file again"
+                .to_owned(),
+        ],
         Err(reason) => vec![printable(reason)],
     };
     let state = match outcome {

@@ -60,7 +60,7 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
 
 /// A connection to the centre, and what has been read of some sites.
 pub(super) struct Centre {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     pub(super) key: SigningKey,
     pub(super) sites: Vec<Site>,
     /// The next offset in each topic that exists, by the index of its site.
@@ -237,13 +237,21 @@ impl Centre {
         key: &str,
         value: &[u8],
     ) -> Result<(), ClientError> {
-        let topic = order_topic(site);
         let is_new = !self.next_offsets.contains_key(&index);
-        if is_new {
+        let topic = self.ensure_topic(index, site)?;
+        let mut producer = self.producer(&topic, is_new)?;
+        producer.append(0, now_ms(), (Some(key.as_bytes()), Some(value)), &[])?;
+        producer.send(&mut self.cluster).map(drop)
+    }
+
+    /// The name of the topic of the site at this index, which is created if necessary.
+    pub(super) fn ensure_topic(&mut self, index: usize, site: &str) -> Result<String, ClientError> {
+        let topic = order_topic(site);
+        if !self.next_offsets.contains_key(&index) {
             self.create_topic(&topic)?;
+            self.next_offsets.insert(index, 0);
         }
-        self.next_offsets.entry(index).or_default();
-        self.write(&topic, is_new, (key.as_bytes(), value))
+        Ok(topic)
     }
 
     /// Sends each site its request, and waits until those that are not silent have responded.
@@ -291,12 +299,7 @@ impl Centre {
     }
 
     /// The metadata of a topic that `is_new` may take a moment to reach every broker.
-    fn write(
-        &mut self,
-        topic: &str,
-        is_new: bool,
-        (key, value): (&[u8], &[u8]),
-    ) -> Result<(), ClientError> {
+    pub(super) fn producer(&mut self, topic: &str, is_new: bool) -> Result<Producer, ClientError> {
         let options = ProduceOptions {
             acks: -1,
             compression: Compression::None,
@@ -304,8 +307,6 @@ impl Centre {
             timeout: REQUEST_TIMEOUT,
         };
         let topic = self.cluster.topic(topic, is_new)?;
-        let mut producer = Producer::new(&mut self.cluster, topic, options)?;
-        producer.append(0, now_ms(), (Some(key), Some(value)), &[])?;
-        producer.send(&mut self.cluster).map(drop)
+        Producer::new(&mut self.cluster, topic, options)
     }
 }

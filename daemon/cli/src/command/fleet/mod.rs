@@ -6,6 +6,7 @@ mod get;
 mod join;
 mod key;
 mod metrics;
+mod modules;
 mod page;
 mod reader;
 mod renewals;

@@ -7,6 +7,7 @@ use config::load::check_contents;
 use config::security::random_bytes;
 use config::text_file;
 use fleet::bundle::{ARCHIVE_BYTES_MAX, Bundle, Manifest, ORDER_SECRET};
+use fleet::bundle_modules::BundleModules;
 use fleet::limits::BUNDLE_ORDER_BYTES_MAX;
 use fleet::renewal::{Header, Secret, Target, record_key};
 use fleet::rollout::Stage;
@@ -25,6 +26,7 @@ pub(super) struct SiteBundles {
 }
 
 struct Loaded {
+    /// Without the modules, which only orders for settings deliver.
     archive: Vec<u8>,
     bundle: Bundle,
     manifest: Manifest,
@@ -36,6 +38,10 @@ fn load(file: &Path) -> Result<Loaded, String> {
     let refused = |reason: String| format!("{}: {reason}", file.display());
     let opened = text_file::open(file).map_err(refused)?;
     let archive = text_file::read_bytes(opened, ARCHIVE_BYTES_MAX).map_err(refused)?;
+    let archive = BundleModules::split_off(&archive)
+        .map_err(refused)?
+        .1
+        .to_vec();
     let (bundle, manifest) = Bundle::decode(&archive).map_err(refused)?;
     let secret = bundle.get(ORDER_SECRET).and_then(Secret::parse);
     let outdated = || refused("it has no secret; run `sluice site init` again".to_owned());

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use config::bundle::fit::Overrides;
 use config::bundle::plan::{self, Node, Plan};
-use config::bundle::theft;
+use config::bundle::{modules, theft};
 use config::fleet::public_keys;
 use config::load::check_contents;
 use config::site::edits::login_fingerprint;
@@ -21,6 +21,7 @@ use fleet::bundle::{
     ACLS, AUTHORITY, Bundle, CERTIFICATE, KEY, MANIFEST, MIRROR, Manifest, NODE, ORDER_SECRET,
     PROXY_PASSWORD, SECRET, SETTINGS, USERS,
 };
+use fleet::bundle_modules::BundleModules;
 use fleet::renewal::Secret;
 use security::kafka::management::bundle::Import;
 
@@ -40,6 +41,7 @@ its certificate follow with +.
 
 Keep the directory, and keep it secret. A later run changes only what its flags name. Run it without
 flags to renew the certificates, or after a change of mirror.toml, settings.toml, users or acls.
+The bundles carry the modules that settings.toml names, from site-files in the directory.
 
 Examples:
   sluice site init pump-2 --nodes gw1 --centre kafka.example.com:9093 --centre-admin admin
@@ -113,7 +115,7 @@ impl InitArguments {
             .retain(|user| Some(user) != theft::username(&shared).as_ref());
         plan.previous_users
             .retain(|user| Some(user) != self.centre.centre_admin.as_ref());
-        let overrides = self
+        let (overrides, modules) = self
             .check(&mut plan, &shared)
             .map_err(CommandError::Usage)?;
         let account = self
@@ -124,7 +126,8 @@ impl InitArguments {
             self.replace_stolen_secrets(&plan).map_err(failed)?;
         }
         plan.serial = now_ms().unsigned_abs().max(plan.serial.saturating_add(1));
-        self.write(&plan, &shared, overrides).map_err(failed)?;
+        self.write(&plan, &shared, overrides, &modules)
+            .map_err(failed)?;
         let created = account.map_or(Ok(()), Creation::run);
         // The steps after a theft are shown in any case, because a repetition has no --stolen.
         if created.is_err() && self.stolen.is_empty() {
@@ -338,10 +341,15 @@ impl InitArguments {
     }
 
     /// Loads the configuration of each node, and adds its login at the centre to the plan. Returns
-    /// the defaults that the shared files replace.
-    fn check(&self, plan: &mut Plan, shared: &Bundle) -> Result<Overrides, String> {
+    /// the defaults that the shared files replace, and the modules that they name.
+    fn check(
+        &self,
+        plan: &mut Plan,
+        shared: &Bundle,
+    ) -> Result<(Overrides, BundleModules), String> {
         let mut login = None;
         let mut overrides = None;
+        let mut transforms = Vec::new();
         let file = |name| Some((self.stored(name), shared.0.get(name)?.clone().into_bytes()));
         for node in plan.nodes() {
             let mut files: Vec<_> = [MIRROR, SETTINGS].into_iter().filter_map(file).collect();
@@ -353,14 +361,24 @@ impl InitArguments {
             if let Some(mirror) = config.fleet.mirror.as_ref().or(first_mirror) {
                 login = login_fingerprint(&config.site_text, mirror);
             }
+            if !plan.is_witness(node) {
+                transforms = config.transforms;
+            }
         }
         if let Some(login) = login.filter(|login| !plan.logins.contains(login)) {
             plan.logins.push(login);
         }
-        Ok(overrides.unwrap_or_default())
+        let modules = modules::collect(&self.directory, &transforms, complain)?;
+        Ok((overrides.unwrap_or_default(), modules))
     }
 
-    fn write(&self, plan: &Plan, shared: &Bundle, overrides: Overrides) -> Result<(), String> {
+    fn write(
+        &self,
+        plan: &Plan,
+        shared: &Bundle,
+        overrides: Overrides,
+        modules: &BundleModules,
+    ) -> Result<(), String> {
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.directory);
         created.map_err(|error| format!("{}: {error}", self.directory.display()))?;
@@ -369,6 +387,8 @@ impl InitArguments {
             .is_cluster
             .then(|| kept_secret(&self.stored(SECRET)))
             .transpose()?;
+        let seconds = now_ms().unsigned_abs().div_euclid(1000);
+        let modules = modules.encode(seconds).map_err(|error| error.to_string())?;
         let mut archives = Vec::new();
         for node in plan.nodes() {
             let mut bundle = match plan.is_witness(node) {
@@ -391,12 +411,18 @@ impl InitArguments {
             bundle
                 .0
                 .extend(secret.clone().map(|secret| (SECRET, secret)));
-            let archive = bundle.encode(now_ms().unsigned_abs().div_euclid(1000));
+            let archive = bundle.encode(seconds);
             archives.push((node, archive.map_err(|error| error.to_string())?));
         }
         tls::write(&self.directory.join(PLAN), &plan.encode(), 0o600)?;
         for (node, archive) in archives {
-            tls::write(&self.bundle_file(&node.name), &archive, 0o600)?;
+            let modules = if plan.is_witness(node) {
+                &[]
+            } else {
+                modules.as_slice()
+            };
+            let bytes = [modules, archive.as_bytes()].concat();
+            tls::write_bytes(&self.bundle_file(&node.name), &bytes, 0o600)?;
         }
         for name in &self.remove {
             remove_if_present(&self.bundle_file(name))?;
@@ -419,7 +445,8 @@ impl InitArguments {
     }
 
     fn last_bundle(&self, node: &Node) -> Option<(Bundle, Manifest)> {
-        Bundle::decode(&fs::read(self.bundle_file(&node.name)).ok()?).ok()
+        let bytes = fs::read(self.bundle_file(&node.name)).ok()?;
+        Bundle::decode(BundleModules::split_off(&bytes).ok()?.1).ok()
     }
 
     /// The certificate and key of the node's last bundle, unless they are to be renewed.

@@ -24,12 +24,13 @@ use fleet::bundle::{
     ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MANIFEST, MIRROR, Manifest, NODE,
     SECRET, SETTINGS, is_secret,
 };
+use fleet::bundle_modules::BundleModules;
 use fleet::renewal::Renewals;
 use runtime::data_directory::{DataDirectoryError, inspect, read_renewal};
 
 use super::init::remove_if_present;
 use super::used_image::Machine;
-use super::{failed, service};
+use super::{failed, modules, service};
 use crate::client::local_socket::local_config;
 use crate::command::client::CommandError;
 use crate::command::{complain, path_parser, show, tls};
@@ -66,16 +67,17 @@ pub struct JoinArguments {
 impl JoinArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let refused = |reason| CommandError::Usage(format!("{}: {reason}", self.bundle.display()));
-        let (mut bundle, manifest) = self.read().map_err(refused)?;
+        let (mut bundle, manifest, modules) = self.read().map_err(refused)?;
         let directory = self.path(Path::new(DIRECTORY));
         let mut notes = adapt(&mut bundle, &directory);
         let checked = self.check(&bundle, &manifest);
         checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
         notes.extend(close_image_listener(&directory).map_err(failed)?);
-        self.install(&bundle).map_err(failed)?;
+        self.install(&bundle, &modules).map_err(failed)?;
         let config = load_with(&bundle, &directory).map_err(failed)?;
         notes.extend(overridden(&bundle, &directory));
         notes.extend(self.open_listeners(&config));
+        notes.extend(self.missing_modules(&config));
         notes.into_iter().for_each(complain);
         let site = printable(&manifest.site);
         show(format_args!(
@@ -97,15 +99,28 @@ impl JoinArguments {
             .join(relative)
     }
 
-    fn read(&self) -> Result<(Bundle, Manifest), String> {
+    fn read(&self) -> Result<(Bundle, Manifest, BundleModules), String> {
         if self.bundle.is_dir() {
             return Err(describe_directory(&self.bundle));
         }
         let bytes = match self.bundle == Path::new("-") {
             true => text_file::read_bytes(io::stdin().lock(), ARCHIVE_BYTES_MAX),
             false => text_file::read_bytes(text_file::open(&self.bundle)?, ARCHIVE_BYTES_MAX),
-        };
-        Bundle::decode(&bytes?)
+        }?;
+        let (modules, rest) = BundleModules::split_off(&bytes)?;
+        let (bundle, manifest) = Bundle::decode(rest)?;
+        Ok((bundle, manifest, modules))
+    }
+
+    /// A line for each module that the system still lacks.
+    fn missing_modules(&self, config: &Config) -> Vec<String> {
+        let tables = config.transforms.iter();
+        let missing = tables
+            .filter(|table| table.definition.builtin.is_none() && !self.path(&table.file).exists());
+        Vec::from_iter(missing.map(|table| {
+            let (file, name) = (table.file.display(), &table.definition.name);
+            format!("warning: this machine lacks {file}, which transform {name} needs")
+        }))
     }
 
     /// A line for each listener that other machines reach without a login or without TLS. In a
@@ -178,7 +193,7 @@ impl JoinArguments {
         Ok(())
     }
 
-    fn install(&self, bundle: &Bundle) -> Result<(), String> {
+    fn install(&self, bundle: &Bundle, modules: &BundleModules) -> Result<(), String> {
         let directory = self.path(Path::new(DIRECTORY));
         for one in [
             directory.clone(),
@@ -190,6 +205,7 @@ impl JoinArguments {
                 created.map_err(|error| format!("{}: {error}; is sudo missing?", one.display()))?;
             }
         }
+        modules::install(modules, &directory)?;
         let group = tls::service_group(&self.path(Path::new("/etc/group")));
         if group.is_none() {
             complain("there is no group sluice, so only this user can read the keys");

@@ -7,6 +7,7 @@ mod account;
 mod centre;
 mod init;
 mod join;
+mod modules;
 mod previous;
 mod routes;
 mod service;

@@ -353,6 +353,11 @@ fn append(source: &Path, file: &Path) -> Result<(), String> {
 /// Replaces a file in one step, so that a running broker never reads half of it. The owner stays,
 /// and the group keeps its rights, so that the broker can still read it.
 pub(super) fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
+    write_bytes(file, text.as_bytes(), mode)
+}
+
+/// As [`write`], for any contents.
+pub(super) fn write_bytes(file: &Path, bytes: &[u8], mode: u32) -> Result<(), String> {
     let (directory, temporary) = (file.parent().unwrap_or(file), file_of(file, "new"));
     let directory = Path::new(".").join(directory);
     let written = fs::create_dir_all(&directory).and_then(|()| {
@@ -367,7 +372,7 @@ pub(super) fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
             }
             // Whatever the umask. A file system without modes refuses it.
             drop(opened.set_permissions(Permissions::from_mode(mode)));
-            opened.write_all(text.as_bytes())
+            opened.write_all(bytes)
         })
     });
     written.map_err(|error| format!("{}: {error}", file.display()))?;

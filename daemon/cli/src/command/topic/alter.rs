@@ -172,7 +172,7 @@ impl AlterArguments {
     }
 }
 
-fn create_partitions(
+pub(in crate::command) fn create_partitions(
     controller: &mut Connection,
     name: &str,
     count: i32,

@@ -58,6 +58,7 @@ const HEADINGS: &[&str] = &[
     "REJECTED-RECORDS",
     "FAULT",
     "BUILTIN",
+    "MODULE-SHA256",
 ];
 
 const PARTITION_HEADINGS: &[&str] = &[

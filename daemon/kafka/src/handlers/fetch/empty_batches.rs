@@ -4,8 +4,8 @@
 //! kafka-go panics at two of them in a row, and it and KafkaJS advance only by records. Other
 //! clients need the last one to reach the end of the partition.
 //!
-//! Invariants        1. only the last batch of a response may be empty. 2. it is the only batch only
-//!                   if no record follows it, and then the fetch waits as on an idle partition.
+//! Invariants        1. only the last batch of a response may be empty. 2. it is alone only if no
+//!                   record follows it, and then the fetch waits as on an idle partition.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

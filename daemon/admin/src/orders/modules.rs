@@ -1,0 +1,172 @@
+//! Lets an order wait for the modules that the site lacks.
+//!
+//! The order is tried first, so that one which is wrong anyway costs no download.
+
+use std::sync::Arc;
+
+use admin_api::site::ApplyRequest;
+use config::load::parse_site;
+use config::transform::MODULE_NOT_STORED;
+use fleet::{Order, OrderHold, Slot};
+use health::Finding;
+use runtime::lock::lock;
+use site_service::ledger::Ticket;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use transform::ModuleHash;
+
+use super::Task;
+use super::download::{Downloader, Source, State};
+use crate::access::Caller;
+
+/// The download for the newest order that lacks modules. It ends when it is dropped.
+pub(super) struct Job {
+    /// The hash of each module, with the name of its transform.
+    modules: Vec<(ModuleHash, String)>,
+    /// The orders that are tried again when it has ended.
+    serials: Vec<u64>,
+    /// It was started for the order in force, which this node has lost.
+    is_for_restore: bool,
+    source: watch::Sender<Source>,
+    pub(super) state: watch::Receiver<State>,
+    _task: JoinSet<()>,
+}
+
+impl Job {
+    fn is_running(&self) -> bool {
+        matches!(*self.state.borrow(), State::Running(_))
+    }
+}
+
+/// What `sluice status` and the fleet's page say while an order waits.
+pub(super) fn finding(state: &State, is_holding: bool) -> Option<Finding> {
+    let (detail, advice) = match state {
+        State::Running(detail) => (
+            detail,
+            "the order takes effect when its modules have arrived; a newer order does not wait",
+        ),
+        State::Failed(detail) => (
+            detail,
+            "run `sluice fleet apply` again, with the module in site-files beside the site's file",
+        ),
+        State::Done => return None,
+    };
+    let detail = match is_holding {
+        true => format!("{}: {detail}", OrderHold::FirstOrders),
+        false => detail.clone(),
+    };
+    Some(Finding::warning(fleet::modules::CHECK, detail).advise(advice))
+}
+
+fn modules_of(order: &Order) -> Option<Vec<(ModuleHash, String)>> {
+    let request: ApplyRequest = serde_json::from_str(&order.body).ok()?;
+    let tables = parse_site("order", request.text.as_bytes())
+        .ok()?
+        .transforms;
+    let modules =
+        (tables.into_iter()).filter_map(|table| Some((table.sha256?, table.definition.name)));
+    Some(modules.collect())
+}
+
+impl Task {
+    /// The response of an order's route; `None` while the order waits for a download.
+    pub(super) async fn call_with_modules(
+        &mut self,
+        order: &Order,
+        caller: Caller,
+        ticket: Ticket,
+    ) -> Option<(u16, String)> {
+        let is_own =
+            |job: &&Job| order.slot == Slot::Settings && job.serials.contains(&order.serial);
+        let state = (self.download.as_ref().filter(is_own)).map(|job| job.state.borrow().clone());
+        match state {
+            Some(State::Running(_)) => return None,
+            Some(State::Failed(reason)) => return Some((503, reason)),
+            Some(State::Done) => self.download = None,
+            None => {}
+        }
+        let is_restore = ticket.is_restore;
+        let called = self.call(order, caller, ticket).await;
+        let (status, body) = called.unwrap_or_else(|reason| (400, reason));
+        if order.slot == Slot::Request {
+            return Some((status, body));
+        }
+        // The order may rely on the settings that were in force, such as on their hidden variables.
+        if let Some(job) = self
+            .download
+            .as_mut()
+            .filter(|_| !is_restore && (400..500).contains(&status))
+            && job.is_for_restore
+            && job.is_running()
+        {
+            job.serials.push(order.serial);
+            return None;
+        }
+        let lacks_module = status == 503 && body.contains(MODULE_NOT_STORED);
+        // If a module is missing even after its download, the usual pause follows.
+        let modules = (lacks_module && state.is_none()).then(|| modules_of(order));
+        let Some(modules) = modules.flatten() else {
+            self.download.take_if(|_| !is_restore);
+            return Some((status, body));
+        };
+        let is_shared = |job: &&mut Job| {
+            // The order in force does not take the link from a newer one.
+            job.is_running() && job.modules == modules || is_restore
+        };
+        match self.download.as_mut().filter(is_shared) {
+            Some(job) => job.serials.push(order.serial),
+            None => self.download = Some(self.start_download(order, modules, is_restore)),
+        }
+        None
+    }
+
+    fn start_download(
+        &self,
+        order: &Order,
+        modules: Vec<(ModuleHash, String)>,
+        is_for_restore: bool,
+    ) -> Job {
+        let source = watch::Sender::new(self.source());
+        let state = watch::Sender::new(State::Running("an order waits for modules".to_owned()));
+        let state_receiver = state.subscribe();
+        let downloader = Downloader {
+            admin: Arc::clone(&self.admin),
+            site: order.site.clone(),
+            meter: self.progress.meter.clone(),
+            source: source.subscribe(),
+            state,
+            ended: Arc::clone(&self.download_ended),
+        };
+        let mut task = JoinSet::new();
+        task.spawn(downloader.run(modules.clone()));
+        Job {
+            modules,
+            serials: vec![order.serial],
+            is_for_restore,
+            source,
+            state: state_receiver,
+            _task: task,
+        }
+    }
+
+    /// Tells the download what the last read of the orders has found.
+    pub(super) fn update_download(&self) {
+        if let Some(job) = &self.download {
+            let source = self.source();
+            if *job.source.borrow() != source {
+                job.source.send_replace(source);
+            }
+        }
+    }
+
+    fn source(&self) -> Source {
+        let running = self.admin.process.settings();
+        let limiting = self.running_mirror(&running).unwrap_or(&self.own_mirror);
+        let link = lock(&self.link);
+        Source {
+            connection: link.topic.mirror().clone(),
+            limiting_mirror: limiting.name.clone(),
+            indexes: link.inbox.modules.clone(),
+        }
+    }
+}

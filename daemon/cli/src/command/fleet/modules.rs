@@ -1,0 +1,166 @@
+//! Puts the modules of `sluice fleet apply` into the sites' topics. The rules are in
+//! [`fleet::modules`].
+
+use std::time::Instant;
+
+use config::fleet::order_topic;
+use config::site::ordered_file::{LocalModules, SiteFile};
+use fleet::Slot;
+use fleet::modules::{Compressed, Index, PARTITION, piece_key};
+use fleet::rollout::Site;
+
+use super::centre::{Centre, POLL_INTERVAL};
+use super::failed;
+use crate::client::ClientError;
+use crate::client::limits::REQUEST_TIMEOUT;
+use crate::client::offsets::{TopicPartition, Wanted, list_same};
+use crate::command::client::CommandError;
+use crate::command::complain;
+use crate::command::progress::write_to_terminal;
+use crate::command::time::now_ms;
+use crate::command::topic::create_partitions;
+
+/// Whether the site may have found the centre's copy of a module corrupt or incomplete.
+fn may_need_repair(site: &Site) -> bool {
+    site.result(Slot::Settings)
+        .is_some_and(|result| result.retrying)
+        || site.awaited_module().is_some()
+}
+
+impl Centre {
+    /// Sends the modules of a file that the topic of the site at `index` lacks, and deletes those
+    /// that the site cannot need any more.
+    pub(super) fn send_modules(
+        &mut self,
+        index: usize,
+        file: &SiteFile,
+        local: &LocalModules,
+    ) -> Result<(), CommandError> {
+        let Some(site) = self.sites.get(index) else {
+            return Ok(());
+        };
+        let (inventory, needs_repair) = (site.modules.clone(), may_need_repair(site));
+        let topic = order_topic(&file.site);
+        let mut modules = file.modules.clone();
+        modules.sort_unstable();
+        modules.dedup_by(|(first, _), (second, _)| first == second);
+        for (hash, transform) in &modules {
+            let is_present = match inventory.indexes.get(hash) {
+                Some(known) => self.has_pieces(&topic, known)?,
+                None => false,
+            };
+            match local.compressed.get(hash) {
+                Some(module) if !is_present || needs_repair => {
+                    write_to_terminal(&format!(
+                        "sending the module of {transform} to {}\n",
+                        file.site
+                    ));
+                    self.send_module(index, &file.site, hash, module)?;
+                }
+                None if !is_present => complain(format_args!(
+                    "{}: neither the centre nor site-files has the module of transform \
+                     {transform}, so a gateway that lacks it waits",
+                    file.name
+                )),
+                Some(_) | None => {}
+            }
+        }
+        for (hash, known) in inventory.unused(&file.text) {
+            self.delete_module(&topic, &hash, &known)?;
+        }
+        Ok(())
+    }
+
+    fn has_partition(&mut self, topic: &str, is_new: bool) -> Result<bool, ClientError> {
+        let partitions = self.cluster.topic(topic, is_new)?.partitions;
+        Ok(partitions.iter().any(|partition| partition.id == PARTITION))
+    }
+
+    fn has_pieces(&mut self, topic: &str, index: &Index) -> Result<bool, ClientError> {
+        if !self.has_partition(topic, false)? {
+            return Ok(false);
+        }
+        let partition = TopicPartition::new(topic, PARTITION);
+        let mut offset = |wanted| {
+            let mut found = list_same(&mut self.cluster, std::slice::from_ref(&partition), wanted)?;
+            Ok::<_, ClientError>(found.remove(&partition).unwrap_or(0))
+        };
+        let pieces = index.offsets();
+        Ok(offset(Wanted::Start)? <= pieces.start && pieces.end <= offset(Wanted::End)?)
+    }
+
+    fn add_partition(&mut self, topic: &str) -> Result<(), CommandError> {
+        if self.has_partition(topic, true)? {
+            return Ok(());
+        }
+        let count = PARTITION + 1;
+        let added =
+            (self.cluster).at_controller(|controller| create_partitions(controller, topic, count));
+        added.map_err(|error| {
+            failed(format!(
+                "modules need a second partition, which the centre has not added: {error}; give \
+                 this user the right to alter the topic, or give it {count} partitions yourself"
+            ))
+        })?;
+        let started = Instant::now();
+        while !self.has_partition(topic, true)? {
+            if started.elapsed() > REQUEST_TIMEOUT {
+                return Err(failed(format!(
+                    "topic {topic} does not show its new partition yet; run the command again"
+                )));
+            }
+            std::thread::sleep(POLL_INTERVAL / 10);
+        }
+        Ok(())
+    }
+
+    /// The index follows the pieces, so a gateway never finds a part of a module.
+    fn send_module(
+        &mut self,
+        index: usize,
+        site: &str,
+        hash: &str,
+        module: &Compressed,
+    ) -> Result<(), CommandError> {
+        let topic = self.ensure_topic(index, site)?;
+        self.add_partition(&topic)?;
+        let mut producer = self.producer(&topic, true)?;
+        let mut offsets = Vec::new();
+        // Each piece is a batch, which is the least that a gateway can fetch.
+        for (number, piece) in (0..).zip(module.pieces()) {
+            let key = piece_key(hash, number);
+            producer.append(
+                PARTITION,
+                now_ms(),
+                (Some(key.as_bytes()), Some(piece)),
+                &[],
+            )?;
+            let stored = producer.send(&mut self.cluster)?;
+            offsets.extend(stored.iter().filter_map(|record| record.offset));
+        }
+        let first = offsets
+            .first()
+            .and_then(|offset| u32::try_from(*offset).ok());
+        let written = first.map(|offset| module.index(offset));
+        let Some(written) = written.filter(|written| written.offsets().eq(offsets)) else {
+            return Err(failed(format!(
+                "another command is writing modules to topic {topic}; run this one again after it"
+            )));
+        };
+        Ok(self.write_record(index, site, &Index::key(hash), &written.encode())?)
+    }
+
+    /// Compaction removes the records after these tombstones. That of the index is last, so that
+    /// the next command repeats an interrupted deletion.
+    fn delete_module(&mut self, topic: &str, hash: &str, index: &Index) -> Result<(), ClientError> {
+        let mut producer = self.producer(topic, false)?;
+        if self.has_partition(topic, false)? {
+            for key in (0..index.piece_count()).map(|number| piece_key(hash, number)) {
+                producer.append(PARTITION, now_ms(), (Some(key.as_bytes()), None), &[])?;
+            }
+            producer.send(&mut self.cluster)?;
+        }
+        producer.append(0, now_ms(), (Some(Index::key(hash).as_bytes()), None), &[])?;
+        producer.send(&mut self.cluster).map(drop)
+    }
+}
