@@ -12,6 +12,7 @@ use runtime::stream::tls_error;
 use security::access::Access;
 use security::acl::{ANONYMOUS, Operation};
 use security::audit::{Event, Kind, shorten};
+use security::partition_quota::Creator;
 use security::proof::{Policy, Proof, decide};
 use security::revocation::Grant;
 
@@ -154,6 +155,13 @@ impl Client {
             true => decide(Proof::Login(self.rights_of_login(shard)), policy(false)),
             false => self.access_without_login(false),
         }
+    }
+
+    /// The client as the creator of partitions.
+    pub fn creator(&self, shard: &Shard) -> Creator {
+        let partitions_max = shard.config().max_partitions_per_user;
+        let user = self.user().filter(|_| self.is_restricted());
+        Creator::new(&self.access(shard), user, partitions_max)
     }
 
     /// Its rights on a listener without authentication, which need no shard. For the argument, see

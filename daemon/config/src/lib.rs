@@ -194,6 +194,8 @@ pub struct Config {
     pub max_connections_per_ip: u32,
     /// `max.connections.per.user`; `None` is a share of the limit on all connections.
     pub max_connections_per_user: Option<u64>,
+    /// `max.partitions.per.user`; `None` leaves only the share of all partitions.
+    pub max_partitions_per_user: Option<u64>,
     /// `connections.max.idle.ms`; 0 is never.
     pub connections_max_idle_ms: u64,
     /// `storage.direct.io`

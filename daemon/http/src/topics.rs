@@ -95,15 +95,18 @@ pub(crate) async fn find_for_write(
 }
 
 /// Creates a topic with the broker's defaults, unless another client was faster.
-pub(crate) async fn create(shard: &Rc<Shard>, name: &str) -> Result<Arc<Topic>, Refusal> {
+pub(crate) async fn create(
+    shard: &Rc<Shard>,
+    session: &Session,
+    name: &str,
+) -> Result<Arc<Topic>, Refusal> {
     let (wanted, topic_id) = (name.to_owned(), uuid::Uuid::new_v4().into_bytes());
+    let creator = session.creator(shard);
     let created = controller::change(shard, move |catalog, context| {
         let layers = (catalog.view()).layers(context.node_id, &context.static_configs);
-        match context
-            .planner(catalog, layers)
-            .auto_create_topic(&wanted, topic_id)
-        {
-            Ok(command) => (vec![command], Ok(())),
+        let mut planner = creator.restrict(context.planner(catalog, layers), catalog);
+        match planner.auto_create_topic(&wanted, topic_id) {
+            Ok(command) => (creator.with_entries(vec![command], catalog.view()), Ok(())),
             Err(fault) if fault.error_code == ErrorCode::TopicAlreadyExists => (Vec::new(), Ok(())),
             Err(fault) => (Vec::new(), Err(fault.message)),
         }

@@ -82,7 +82,7 @@ pub(crate) async fn handle(
             // A malformed request creates nothing.
             let parts = BodyParts::new(write, &body, context);
             Box::pin(check(shard, session, write, parts)).await?;
-            Box::pin(topics::create(shard, &write.topic)).await?
+            Box::pin(topics::create(shard, session, &write.topic)).await?
         }
     };
     context.partition_count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);

@@ -54,6 +54,11 @@ static PARTITIONS_PER_TOPIC: Limit = Limit::new(
     "new partitions refused: too many for one topic",
     "the limit is fixed, use several topics",
 );
+static PARTITIONS_PER_USER: Limit = Limit::new(
+    "partitions_per_user",
+    "new partitions refused: too many for one user",
+    "delete topics of that user, or raise max.partitions.per.user or `memory`",
+);
 static TOPIC_CONFIG_BYTES: Limit = Limit::new(
     "topic_config_bytes",
     "topic configs refused: too large in total",
@@ -77,6 +82,7 @@ pub fn register() {
         &PACKING,
         &PARTITIONS,
         &PARTITIONS_PER_TOPIC,
+        &PARTITIONS_PER_USER,
         &TOPIC_CONFIG_BYTES,
         &METADATA_ENTRY_BYTES,
     ];
@@ -104,6 +110,7 @@ pub fn report_catalog(limit: CatalogLimit, message: &str) {
     let limit = match limit {
         CatalogLimit::Partitions => &PARTITIONS,
         CatalogLimit::PartitionsPerTopic => &PARTITIONS_PER_TOPIC,
+        CatalogLimit::PartitionsPerUser => &PARTITIONS_PER_USER,
         CatalogLimit::ConfigBytes => &TOPIC_CONFIG_BYTES,
         CatalogLimit::EntryBytes => &METADATA_ENTRY_BYTES,
     };

@@ -35,7 +35,10 @@ pub use command::{
 pub use encode::{CatalogFormatError, SITE_SPACE};
 pub use entries::EntryKeys;
 pub use moves::Move;
-pub use plan::{ACCESS_SPACES, CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
+pub use plan::{
+    ACCESS_SPACES, CREATORS_SPACE, CatalogLimit, Evacuation, NewPartitions, NewTopic,
+    PartitionQuota, Planner,
+};
 pub use roles::{NodeRole, OLDEST_MEMBER_VERSION};
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};

@@ -61,7 +61,7 @@ const REQUIREMENTS: &[Requirement] = &[
         is_met: |config| config.serves_http() || config.serves_schemas(),
     },
     Requirement {
-        keys: &["super.users"],
+        keys: &["super.users", "max.partitions.per.user"],
         needs: "a [[listener]] with `authentication`; until then, no ACL applies to anybody",
         is_met: Config::has_authentication,
     },

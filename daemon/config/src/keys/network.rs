@@ -87,6 +87,13 @@ pub(super) static KEYS: &[Key] = &[
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.max_connections_per_user, parsed)
         }),
+    Key::new("max.partitions.per.user", "auto", "N",
+        "Maximum number of partitions that a user without alter on the cluster may create; it \
+         never gets more than auto, which is nine tenths of what others leave",
+        |config, text| {
+            let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
+            set(&mut config.max_partitions_per_user, parsed)
+        }),
     Key::new("connections.max.idle.ms", "600000", "DURATION",
         "Idle timeout of a connection, checked every 15 s; 0 is never",
         |config, text| {

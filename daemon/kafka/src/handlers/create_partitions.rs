@@ -14,6 +14,7 @@ use kafka_lite::error_code::ErrorCode;
 use node::controller::{self, PlanContext};
 use node::mqtt_partitions;
 use node::shard::Shard;
+use security::partition_quota::Creator;
 
 use super::deadline::within;
 use super::{Reply, RequestContext, each_name_once};
@@ -40,8 +41,9 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .collect();
     let names: Vec<String> = wanted.iter().map(|topic| topic.name.clone()).collect();
     let (validate_only, timeout_ms) = (body.validate_only, body.timeout_ms);
+    let creator = request.connection.session().creator(shard);
     let created = controller::change(shard, move |catalog, context| {
-        plan(catalog, context, &wanted, validate_only)
+        plan(catalog, context, &creator, &wanted, validate_only)
     });
     request.connection.spawn(async move {
         let faults = within(timeout_ms, created).await;
@@ -87,6 +89,7 @@ impl Wanted {
 fn plan(
     catalog: &Catalog,
     context: &PlanContext,
+    creator: &Creator,
     wanted: &[Wanted],
     validate_only: bool,
 ) -> (Vec<Command>, Vec<Option<CatalogFault>>) {
@@ -109,7 +112,7 @@ fn plan(
     let layers = catalog
         .view()
         .layers(context.node_id, &context.static_configs);
-    let mut planner = context.planner(catalog, layers);
+    let mut planner = creator.restrict(context.planner(catalog, layers), catalog);
     let planned = planner.create_partitions(&requests);
     let faults = planned
         .iter()
@@ -123,5 +126,5 @@ fn plan(
         }
         commands.extend(result);
     }
-    (commands, faults)
+    (creator.with_entries(commands, catalog.view()), faults)
 }

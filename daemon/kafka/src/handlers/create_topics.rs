@@ -16,6 +16,7 @@ use kafka_lite::topic_config::{ConfigLayers, ConfigMap, DescribedConfig};
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
 use node::site::routes;
+use security::partition_quota::Creator;
 
 use super::cluster_view::make_room;
 use super::config_resource::CONFIGS_ANSWER_BYTES;
@@ -53,9 +54,10 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let names: Vec<String> = wanted.iter().map(|topic| topic.name.clone()).collect();
     let (validate_only, timeout_ms) = (body.validate_only, body.timeout_ms);
     let routes = routes::current(shard);
+    let creator = request.connection.session().creator(shard);
     let created = controller::change(shard, move |catalog, context| {
         let check = |command| routes::check_command(&routes, catalog.view(), command);
-        plan(catalog, context, &wanted, validate_only, &check)
+        plan(catalog, context, &creator, &wanted, validate_only, &check)
     });
     let shard = Rc::clone(shard);
     request.connection.spawn(async move {
@@ -114,6 +116,7 @@ impl Wanted {
 fn plan(
     catalog: &Catalog,
     context: &PlanContext,
+    creator: &Creator,
     wanted: &[Wanted],
     validate_only: bool,
     check: &dyn Fn(Command) -> Result<Command, CatalogFault>,
@@ -151,9 +154,8 @@ fn plan(
         .view()
         .layers(context.node_id, &context.static_configs);
     let topic_ids = iter::repeat_with(|| uuid::Uuid::new_v4().into_bytes());
-    let planned = context
-        .planner(catalog, layers)
-        .create_topics(&topics, topic_ids);
+    let mut planner = creator.restrict(context.planner(catalog, layers), catalog);
+    let planned = planner.create_topics(&topics, topic_ids);
     let planned = Vec::from_iter(planned.into_iter().map(|result| result.and_then(check)));
     let outcomes = planned.iter().map(|result| match result {
         Ok(command) => Ok(Created::new(command, validate_only)),
@@ -161,7 +163,8 @@ fn plan(
     });
     let outcomes = outcomes.collect();
     let commands = if validate_only { Vec::new() } else { planned };
-    (commands.into_iter().flatten().collect(), outcomes)
+    let commands = commands.into_iter().flatten().collect();
+    (creator.with_entries(commands, catalog.view()), outcomes)
 }
 
 impl Created {
@@ -233,7 +236,7 @@ mod tests {
     use kafka_lite::topic_config::ConfigMap;
     use node::controller::PlanContext;
 
-    use super::{Wanted, plan};
+    use super::{Creator, Wanted, plan};
 
     fn one_node() -> (Catalog, PlanContext) {
         let mut catalog = Catalog::new();
@@ -278,7 +281,8 @@ mod tests {
             wanted("twice"),
             wanted("twice"),
         ];
-        let (commands, outcomes) = plan(&catalog, &context, &topics, false, &Ok);
+        let (commands, outcomes) =
+            plan(&catalog, &context, &Creator::default(), &topics, false, &Ok);
         assert_eq!(commands.len(), 1);
         let codes: Vec<_> = outcomes
             .iter()
@@ -306,7 +310,14 @@ mod tests {
     #[test]
     fn a_check_makes_no_command_and_no_id() {
         let (catalog, context) = one_node();
-        let (commands, outcomes) = plan(&catalog, &context, &[wanted("a")], true, &Ok);
+        let (commands, outcomes) = plan(
+            &catalog,
+            &context,
+            &Creator::default(),
+            &[wanted("a")],
+            true,
+            &Ok,
+        );
         assert!(commands.is_empty());
         let created = outcomes[0].as_ref().unwrap();
         assert_eq!((created.topic_id, created.partitions_count), ([0; 16], 3));

@@ -11,6 +11,7 @@ use std::iter::once;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use access::Client;
 use kafka_lite::api::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
@@ -179,7 +180,7 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
     if shard.is_clustered() && question.names_unknown_topic(&shard.catalog()) {
         refresh_catalog(shard).await;
     }
-    let faults = create_missing(shard, &question).await;
+    let faults = create_missing(shard, reply.connection().session(), &question).await;
     // Nothing of the answer is built while it waits.
     reply.turn().await;
     let bytes = question.answer_bytes(&shard.catalog());
@@ -225,7 +226,7 @@ async fn answer(shard: &Rc<Shard>, question: Question, reply: Reply) {
 type Faults = BTreeMap<String, ErrorCode>;
 
 /// Makes the topics that are asked for and may be made; returns the names that were refused.
-async fn create_missing(shard: &Rc<Shard>, question: &Question) -> Faults {
+async fn create_missing(shard: &Rc<Shard>, client: &Client, question: &Question) -> Faults {
     let catalog = shard.catalog();
     let layers = catalog.layers(shard.node_id(), shard.static_configs());
     if !question.may_create || !layers.broker_flag("auto.create.topics.enable") {
@@ -235,12 +236,12 @@ async fn create_missing(shard: &Rc<Shard>, question: &Question) -> Faults {
     if names.is_empty() {
         return Faults::new();
     }
-    let wanted = names.clone();
+    let (wanted, creator) = (names.clone(), client.creator(shard));
     let created = controller::change(shard, move |catalog, context| {
         let layers = catalog
             .view()
             .layers(context.node_id, &context.static_configs);
-        let mut planner = context.planner(catalog, layers);
+        let mut planner = creator.restrict(context.planner(catalog, layers), catalog);
         let (mut commands, mut faults) = (Vec::<Command>::new(), Faults::new());
         for name in &wanted {
             match planner.auto_create_topic(name, uuid::Uuid::new_v4().into_bytes()) {
@@ -250,7 +251,7 @@ async fn create_missing(shard: &Rc<Shard>, question: &Question) -> Faults {
                 Err(fault) => drop(faults.insert(name.clone(), fault.error_code)),
             }
         }
-        (commands, faults)
+        (creator.with_entries(commands, catalog.view()), faults)
     });
     match created.await {
         Ok(faults) => {

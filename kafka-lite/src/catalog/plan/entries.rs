@@ -3,7 +3,7 @@
 //! Users, ACLs and quotas have a limit of their own, which follows the memory. However many there
 //! are, the broker can still store its own entries.
 
-use super::{CatalogLimit, Planner};
+use super::{CREATORS_SPACE, CatalogLimit, Planner};
 use crate::catalog::command::Command;
 use crate::catalog::entries::entry_bytes;
 use crate::catalog::state::CatalogFault;
@@ -54,7 +54,8 @@ impl Planner<'_> {
 
     fn reserve_entry_bytes(&mut self, space: &str, growth_bytes: usize) -> Result<(), String> {
         let entries = &self.view().entries;
-        let stored_bytes = entries.bytes(|name| !ACCESS_SPACES.contains(&name));
+        let stored_bytes =
+            entries.bytes(|name| !ACCESS_SPACES.contains(&name) && name != CREATORS_SPACE);
         let present_bytes = stored_bytes + self.planned_entry_bytes;
         if present_bytes + growth_bytes > ENTRIES_BYTES_MAX {
             return Err(format!(

@@ -7,18 +7,20 @@
 //! Source            Kafka 4.3 `ReplicationControlManager.createTopics`, `createPartitions`,
 //!                   `deleteTopics`; `Topic.hasCollision`.
 //! Reading order     here: topics and partitions; `placement`: on which nodes; `configs`,
-//!                   `replicas`, `balance`, `entries`.
+//!                   `replicas`, `balance`, `entries`, `quota`.
 
 mod balance;
 mod configs;
 mod entries;
 mod placement;
+mod quota;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::balance::Evacuation;
 pub use self::entries::ACCESS_SPACES;
+pub use self::quota::{CREATORS_SPACE, PartitionQuota};
 use super::command::{Command, PartitionAssignment, TopicId};
 use super::load::Load;
 use super::snapshot::{CatalogSnapshot, Topic};
@@ -76,6 +78,7 @@ pub struct Planner<'a> {
     planned_entry_bytes: usize,
     planned_access_bytes: usize,
     partitions_max: usize,
+    quota: Option<PartitionQuota>,
     on_limit: fn(CatalogLimit, &str),
 }
 
@@ -86,6 +89,8 @@ pub enum CatalogLimit {
     Partitions,
     /// Partitions of one topic.
     PartitionsPerTopic,
+    /// Partitions that one user has created.
+    PartitionsPerUser,
     /// Bytes of the configs of all topics.
     ConfigBytes,
     /// Bytes of one entry or of all.
@@ -109,6 +114,7 @@ impl<'a> Planner<'a> {
             planned_entry_bytes: 0,
             planned_access_bytes: 0,
             partitions_max: limits::PARTITIONS_MAX,
+            quota: None,
             on_limit: |_, _| {},
         }
     }
@@ -203,7 +209,10 @@ impl<'a> Planner<'a> {
             return Err(CatalogFault::unknown_topic());
         }
         if self.is_own(name) {
-            return self.create_internal_topic(name, topic_id);
+            let quota = self.quota.take();
+            let planned = self.create_internal_topic(name, topic_id);
+            self.quota = quota;
+            return planned;
         }
         if !self.layers.broker_flag("auto.create.topics.enable") {
             return Err(CatalogFault::unknown_topic());
@@ -356,7 +365,7 @@ impl<'a> Planner<'a> {
             .first()
             .map_or(1, |partition| partition.replicas.len());
         let partitions = self.place_added(&topic.partitions, added, factor, request)?;
-        self.planned_partitions += added;
+        self.count_planned(added);
         let first_partition = u32::try_from(current).unwrap_or(u32::MAX);
         Ok(Command::CreatePartitions {
             topic_id: topic.topic_id,
@@ -511,15 +520,22 @@ impl<'a> Planner<'a> {
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))
     }
 
-    fn check_room(&self, added: usize) -> Result<(), CatalogFault> {
-        let present = self.view().partitions_count() + self.planned_partitions;
-        let partitions_max = if self.view().node_states.is_empty() {
+    /// Returns how many partitions all topics may have. In a cluster, each node also limits its
+    /// replicas.
+    #[must_use]
+    pub fn total_partitions_max(&self) -> usize {
+        if self.view().node_states.is_empty() {
             self.partitions_max
         } else {
             limits::PARTITIONS_MAX
-        };
+        }
+    }
+
+    fn check_room(&self, added: usize) -> Result<(), CatalogFault> {
+        let present = self.view().partitions_count() + self.planned_partitions;
+        let partitions_max = self.total_partitions_max();
         if present.saturating_add(added) <= partitions_max {
-            return Ok(());
+            return self.check_quota(added);
         }
         let message = format!(
             "The cluster is limited to {partitions_max} partitions; it has {present} and {added} \
@@ -541,7 +557,7 @@ impl<'a> Planner<'a> {
         if let Some(key) = collision_key(name) {
             self.planned_keys.insert(key, name.to_owned());
         }
-        self.planned_partitions += partitions.len();
+        self.count_planned(partitions.len());
         let mut configs = ConfigMap::new();
         apply_edits(&mut configs, edits);
         self.planned_config_bytes += config_bytes(&configs);

@@ -127,7 +127,7 @@ impl Planner<'_> {
         let rank = |node: &&Node| {
             (
                 self.never_leads(node.node_id),
-                self.limit_reached(node.node_id).is_some(),
+                self.limit_reached(node.node_id).is_some() || self.is_quota_reached(node.node_id),
                 self.nodes_down.contains(&node.node_id),
                 self.view().availability(node.node_id),
                 in_same_rack(node),
@@ -156,7 +156,7 @@ impl Planner<'_> {
 
     fn check_node_limit(&self, node_id: i32) -> Result<(), CatalogFault> {
         let Some(limit) = self.limit_reached(node_id) else {
-            return Ok(());
+            return self.check_node_quota(node_id);
         };
         let message = format!(
             "Broker {node_id} is limited to {limit} partition replicas, and the request needs \
