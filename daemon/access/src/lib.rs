@@ -40,7 +40,7 @@ pub use self::chain::ClientChain;
 pub use self::client::Client;
 pub use self::listener::Listener;
 use self::password::Hashers;
-pub use self::session::Session;
+pub use self::session::{Session, throttled_times};
 
 /// An index of the ACLs, with the version of the catalog at which they last changed.
 type VersionedIndex = Option<(u64, Arc<AclIndex>)>;

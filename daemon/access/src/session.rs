@@ -10,21 +10,30 @@ use std::time::Duration;
 use kafka_lite::catalog::{CatalogSnapshot, Topic, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use node::admission::Applicant;
-use node::shard::{Protocol, Shard};
+use node::shard::{Process, Protocol, Shard};
 use security::access::Resource;
 use security::acl::{ANONYMOUS, Operation};
 use security::quota::{self, Account, Direction, Quota, Usage};
 use security::revocation::Grant;
+use security::throttled_time::{ThrottledTime, ThrottledTimes};
 use security::user::{Hash, PasswordCheck};
 use storage::disk::Clock;
 
-use super::limits::{CONNECTIONS_PER_USER, QUOTA, REMEMBERED_TOPICS_MAX};
+use super::limits::{CONNECTIONS_PER_USER, QUOTA, REMEMBERED_TOPICS_MAX, series_max};
 use super::users::UserTicket;
 use super::{AccessService, Client, lock, password};
 
 /// The connections of one client are spread over the shards, so this belongs to the process. It is
 /// locked to open an account, not to charge one.
 static USAGE: LazyLock<Mutex<Usage>> = LazyLock::new(Mutex::default);
+
+/// Locked as [`USAGE`] is.
+static THROTTLED: LazyLock<Mutex<ThrottledTimes>> = LazyLock::new(Mutex::default);
+
+/// The longest throttled times of users that the memory allows, and the number of the others.
+pub fn throttled_times(process: &Process) -> (Vec<(String, Direction, Duration)>, usize) {
+    lock(&THROTTLED).longest(series_max(process))
+}
 
 /// A [`Client`] with what its connection keeps.
 #[derive(Debug)]
@@ -51,6 +60,8 @@ struct KnownQuota {
     version: u64,
     client_id: String,
     account: Option<Account>,
+    /// Present with an account.
+    throttled: Option<Arc<ThrottledTime>>,
 }
 
 impl Deref for Session {
@@ -276,11 +287,14 @@ impl Session {
         quotas.retain(|one| one.direction != direction || is_current(one));
         if quotas.iter().all(|one| one.direction != direction) {
             let quota = Quota::find(&catalog, direction, self.name(), client_id);
+            let count_max = series_max(shard.process());
+            let open = |_| lock(&THROTTLED).open(self.name(), direction, count_max);
             quotas.reserve_exact(1);
             quotas.push(KnownQuota {
                 direction,
                 version,
                 client_id: client_id.to_owned(),
+                throttled: quota.as_ref().map(open),
                 account: quota.map(|quota| lock(&USAGE).open(shard.clock().now(), &quota)),
             });
         }
@@ -294,8 +308,12 @@ impl Session {
             return Duration::ZERO;
         };
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let pause = account.handle_bytes(shard.clock().now(), bytes);
+        let now = shard.clock().now();
+        let pause = account.handle_bytes(now, bytes);
         if !pause.is_zero() {
+            if let Some(throttled) = known.and_then(|quota| quota.throttled.as_ref()) {
+                throttled.handle_pause(now, pause);
+            }
             let (user, peer, name) = (self.name(), self.peer, direction.name());
             QUOTA.reached(format_args!("user {user:?} at {peer}: {name}"));
         }

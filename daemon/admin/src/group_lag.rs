@@ -39,16 +39,16 @@ impl Positions {
         let (_, groups) = coordinator(shard).inspect(|core| core.list(&[], &[]));
         for listed in groups {
             shard.yield_if_due().await;
-            if self.may_describe(Resource::group(&listed.group_id)) {
-                coordinator(shard).inspect(|core| self.add_group(core, &listed.group_id));
-            }
+            coordinator(shard).inspect(|core| self.add_group(core, &listed.group_id));
         }
     }
 
     fn add_group(&mut self, coordinator: &Coordinator, group: &str) {
         let topics = coordinator.fetch_offsets(group, None, false);
+        let is_visible = self.may_describe(Resource::group(group));
         for topic in topics.unwrap_or_default() {
-            if !self.may_describe(Resource::topic(&topic.name)) {
+            if !is_visible || !self.may_describe(Resource::topic(&topic.name)) {
+                self.omitted += 1;
                 continue;
             }
             let commits_count = self.commits_count + topic.partitions.len();
@@ -124,6 +124,7 @@ static LAG: Family = Family {
 };
 static OMITTED: Family = Family {
     name: "sluice_group_lags_omitted",
-    help: "Lags that are not shown: there are too many, or a partition's leader did not respond.",
+    help: "Lags that are not shown: there are too many, the user may not describe them, or a \
+           partition's leader did not respond.",
     kind: Kind::Gauge,
 };

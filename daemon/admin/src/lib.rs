@@ -35,6 +35,7 @@ mod site;
 mod tier;
 mod transforms;
 mod transport;
+mod usage;
 
 use std::future::IntoFuture;
 use std::io;
@@ -298,9 +299,11 @@ async fn metrics(
         .ask_async(0, move |shard| group_lag::samples(shard, rights));
     // A silent shard is reported by the other samples.
     let flows = Box::pin(flows::samples(&admin, &caller));
-    let (mut samples, lags, flows) =
-        futures_util::future::join3(admin.samples(), lags, flows).await;
+    let usage = Box::pin(usage::samples(&admin, &caller));
+    let (mut samples, lags, flows, usage) =
+        futures_util::future::join4(admin.samples(), lags, flows, usage).await;
     samples.extend(flows);
+    samples.extend(usage);
     samples.extend(lags.unwrap_or_default());
     if let Some(life) = page::flash_life(&admin) {
         let mut collector = Collector::new(None);

@@ -160,6 +160,9 @@ impl Reader {
             self.call.start = Start::Offset(position.next_offset);
             self.is_at_end = position.is_at_end;
             self.pause = self.session.charge(shard, Direction::Fetch, bytes.len());
+            if let Some(topic) = shard.catalog().topic(&self.topic) {
+                node::traffic::count_fetched(shard, topic.topic_id, bytes.len());
+            }
             let _memory = memory.into();
             return Ok((!bytes.is_empty()).then_some(Chunk { bytes, _memory }));
         }

@@ -34,6 +34,7 @@ pub mod shared_settings;
 pub mod site;
 pub mod state;
 mod suspects;
+pub mod traffic;
 pub mod verdict;
 
 pub use leader_call::call_leader;

@@ -49,6 +49,9 @@ const HARMLESS: &[(&str, &str)] = &[
         "as mirror_dead_letters_",
     ),
     ("group_lags_omitted", "only metrics are left out"),
+    ("topics_omitted", "only metrics are left out"),
+    ("user_quotas_omitted", "only metrics are left out"),
+    ("user_throttled_", "a quota only delays records"),
     (
         "mirror_dead_letters_",
         "the check counts the letters in their topics",

@@ -303,6 +303,7 @@ impl Partition {
         match self.replica.append_with(bytes, append.request.urgency) {
             Ok(entry) => {
                 self.last_append_ms.set(append.request.now_ms);
+                self.traffic.count_produced(&summary.header);
                 if let Some(shard) = self.shard.upgrade() {
                     crate::bottleneck::handle_append(
                         &shard,

@@ -52,6 +52,7 @@ use crate::losses::Cause;
 use crate::readers::PartitionReaders;
 use crate::repair;
 use crate::shard::Shard;
+use crate::traffic::TopicTraffic;
 pub use runtime::remote_waits::{ReadSignal, RemoteWaits};
 
 /// The log engine of this process.
@@ -75,6 +76,7 @@ pub struct Partition {
     queue: RefCell<VecDeque<WaitingAppend>>,
     /// The wall clock at the last append as the leader, or 0.
     last_append_ms: Cell<i64>,
+    traffic: Rc<TopicTraffic>,
     /// A generation of the loss list, and the offset after this partition's last loss in it.
     pub(crate) lost_end: Cell<(u64, i64)>,
     /// It has had a leader since it was opened.
@@ -187,6 +189,7 @@ impl Partition {
         let partition = Rc::new(Self {
             shard: Rc::downgrade(shard),
             topic: replica.log().name().into(),
+            traffic: shard.traffic.open(replica.log().key().topic_id),
             replica,
             config: RefCell::new(config),
             decompress_limits: DecompressLimits {

@@ -263,6 +263,7 @@ impl ShardState {
             drop(partition.update_services(shard));
             self.queue_deletion(shard, partition.log().key());
         }
+        shard.traffic.handle_topic_deleted(topic.topic_id);
         for service in shard.services() {
             service.handle_topic_deleted(shard, topic);
         }

@@ -7,12 +7,10 @@ use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse,
 };
-use kafka_lite::api::describe_log_dirs::{
-    DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResponse,
-};
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
+use super::sizes;
 use crate::client::cluster::RESOURCE_TOPIC;
 use crate::client::error::{check, mqtt_topic_words};
 use crate::client::offsets::{TopicPartition, Wanted, list_same};
@@ -58,7 +56,8 @@ fn describe(cluster: &mut Cluster, topic: &Topic) -> Result<Report, ClientError>
         format!("topic {}", topic.name)
     })?;
     let replicas = topic.partitions.iter().map(|one| one.replicas.len()).max();
-    let sizes = sizes(cluster, topic)?;
+    let mut sizes = sizes::of_topics(cluster, std::slice::from_ref(topic))?;
+    let sizes = sizes.remove(&topic.name).unwrap_or_default();
     let bytes = (!sizes.is_empty()).then(|| sizes.values().sum::<i64>());
     Ok(Report::default()
         .field("NAME", json!(topic.name))
@@ -132,34 +131,6 @@ fn partitions(
         ]);
     }
     Ok(table)
-}
-
-/// Bytes of each partition, over all its replicas; empty if no broker tells.
-fn sizes(cluster: &mut Cluster, topic: &Topic) -> Result<BTreeMap<i32, i64>, ClientError> {
-    let request = DescribeLogDirsRequest {
-        topics: Some(vec![DescribableLogDirTopic {
-            topic: topic.name.as_str().into(),
-            partitions: topic.partitions.iter().map(|one| one.id).collect(),
-        }]),
-    };
-    let mut sizes = BTreeMap::new();
-    cluster.at_every_broker(|_, broker| {
-        let answer = match broker.call(&request) {
-            Err(error) if error.is_unsupported() => return Ok(()),
-            answer => answer?,
-        };
-        let response: DescribeLogDirsResponse<'_> = answer.read()?;
-        // Not being allowed to see the disk is no reason to hide the rest.
-        let directories = response.results.iter();
-        let directories = directories.filter(|directory| directory.error_code.is_none());
-        for found in directories.flat_map(|directory| &directory.topics) {
-            for partition in &found.partitions {
-                *sizes.entry(partition.partition_index).or_insert(0) += partition.partition_size;
-            }
-        }
-        Ok(())
-    })?;
-    Ok(sizes)
 }
 
 /// Kafka's names of the sources of a config, in lower case.

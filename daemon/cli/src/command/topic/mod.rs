@@ -6,6 +6,7 @@ mod delete;
 mod describe;
 mod list;
 mod setting;
+mod sizes;
 mod trim;
 
 use clap::Subcommand;

@@ -65,6 +65,11 @@ pub(super) fn send(
     if let Some(reservation) = reservation {
         reply.hold(reservation);
     }
+    for (order, answer) in fetch.orders.iter().zip(&answers) {
+        if let (Ok(order), bytes @ 1..) = (order, answer.records_bytes) {
+            node::traffic::count_fetched(&fetch.shard, order.topic_id.0, bytes);
+        }
+    }
     let bytes = answers.iter().map(|answer| answer.records_bytes).sum();
     reply
         .connection()
