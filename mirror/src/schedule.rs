@@ -174,6 +174,22 @@ impl Schedule {
         Some(now.monotonic + left)
     }
 
+    /// When the month and the windows allow the link again. `None` if the cap is used up and the
+    /// date is unknown.
+    pub(crate) fn opens_at(&self, now: &Now) -> Option<Duration> {
+        let mut start_ms = now.wall_ms - now.wall_ms.rem_euclid(MINUTE_MS);
+        if self.is_month_spent(now) {
+            let midnight_ms = now.wall_ms - now.wall_ms.rem_euclid(DAY_MS);
+            let mut days = (1..=31).map(|day| midnight_ms + day * DAY_MS);
+            let next_month_ms = days.find(|day_ms| month_of(*day_ms) > month_of(now.wall_ms));
+            start_ms = next_month_ms.filter(|_| now.is_synchronised)?;
+        }
+        let mut minutes = (0..24 * 60).map(|minute| start_ms + minute * MINUTE_MS);
+        let open_ms = minutes.find(|minute_ms| self.is_in_window(*minute_ms))?;
+        let wait_ms = u64::try_from(open_ms - now.wall_ms).unwrap_or(0);
+        Some(now.monotonic + Duration::from_millis(wait_ms))
+    }
+
     /// Counts bytes for the month.
     pub(crate) fn count(&mut self, now: &Now, bytes: u64) {
         self.settle_month(now);
@@ -289,6 +305,22 @@ mod tests {
             is_synchronised: true,
             is_disputed: false,
         }
+    }
+
+    #[test]
+    fn a_closed_link_opens_with_its_next_window_and_after_its_cap_in_the_next_month() {
+        let options = Options {
+            windows: vec![(120, 180)],
+            month_bytes_max: Some(1000),
+            ..options()
+        };
+        let (mut schedule, hour_ms) = (Schedule::new(&options, Usage::default()), 3_600_000);
+        let hours = |count: u64| Some(Duration::from_secs(count * 3600));
+        assert_eq!(schedule.opens_at(&at(0, hour_ms)), hours(1));
+        let now = at(0, 3 * hour_ms);
+        assert_eq!(schedule.opens_at(&now), hours(23));
+        schedule.count(&now, 1000);
+        assert_eq!(schedule.opens_at(&now), hours(31 * 24 - 1));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use mirror_client::LinkState;
 use mirror_policy::fault::{FailedStep, Right};
@@ -115,6 +116,8 @@ pub struct MirrorStatus {
     pub link_fault: Option<String>,
     /// Where the last connection has failed, if it reached the centre.
     pub failed_step: Option<FailedStep>,
+    /// When a link that is down or waits is tried next, in monotonic time.
+    pub next_attempt_at: Option<Duration>,
     /// How often each limit was reached.
     pub limits_reached: BTreeMap<Limit, u64>,
     /// Counters.

@@ -723,6 +723,13 @@ impl<P> Link<P> {
         !self.is_up() && self.last_fault.is_some() && dials.any(|dial| dial.backoff.failures() > 0)
     }
 
+    /// When a link that is failing dials again; `now` while an attempt is under way.
+    pub fn next_attempt_at(&self, now: Duration) -> Duration {
+        let pauses = self.dials.values().map(|dial| dial.not_before);
+        let next = pauses.filter(|at| *at > now).min();
+        next.filter(|_| self.connections.is_empty()).unwrap_or(now)
+    }
+
     /// When something behind `after` is due without an input.
     pub fn poll_timeout(&self, is_wanted: bool, after: Duration) -> Option<Duration> {
         let deadlines = self.connections.values().filter_map(Connection::deadline);

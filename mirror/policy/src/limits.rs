@@ -472,6 +472,9 @@ pub const STATUS_PARTITIONS: i32 = 6;
 pub const STATUS_RETRY_PAUSE: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(3600));
 
+/// Longest wait for a status record that replaces an outdated one. Then that one is sent.
+pub const STATUS_UPDATE_WAIT: Duration = Duration::from_secs(5);
+
 /// Missing schemas that a downlink remembers for one partition. One that is displaced is listed
 /// again with its next record.
 pub const MISSING_SCHEMAS_MAX: usize = 64;

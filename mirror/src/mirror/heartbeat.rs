@@ -3,7 +3,8 @@
 //! What it is        one slot: a newer record replaces one that has not left. Nothing is stored,
 //!                   and a duplicate does no harm, so there is no producer id and no intent.
 //! Invariants        1. it obeys the pause, the windows, the rate and the monthly cap. 2. a status
-//!                      topic that cannot be used delays no lane.
+//!                      topic that cannot be used delays no lane. 3. the centre gives a record the
+//!                      time of its arrival, so one that has waited for the link is replaced first.
 //! Layout            `docs/formats/fleet-status.md`.
 
 use std::time::Duration;
@@ -14,7 +15,7 @@ use kafka_lite::partitioner::partition_of;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
 use mirror_client::{ConnectionId, LinkState, RequestKind};
 use mirror_policy::fault::{Fault, Right};
-use mirror_policy::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE};
+use mirror_policy::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE, STATUS_UPDATE_WAIT};
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
 
@@ -68,6 +69,10 @@ pub(super) struct Heartbeat {
     /// Why the last record was not stored.
     fault: Option<Fault>,
     stored_count: u64,
+    /// The link has been down, paused or closed since the waiting record was made.
+    is_outdated: bool,
+    /// The link is back, and the owner has not been asked for a new record yet.
+    needs_update: bool,
 }
 
 impl Heartbeat {
@@ -92,7 +97,13 @@ impl Mirror {
         self.link.metadata.creation.set_status_topic(&record.topic);
         self.heartbeat.waiting = Some(record);
         self.heartbeat.retry_at = None;
+        self.heartbeat.is_outdated = false;
         self.drive(now);
+    }
+
+    /// Whether the link is back, and [`Mirror::send_status`] should replace the waiting record.
+    pub fn poll_outdated_status(&mut self) -> bool {
+        std::mem::take(&mut self.heartbeat.needs_update)
     }
 
     /// Why the centre does not take the status records.
@@ -117,6 +128,10 @@ impl Mirror {
 
     /// Ends a pause that is over, and has the topic looked up.
     pub(super) fn prepare_status(&mut self, now: &Now) {
+        if self.heartbeat.waiting.is_some() {
+            let unusable = [LinkState::Down, LinkState::Paused, LinkState::Waiting];
+            self.heartbeat.is_outdated |= unusable.contains(&self.link_state());
+        }
         let heartbeat = &mut self.heartbeat;
         heartbeat.retry_at = heartbeat.retry_at.filter(|at| *at > now.monotonic);
         if let (Some(record), None) = (&heartbeat.waiting, heartbeat.retry_at) {
@@ -162,6 +177,11 @@ impl Mirror {
         let Some(connection) = self.link.connection_to(now, &leader) else {
             return Ok(false);
         };
+        if std::mem::take(&mut self.heartbeat.is_outdated) {
+            self.heartbeat.needs_update = true;
+            self.heartbeat.retry_at = Some(now.monotonic + STATUS_UPDATE_WAIT);
+            return Ok(false);
+        }
         let batch = build_batch(now, record)?;
         let mut data = TopicProduceData {
             name: topic.into(),

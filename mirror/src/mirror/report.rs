@@ -1,5 +1,7 @@
 //! The status of a mirror, as the admin API and the metrics show it.
 
+use std::time::Duration;
+
 use mirror_client::LinkState;
 use mirror_policy::time::Now;
 
@@ -21,6 +23,7 @@ impl Mirror {
             link: self.link_state(),
             failed_step: self.link.failed_step.filter(|_| link_fault.is_some()),
             link_fault: link_fault.or_else(|| self.first_fault()),
+            next_attempt_at: self.next_attempt_at(),
             limits_reached: self.link.warnings.limits_reached.clone(),
             counters,
             missing_records: self.deleted_records,
@@ -72,6 +75,20 @@ impl Mirror {
             _ if self.link.is_failing() && self.needs_link() => LinkState::Down,
             true => LinkState::Connecting,
             false => LinkState::Idle,
+        }
+    }
+
+    fn next_attempt_at(&self) -> Option<Duration> {
+        match self.link_state() {
+            LinkState::Waiting => self.schedule.opens_at(&self.last_now),
+            LinkState::Down if self.is_wanted() => {
+                Some(self.link.next_attempt_at(self.last_now.monotonic))
+            }
+            LinkState::Down
+            | LinkState::Connecting
+            | LinkState::Up
+            | LinkState::Idle
+            | LinkState::Paused => None,
         }
     }
 

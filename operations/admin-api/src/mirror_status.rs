@@ -47,6 +47,9 @@ pub struct Totals {
     /// Present if the centre was reached, and the connection has failed after that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_refusal: Option<LinkRefusal>,
+    /// The time until a link that is down or waits is tried again; 0 during an attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_attempt_seconds: Option<u64>,
     /// The records that the centre does not have yet.
     pub lag_records: Option<u64>,
     /// Their stored size.

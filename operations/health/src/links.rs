@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::Finding;
 use crate::centre_refusals::{Denial, LinkRefusal, explain_link};
-use crate::text::{count, duration};
+use crate::text::{count, duration, next_attempt};
 
 /// A transaction that is open for longer gets a warning. Most clients time out after a minute.
 const OPEN_TRANSACTION_SECONDS_MAX: u64 = 120;
@@ -72,6 +72,7 @@ pub(crate) struct Link {
     pub(crate) link: String,
     link_fault: Option<String>,
     link_refusal: Option<LinkRefusal>,
+    next_attempt_seconds: Option<u64>,
     lag_records: u64,
     pub(crate) oldest_unmirrored_age_seconds: Option<u64>,
     missing_records: u64,
@@ -220,7 +221,10 @@ pub(crate) fn untried(mirror: &Mirror, uptime: Duration) -> Option<Finding> {
 }
 
 fn link(name: &str, status: &Link) -> Finding {
-    let (state, figures) = (status.link.as_str(), figures(status));
+    let (state, mut figures) = (status.link.as_str(), figures(status));
+    if let Some(seconds) = status.next_attempt_seconds {
+        figures = format!("{figures}; {}", next_attempt(seconds));
+    }
     let lane_fault = status
         .lanes
         .iter()

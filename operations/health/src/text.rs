@@ -52,3 +52,12 @@ pub fn printable(text: &str) -> String {
     }
     shown
 }
+
+/// When a mirror tries its link again, in so many seconds.
+#[must_use]
+pub fn next_attempt(seconds: u64) -> String {
+    match seconds {
+        0 => "next attempt now".to_owned(),
+        _ => format!("next attempt in {}", duration(seconds)),
+    }
+}

@@ -84,6 +84,8 @@ pub(crate) struct Runner {
     pub(crate) registry: crate::forward::schemas::Registry,
     is_draining: Cell<bool>,
     pub(crate) clock: crate::forward::clock::ClockState,
+    /// Notified when the link is back, and the status record that has waited for it is outdated.
+    pub(crate) status_outdated: Notify,
     /// It was said that partitions keep an earlier setting.
     has_told_mappings: Cell<bool>,
     /// A task is moving losses of the centre to the loss list.
@@ -124,6 +126,7 @@ impl Runner {
             handovers: Cell::new(0),
             is_draining: Cell::new(false),
             clock: crate::forward::clock::ClockState::default(),
+            status_outdated: Notify::default(),
             has_told_mappings: Cell::new(false),
             is_listing_losses: Cell::new(false),
             shared_until: Cell::default(),
@@ -262,6 +265,9 @@ impl Runner {
         let outcomes = self.mirror.borrow_mut().poll_outcomes();
         self.record_outcomes(outcomes);
         self.record_centre_findings(&mut self.mirror.borrow_mut());
+        if self.mirror.borrow_mut().poll_outdated_status() {
+            self.status_outdated.notify();
+        }
         if self.is_draining.replace(true) {
             return;
         }

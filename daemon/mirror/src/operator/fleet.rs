@@ -35,6 +35,9 @@ use crate::operator::report;
 /// Longest time until a new problem or order is noticed and sent, whatever the interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The same just after the link has returned, while backlogs and problems end. It then doubles.
+const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Time that the mirror gets to load its progress before the first record.
 const START_DELAY: Duration = Duration::from_secs(1);
 
@@ -70,6 +73,7 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
         BaseState::of(&shard).started_at.get().unwrap_or_default(),
     );
     let (mut due_at, mut sent_state) = (started_at, None);
+    let (mut check_interval, mut has_sent_backlog) = (CHECK_INTERVAL, false);
     task::sleep(START_DELAY).await;
     loop {
         let (mut facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
@@ -84,8 +88,10 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             facts.order,
             facts.renewal.clone(),
         ));
-        if now >= due_at || sent_state != state {
+        let has_caught_up = has_sent_backlog && facts.overdue.is_none();
+        if now >= due_at || sent_state != state || has_caught_up {
             (due_at, sent_state) = (now + interval, state);
+            has_sent_backlog = facts.overdue.is_some();
             let value = facts.describe(config, interval, now.saturating_sub(started_at));
             let record = StatusRecord {
                 topic: config.status_topic.clone(),
@@ -95,7 +101,12 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             runner.input(|mirror, now| mirror.send_status(now, record));
         }
         task::select! {
-            () = task::sleep(due_at.saturating_sub(now).min(CHECK_INTERVAL)) => {}
+            () = task::sleep(due_at.saturating_sub(now).min(check_interval)) => {
+                check_interval = (check_interval * 2).min(CHECK_INTERVAL);
+            }
+            () = runner.status_outdated.wait() => {
+                (due_at, check_interval) = (now, RECOVERY_CHECK_INTERVAL);
+            }
             () = runner.clock.status_requests.wait() => {
                 if shard.is_centre_time_overdue() {
                     due_at = now;

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use admin_api::mirror_merge::{STORED_MONTH_BYTES, merge_nodes, rank};
 use admin_api::mirror_status as api;
@@ -58,7 +59,8 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
         let settings = shard.settings();
         let config = settings.mirrors.iter().find(|config| config.name == *name);
         let user = config.and_then(|config| config.sasl_username.as_deref());
-        let mut described = describe_mirror(name, user, parts, lanes_max);
+        let now = crate::base::now(shard).monotonic;
+        let mut described = describe_mirror(name, user, parts, lanes_max, now);
         shard.yield_if_due().await;
         described.left_out = left_out(shard, name);
         described.left_out.truncate(lanes_max);
@@ -120,6 +122,7 @@ fn describe_mirror(
     user: Option<&str>,
     parts: &[MirrorReport],
     lanes_max: usize,
+    now: Duration,
 ) -> api::Mirror {
     let statuses = || parts.iter().map(|report| &report.status);
     let sum = |of: fn(&MirrorStatus) -> u64| -> u64 { statuses().map(of).sum() };
@@ -129,6 +132,7 @@ fn describe_mirror(
     let age = parts.iter().map(|report| report.lag.age_seconds).max();
     let last = statuses().map(last_success_seconds).max();
     let failing = statuses().find(|status| status.link_fault.is_some());
+    let next_attempt_at = statuses().filter_map(|status| status.next_attempt_at).min();
     let kept: u64 = parts.iter().map(|report| report.kept_bytes).sum();
     let lag_bytes: u64 = parts.iter().map(|report| report.lag.bytes).sum();
     let held_back = || parts.iter().map(|report| &report.held_back);
@@ -146,6 +150,7 @@ fn describe_mirror(
         link: link.map(str::to_owned),
         link_fault: failing.and_then(|status| status.link_fault.clone()),
         link_refusal: failing.and_then(|status| describe_refusal(user, status.failed_step)),
+        next_attempt_seconds: next_attempt_at.map(|at| at.saturating_sub(now).as_secs()),
         lag_records: Some(parts.iter().map(|report| report.lag.records).sum::<u64>()),
         lag_bytes: Some(lag_bytes),
         oldest_unmirrored_age_seconds: age,

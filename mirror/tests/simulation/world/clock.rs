@@ -105,7 +105,7 @@ impl World {
             self.mirror.handle_timeout(&self.now());
             self.carry_out();
         }
-        if self.mirror.needs_status_record() {
+        if self.mirror.poll_outdated_status() || self.mirror.needs_status_record() {
             self.send_status();
         }
         if self.mirror.poll_restamped_topic().is_some() {

@@ -92,6 +92,9 @@ fn mirror(
             }
             @if !status.text("centre").is_empty() { p.note.address { "Centre: " (status.text("centre")) } }
             (fault(status))
+            @if let Some(seconds) = status.number("next_attempt_seconds") {
+                p.note.sentence { (health::text::next_attempt(seconds)) "." }
+            }
             dl.figures {
                 (figure("Lag", &status.count("lag_records"), &status.bytes("lag_bytes")))
                 (figure("Delivered", &status.count("records"), &last))
