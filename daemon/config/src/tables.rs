@@ -198,6 +198,6 @@ fn unknown<T: Table>(name: &str, value: Option<&str>, place: &str) -> String {
             T::suggest(name, value).map(|hint| hint.ask(&format!("`{table}.{}`", hint.key)))
         });
     let advice =
-        advice.unwrap_or_else(|| format!("docs/reference/keys.md lists all keys of a {}", T::NOUN));
+        advice.unwrap_or_else(|| format!("`sluice start --help` lists all keys of a {}", T::NOUN));
     format!("unknown key `{table}.{name}` in {place}; {advice}")
 }

@@ -106,7 +106,7 @@ pub(crate) fn cache_bytes_max(shard: &Shard) -> usize {
 pub(crate) static FAILED: Limit = Limit::new(
     "schema_registry_failed",
     "the schema registry cannot serve a request",
-    "the log names the cause; see docs/features/schemas/schemas.md",
+    "the log names the cause",
 );
 pub(crate) static TOO_LARGE: Limit = Limit::new(
     "schema_registry_size",

@@ -18,7 +18,14 @@ MOVED = {
     "docs/reference/fleet.md",
     "docs/guides/run-in-a-container.md",
 }
-RELEASED = {*MOVED, "docs/reference/keys.md", "docs/reference/security.md"}
+RELEASED = {
+    *MOVED,
+    "docs/features/fleet/fleet.md",
+    "docs/features/schemas/schemas.md",
+    "docs/guides/back-up.md",
+    "docs/reference/keys.md",
+    "docs/reference/security.md",
+}
 
 
 def pages_in(*folders):
@@ -53,11 +60,10 @@ def test_the_index_of_features_has_each_page_and_knows_the_guides():
 
 
 @pytest.mark.default
-def test_the_pages_that_this_and_earlier_releases_name_exist():
-    """documents.rs in tests/rust checks the anchors, and the packaged files of this release."""
-    printed = re.findall(rb"docs/[a-z/-]+\.md", Path(binary()).read_bytes())
-    assert printed
-    for page in RELEASED | {path.decode() for path in printed}:
+def test_the_binary_names_no_page_and_those_that_earlier_releases_name_exist():
+    """A gateway has no checkout. documents.rs in tests/rust checks the packaged files."""
+    assert not re.findall(rb"docs/[a-z/-]+\.md", Path(binary()).read_bytes())
+    for page in RELEASED:
         assert (ROOT / page).is_file(), page
 
 

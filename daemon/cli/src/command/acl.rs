@@ -369,8 +369,7 @@ impl ImportArguments {
 }
 
 fn check_result(code: ErrorCode, message: Option<&str>) -> Result<(), ClientError> {
-    let disabled =
-        "no listener authenticates; add a [[listener]] as docs/reference/security.md describes";
+    let disabled = "no listener authenticates; add a [[listener]] with `authentication`";
     let message = if code == ErrorCode::SecurityDisabled {
         Some(disabled)
     } else {

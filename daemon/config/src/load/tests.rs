@@ -108,7 +108,7 @@ fn mirrors_are_read_and_their_errors_name_key_file_and_line() {
     );
     check(
         "[[mirror]]\nname = \"hq\"\nproducer.retries = \"3\"\n",
-        "unknown key `mirror.producer.retries` in file F line 3; docs/reference/keys.md \
+        "unknown key `mirror.producer.retries` in file F line 3; `sluice start --help` \
              lists all keys of a mirror",
     );
     check(

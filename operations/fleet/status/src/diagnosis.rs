@@ -11,8 +11,7 @@ use crate::{Gateway, State, time_text};
 const SILENT: &str = "silent";
 
 const SILENT_ADVICE: &str = "check its power and its link, and that the centre still accepts its \
-    login; a mirror that is paused or has reached its monthly cap sends no status either; if the \
-    gateway is retired, see docs/features/fleet/fleet.md#remove-a-retired-gateway";
+    login; a mirror that is paused or has reached its monthly cap sends no status either";
 
 impl Gateway {
     /// The names of its present problems. Those of a silent gateway may have ended long ago.
@@ -48,7 +47,17 @@ impl Gateway {
             let time = time_text(expiry_ms);
             detail += &format!("; one of its certificates expired at {time} UTC");
         }
-        Some(Finding::failed(SILENT, detail).advise(SILENT_ADVICE))
+        let site = if self.has_plain_name() {
+            self.site.as_str()
+        } else {
+            "SITE"
+        };
+        let advice = format!(
+            "{SILENT_ADVICE}; if the gateway is retired, remove it at the centre with `echo \
+             '{{\"key\":\"{site}/{}\",\"value\":null}}' | sluice produce sluice-fleet -f json`",
+            self.node
+        );
+        Some(Finding::failed(SILENT, detail).advise(&advice))
     }
 
     /// The findings of its last record. If the site takes orders, the advice names those.
@@ -94,14 +103,18 @@ impl Gateway {
         Some(format!("{omitted}; {command} shows all."))
     }
 
-    /// The name of such a site is also safe in a command that the operator copies.
     fn takes_orders(&self) -> bool {
         let has_keys = match &self.renewal {
             Some(renewal) => renewal.state != Phase::NoOrders,
             None => self.serial.is_some(),
         };
+        has_keys && self.has_plain_name()
+    }
+
+    /// Whether the name of its site is safe in a command that the operator copies.
+    fn has_plain_name(&self) -> bool {
         let is_legal =
             |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
-        has_keys && self.site.chars().all(is_legal) && !self.site.starts_with('-')
+        self.site.chars().all(is_legal) && !self.site.starts_with('-')
     }
 }

@@ -52,8 +52,7 @@ Examples:
   sluice site init plant-7 --stolen gw2 --centre-username plant-7-b --centre-admin admin";
 
 /// No other node can give the replacement of a site's only gateway its users and topics.
-const RESTORE_STEP: &str = "restore the backup on the replacement, for the sensors' users: \
-    docs/guides/back-up.md#restore";
+const RESTORE_STEP: &str = "restore the backup on the replacement, for the sensors' users";
 
 /// Arguments of `sluice site init`.
 #[derive(Debug, Args)]
