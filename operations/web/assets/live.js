@@ -4,7 +4,7 @@
 // An update fetches the same URL and replaces the elements that have `data-live`. The server has
 // escaped everything in them, and a parsed document runs no script.
 
-const FOCUSABLE = "a, button, [tabindex]";
+const FOCUSABLE = "a, button, summary, [tabindex]";
 const TIME_INPUTS = "input[type=datetime-local]";
 const TIMEOUT_MS = 20000;
 const toggle = document.getElementById("live");
@@ -37,11 +37,11 @@ function localizeTimes(root) {
   }
 }
 
-function localizeForms() {
-  for (const element of document.querySelectorAll(".zone")) {
+function localizeForms(root) {
+  for (const element of root.querySelectorAll(".zone")) {
     element.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone;
   }
-  for (const input of document.querySelectorAll(TIME_INPUTS)) {
+  for (const input of root.querySelectorAll(TIME_INPUTS)) {
     const date = new Date(`${input.defaultValue}Z`);
     if (!Number.isNaN(date.getTime())) {
       input.defaultValue = localText(date).slice(0, 19);
@@ -59,10 +59,11 @@ function linkLastNight(link) {
   link.search = parameters;
 }
 
-// Keeps the keyboard focus and the scroll positions, and leaves selected text alone.
+// Keeps the keyboard focus and the scroll positions, and leaves selected text and open forms alone.
 function replace(old, fresh) {
   const selection = getSelection();
-  if (old.isEqualNode(fresh) || (!selection.isCollapsed && old.contains(selection.anchorNode))) {
+  const isSelected = !selection.isCollapsed && old.contains(selection.anchorNode);
+  if (old.isEqualNode(fresh) || isSelected || old.open) {
     return;
   }
   const focused = document.activeElement;
@@ -94,6 +95,7 @@ async function update() {
       throw new Error((page.querySelector("main .banner") ?? page.body).textContent);
     }
     localizeTimes(page);
+    localizeForms(page);
     for (const old of document.querySelectorAll("[data-live]")) {
       const fresh = page.getElementById(old.id);
       if (fresh) {
@@ -160,6 +162,21 @@ document.addEventListener("submit", (event) => {
     }
   }
 });
+// The second click of a double click would repeat the action, or hit the button that undoes it.
+document.addEventListener("click", (event) => {
+  if (event.detail > 1 && event.target.closest("form[method=post] button")) {
+    event.preventDefault();
+  }
+});
+// A page that Back restores would keep the text of the search that has left it.
+addEventListener("pageshow", (event) => {
+  if (event.persisted) {
+    for (const form of document.querySelectorAll("form[autocomplete=off]")) {
+      form.reset();
+    }
+    resume();
+  }
+});
 document.addEventListener("formdata", (event) => {
   for (const input of event.target.querySelectorAll(TIME_INPUTS)) {
     const date = new Date(input.value);
@@ -179,6 +196,6 @@ document.addEventListener("click", (event) => {
   }
 });
 localizeTimes(document);
-localizeForms();
+localizeForms(document);
 document.querySelectorAll("a[data-night]").forEach(linkLastNight);
 schedule();

@@ -32,6 +32,15 @@ pub(crate) fn without_terminator(value: &[u8]) -> &[u8] {
     }
 }
 
+/// A value that is only a number. Sensors write some that JSON does not allow, such as `+21.5`.
+pub(crate) fn plain_number(value: &[u8]) -> Option<f64> {
+    let text = std::str::from_utf8(without_terminator(value)).ok()?;
+    text.trim_ascii()
+        .parse()
+        .ok()
+        .filter(|number: &f64| number.is_finite())
+}
+
 /// The text, unless it is binary. An excerpt may end inside a character.
 pub(crate) fn as_text(excerpt: &Excerpt) -> Option<&str> {
     let text = match std::str::from_utf8(without_terminator(&excerpt.bytes)) {

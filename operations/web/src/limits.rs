@@ -57,7 +57,7 @@ pub const PLOT_BUCKETS: i64 = 600;
 /// Records that one search for the plot of a time range returns at most.
 pub const PLOT_STEP_RECORDS: usize = 2000;
 
-/// Records in the plot of a field for which no time range is chosen.
+/// Records that are searched for the plot of a field for which no time range is chosen.
 pub const PLOTTED_RECORDS_MAX: usize = 500;
 
 /// Keys that get a line of their own in that plot; each needs a colour that can be told apart.

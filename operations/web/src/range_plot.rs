@@ -85,7 +85,9 @@ impl TimeRange {
         let midnight_ms = now_ms - now_ms.rem_euclid(DAY_MS);
         let times = (query.time_ms("start")?, query.time_ms("end")?);
         Ok(Some(match (times, query.text("range")) {
-            ((None, Some(_)), _) => return Err("The range needs a start.".to_owned()),
+            ((None, Some(_)), _) => {
+                return Err("The range needs a start. Fill in “From”.".to_owned());
+            }
             ((Some(start_ms), end_ms), _) => {
                 let (start_ms, end_ms) = (start_ms.max(0), end_ms.unwrap_or(now_ms));
                 if end_ms <= start_ms {

@@ -15,7 +15,7 @@ use kafka_lite::wall_clock::Corrections;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::display::without_terminator;
+use crate::display::{plain_number, without_terminator};
 use crate::limits::{HEADERS_MAX, READ_BYTES, VALUE_BYTES_MAX};
 
 /// The name under which a value that is itself a number can be plotted.
@@ -103,7 +103,7 @@ pub struct Row {
     pub headers: Vec<(Excerpt, Option<Excerpt>)>,
     /// The number of all its headers.
     pub header_count: usize,
-    /// The value of [`Filter::field`].
+    /// The value of [`Filter::field`], if that is a number and the record is committed.
     pub number: Option<f64>,
     /// Between nodes it follows the whole result, where older releases ignore it.
     #[serde(skip)]
@@ -179,6 +179,13 @@ impl Found {
         pending.map_or(self.stored.end, |row| row.offset)
     }
 
+    /// Adds the result of a search back that began at or below the start of this one.
+    pub fn prepend(&mut self, older: Self) {
+        self.rows.splice(..0, older.rows);
+        self.searched.start = older.searched.start;
+        self.fault = self.fault.take().or(older.fault);
+    }
+
     /// The committed rows below an offset.
     pub fn committed_below(&self, end: i64) -> impl Iterator<Item = &Row> {
         self.rows
@@ -196,27 +203,32 @@ pub(crate) fn header<'a>(record: &Record<'a>, name: &[u8]) -> Option<&'a [u8]> {
         .value
 }
 
+/// Whether a key contains the searched text.
+pub(crate) fn key_contains(text: &str, key: &[u8]) -> bool {
+    text.is_empty() || key.windows(text.len()).any(|part| part == text.as_bytes())
+}
+
 impl Filter {
     fn select(&self, record: &Record<'_>, uncommitted: Option<Uncommitted>) -> Option<Row> {
         if let Some(wanted) = self.key.as_ref().filter(|key| !key.is_empty()) {
-            record
-                .key?
-                .windows(wanted.len())
-                .find(|part| *part == wanted.as_bytes())?;
+            record.key.filter(|key| key_contains(wanted, key))?;
         }
         if let Some(wanted) = &self.mqtt_topic {
             header(record, b"mqtt.topic").filter(|topic| *topic == wanted.as_bytes())?;
         }
-        let number = match &self.field {
+        let number = match (self.field.as_deref(), record.value) {
             // A plot has no labels.
-            Some(_) if uncommitted.is_some() => return None,
-            Some(path) => Some(number_at(record.value?, path)?),
-            None => None,
+            _ if uncommitted.is_some() => None,
+            (Some(WHOLE_VALUE), Some(value)) => {
+                plain_number(value).or_else(|| number_at(value, WHOLE_VALUE))
+            }
+            (Some(path), Some(value)) => number_at(value, path),
+            (None, _) | (_, None) => None,
         };
         let short = |bytes: &[u8]| Excerpt::of(bytes, (self.value_bytes >> 4).max(128));
         let headers = record
             .headers
-            .take(if number.is_some() { 0 } else { HEADERS_MAX });
+            .take(if self.field.is_some() { 0 } else { HEADERS_MAX });
         Some(Row {
             offset: record.offset,
             time_ms: record.timestamp,

@@ -45,6 +45,8 @@ pub(crate) struct Series {
     searched_key: Option<String>,
     keys: Keys,
     lines: BTreeMap<String, Buckets>,
+    /// The number of all records in each bucket, also of those that no line has.
+    record_counts: BTreeMap<i64, u64>,
 }
 
 /// One line as it is drawn.
@@ -77,11 +79,14 @@ impl Series {
             searched_key,
             keys: Keys::Separate,
             lines: BTreeMap::new(),
+            record_counts: BTreeMap::new(),
         }
     }
 
-    /// Adds the number of a record.
+    /// Adds the number of a record, or counts the record as skipped.
     pub(crate) fn add(&mut self, row: &Row) {
+        let index = row.time_ms.div_euclid(self.bucket_ms);
+        *self.record_counts.entry(index).or_default() += 1;
         let (Some(number), Some(name)) = (row.number, self.line_name(row)) else {
             return;
         };
@@ -92,7 +97,6 @@ impl Series {
             highest: point,
             count: 1,
         };
-        let index = row.time_ms.div_euclid(self.bucket_ms);
         merge(self.lines.entry(name).or_default(), index, added);
         if self.lines.len() > PLOTTED_KEYS_MAX {
             let mut all = Buckets::new();
@@ -122,10 +126,23 @@ impl Series {
     /// Forgets the buckets that end before this time.
     pub(crate) fn drop_before(&mut self, time_ms: i64) {
         let first = time_ms.div_euclid(self.bucket_ms);
+        self.record_counts = self.record_counts.split_off(&first);
         self.lines.retain(|_, buckets| {
             *buckets = buckets.split_off(&first);
             !buckets.is_empty()
         });
+    }
+
+    /// The records that no line has.
+    pub(crate) fn skipped_count(&self) -> u64 {
+        let buckets = self.lines.values().flat_map(Buckets::values);
+        let plotted_count: u64 = buckets.map(|bucket| bucket.count).sum();
+        self.record_counts.values().sum::<u64>() - plotted_count
+    }
+
+    /// Whether only the searched key has a line, and not those that contain it.
+    pub(crate) fn has_exact_key(&self) -> bool {
+        self.keys == Keys::Exact
     }
 
     /// The lines that have points at these times.
@@ -216,6 +233,6 @@ pub(crate) mod tests {
         for key in ["tank-1", "tank-11", "tank-1"] {
             series.add(&row(key, 0, 1.0));
         }
-        assert_eq!(counts(&series), [2]);
+        assert_eq!((counts(&series), series.skipped_count()), (vec![2], 21));
     }
 }

@@ -51,8 +51,9 @@ def test_a_stalled_subscriber_is_found_by_its_backlog_and_disconnected(broker):
     shows(broker, "Backlog 12 unsent", "/ui/mqtt/client", id="valve")
     assert departures(broker)["valve"] == "disconnected by an operator"
     assert get(broker, "/ui/mqtt", client="valve").rows[0][-1] == "disconnected by an operator"
-    assert disconnect(broker, "valve").status == 404
-    assert request(broker.admin_port, "/ui/mqtt/client?id=nobody").status == 404
+    assert "valve is not connected" in disconnect(broker, "valve").text
+    assert "Last connection unknown" in get(broker, "/ui/mqtt/client", id="nobody").text
+    assert request(broker.admin_port, "/ui/mqtt/client").status == 404
     for client in idle:
         client.close()
 

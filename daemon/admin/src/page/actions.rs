@@ -61,9 +61,8 @@ async fn run(visit: &mut Visit, action: &str, body: Body) -> Result<String, Refu
         "delete-retained" => return retained::delete(visit, &name).await,
         "produce" => return produce(visit, body).await,
         "doctor" => {
-            return health::run_doctor(&visit.admin)
-                .await
-                .map(|()| "The checks have started.".to_owned());
+            health::run_doctor(&visit.admin).await;
+            return Ok("The checks have started.".to_owned());
         }
         _ => return Err(not_found("action", action)),
     };

@@ -139,6 +139,9 @@ pub(super) async fn search(
 pub(super) async fn client(visit: &mut Visit) -> Result<String, Refusal> {
     let query = &visit.context.query;
     let client_id = query.text("id").to_owned();
+    if client_id.is_empty() {
+        return Err(not_found("MQTT client", &client_id));
+    }
     let first: u32 = query.number("after").map_err(invalid)?.unwrap_or(0);
     let question = Describe {
         client_id: client_id.clone(),
@@ -150,11 +153,7 @@ pub(super) async fn client(visit: &mut Visit) -> Result<String, Refusal> {
     });
     let (details, left) = found.await?;
     let mut details = details.ok_or_else(silent_home)?;
-    let refused = logins::find_refused(visit, RefusedLogins::OfClient(client_id.clone())).await?;
-    let is_known = details.connection.is_some() || details.has_offline_session || left.is_some();
-    if !is_known && refused.is_empty() {
-        return Err(not_found("MQTT client", &client_id));
-    }
+    let refused = logins::find_refused(visit, RefusedLogins::OfClient(client_id)).await?;
     // A filter names topics, which the tree shows only to those who may read them.
     let (access, is_open) = (visit.caller.access(), visit.context.is_open);
     (details.subscriptions)
@@ -176,6 +175,6 @@ pub(super) async fn disconnect(visit: &mut Visit, client_id: &str) -> Result<Str
         true => Ok(format!(
             "{client_id} is disconnected. It may connect again."
         )),
-        false => Err(not_found("connected client", client_id)),
+        false => Ok(format!("{client_id} is not connected.")),
     }
 }

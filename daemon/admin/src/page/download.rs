@@ -16,7 +16,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 use web::csv::{Entry, Sheet, Span};
-use web::pages::records::download_selection;
+use web::pages;
 use web::search::{Found, Start};
 
 use super::limits::{DOWNLOAD_ATTEMPTS, DOWNLOAD_RETRY_PAUSE, DOWNLOADS_MAX};
@@ -83,7 +83,7 @@ impl Download {
         let query = &visit.context.query;
         let topic = query.text("topic").to_owned();
         visit.require_contents(&topic)?;
-        let selection = download_selection(query).map_err(invalid)?;
+        let sheet = pages::download::sheet(query).map_err(invalid)?;
         let only: Option<i32> = query.number("partition").map_err(invalid)?;
         let name = topic.clone();
         let count = visit.gather(|asker| async move {
@@ -101,12 +101,12 @@ impl Download {
                 "{DOWNLOADS_MAX} downloads are running. Try again later."
             ))
         };
-        let start = selection.from_ms.map_or(Start::From(0), Start::Time);
+        let start = sheet.start_ms().map_or(Start::From(0), Start::Time);
         let mut download = Self {
             visit,
             peer,
             topic,
-            sheet: Sheet::new(selection),
+            sheet,
             spans: VecDeque::new(),
             _turn: DOWNLOADS.try_acquire().map_err(busy)?,
         };

@@ -4,20 +4,20 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use health::Finding;
+use health::{Finding, Status};
 use node::verdict::Scope;
 use security::access::Resource;
 use security::acl::Operation;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use web::history::Intake;
 use web::pages;
 use web::pages::overview::Overview;
 
 use super::history::history;
-use super::limits::DOCTOR_AGE_MAX;
+use super::limits::{DOCTOR_AGE_MAX, DOCTOR_PROBLEM_AGE_MAX};
 use super::questions::{Rates, Shares};
-use super::{Refusal, Visit, verdict};
+use super::{Refusal, Visit, verdict, wall_clock_ms};
 use crate::{Admin, process_info};
 
 static DOCTOR: Mutex<Doctor> = Mutex::new(Doctor {
@@ -26,8 +26,37 @@ static DOCTOR: Mutex<Doctor> = Mutex::new(Doctor {
 });
 
 struct Doctor {
-    last: Option<(Instant, Vec<Finding>)>,
+    /// `None` while the checks run.
+    last: Option<DoctorResult>,
     is_running: bool,
+}
+
+struct DoctorResult {
+    ended_at: Instant,
+    ended_at_ms: i64,
+    /// Those of the verdict when the checks began.
+    problems: Vec<Problem>,
+    findings: Vec<Finding>,
+}
+
+/// The name, status and advice of a finding. Its detail has figures that change all the time.
+type Problem = (String, Status, Option<String>);
+
+impl DoctorResult {
+    fn is_current(&self, verdict: &[Finding]) -> bool {
+        let age_max = match self.problems.is_empty() {
+            true => DOCTOR_AGE_MAX,
+            false => DOCTOR_PROBLEM_AGE_MAX,
+        };
+        self.problems == problems(verdict) && self.ended_at.elapsed() <= age_max
+    }
+}
+
+fn problems(verdict: &[Finding]) -> Vec<Problem> {
+    let problems = verdict.iter().filter(|finding| finding.needs_attention());
+    Vec::from_iter(
+        problems.map(|finding| (finding.name.clone(), finding.status, finding.advice.clone())),
+    )
 }
 
 fn doctor_state() -> MutexGuard<'static, Doctor> {
@@ -93,19 +122,22 @@ pub(super) async fn doctor(visit: &Visit) -> Result<String, Refusal> {
     visit
         .caller
         .require(Operation::DescribeConfigs, Resource::CLUSTER)?;
-    let age = doctor_state()
-        .last
-        .as_ref()
-        .map(|(ended, _)| ended.elapsed());
-    // It writes to the disk and uses the uplink, which is not for anybody on the network to start.
-    if !visit.context.is_open && age.is_none_or(|age| age > DOCTOR_AGE_MAX) {
-        run_doctor(&visit.admin).await?;
+    if !doctor_state().is_running {
+        let (verdict, mirrors) = doctor_verdict(&visit.admin).await;
+        let is_current = {
+            let mut state = doctor_state();
+            state.last.take_if(|last| !last.is_current(&verdict));
+            state.last.is_some()
+        };
+        // It writes to the disk and uses the uplink, which is not for anybody on the network to
+        // start.
+        if !is_current && !visit.context.is_open {
+            start_doctor(&visit.admin, verdict, mirrors);
+        }
     }
     let state = doctor_state();
-    let last = state
-        .last
-        .as_ref()
-        .map(|(ended, all)| (ended.elapsed().as_secs_f64(), all.as_slice()));
+    let last = state.last.as_ref();
+    let last = last.map(|last| (last.ended_at_ms, last.findings.as_slice()));
     Ok(pages::doctor::render(
         &visit.context,
         last,
@@ -113,29 +145,42 @@ pub(super) async fn doctor(visit: &Visit) -> Result<String, Refusal> {
     ))
 }
 
-/// Starts the checks, unless they are running. A remote cluster may take longer than a request.
-pub(super) async fn run_doctor(admin: &Admin) -> Result<(), Refusal> {
-    if doctor_state().is_running {
-        return Ok(());
-    }
+/// The action of the button.
+pub(super) async fn run_doctor(admin: &Admin) {
+    let (verdict, mirrors) = doctor_verdict(admin).await;
+    start_doctor(admin, verdict, mirrors);
+}
+
+/// The verdict, and the body of `GET /mirrors`.
+async fn doctor_verdict(admin: &Admin) -> (Vec<Finding>, Value) {
     let (mut facts, mirrors) = verdict::gather(admin, Scope::Site).await;
     // The result is kept, and listeners without a login show it too.
     facts.hide_clients();
     use_client_addresses(&mut facts.process);
     let mirrors = Vec::from_iter(mirrors.into_iter().map(|(status, _)| status));
-    let (verdict, mirrors) = (health::examine(&facts), json!({ "mirrors": mirrors }));
-    let (config, probe) = (
-        config::Config::clone(&admin.process.settings()),
-        admin.doctor,
-    );
-    if !std::mem::replace(&mut doctor_state().is_running, true) {
-        drop(spawn_blocking(move || {
-            let findings = probe(config, process_info::description(), mirrors, verdict);
-            *doctor_state() = Doctor {
-                last: Some((Instant::now(), findings)),
-                is_running: false,
-            };
-        }));
+    (health::examine(&facts), json!({ "mirrors": mirrors }))
+}
+
+/// Starts the checks, unless they are running. A remote cluster may take longer than a request.
+fn start_doctor(admin: &Admin, verdict: Vec<Finding>, mirrors: Value) {
+    let mut state = doctor_state();
+    if state.is_running {
+        return;
     }
-    Ok(())
+    (state.last, state.is_running) = (None, true);
+    let config = config::Config::clone(&admin.process.settings());
+    let probe = admin.doctor;
+    drop(spawn_blocking(move || {
+        let problems = problems(&verdict);
+        let findings = probe(config, process_info::description(), mirrors, verdict);
+        *doctor_state() = Doctor {
+            last: Some(DoctorResult {
+                ended_at: Instant::now(),
+                ended_at_ms: wall_clock_ms(),
+                problems,
+                findings,
+            }),
+            is_running: false,
+        };
+    }));
 }

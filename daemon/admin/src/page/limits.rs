@@ -33,6 +33,9 @@ pub(super) const RETAINED_PREVIEW_BYTES: usize = 256;
 /// Age at which a visit runs the doctor again. It writes to the disk and uses the uplink.
 pub(super) const DOCTOR_AGE_MAX: Duration = Duration::from_secs(600);
 
+/// The same while the verdict has a problem, which may have ended and come back since the last run.
+pub(super) const DOCTOR_PROBLEM_AGE_MAX: Duration = Duration::from_secs(10);
+
 /// Uptime until which a verdict waits for services that are starting.
 pub(super) const START_TIME: Duration = Duration::from_secs(30);
 

@@ -126,6 +126,33 @@ impl FindRecords {
         Some(found)
     }
 
+    /// Continues a search back that has stopped early, at the record `seen_offset` unless it has
+    /// passed that. Returns a note if this leaves offsets out.
+    async fn continue_at(
+        mut self,
+        asker: &Asker,
+        topic: &Topic,
+        seen_offset: i64,
+        found: &mut Found,
+    ) -> Option<String> {
+        let end = found.searched.start.min(seen_offset.saturating_add(1));
+        self.filter.count = self.filter.count.saturating_sub(found.rows.len());
+        if self.filter.count == 0 || end <= found.stored.start {
+            return None;
+        }
+        self.start = Start::Before(end);
+        (self.bytes_max, self.time_max) = (SEARCH_BYTES_MAX.div_ceil(2), SEARCH_TIME_MAX / 2);
+        let older = self.ask(asker, topic).await?.ok()?;
+        let (partition, last) = (self.partition, found.searched.start - 1);
+        found.prepend(older);
+        (end <= last).then(|| {
+            format!(
+                "Partition {partition}: the offsets {end} to {last} are not searched. They had no \
+                 reading of this sensor when you left the topic tree."
+            )
+        })
+    }
+
     async fn search(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Result<Found, String> {
         let (end, deadline) = (
             partition.high_watermark(),
@@ -244,32 +271,46 @@ async fn find(asker: Rc<Asker>, name: String, request: Request) -> Result<Result
         .topic(&name)
         .ok_or_else(|| not_found("topic", &name))?;
     let mut results = Results::default();
-    let partitions: Vec<i32> = match request.partition {
+    let mut partitions: Vec<i32> = match request.partition {
         Some(index) if topic.partition(index).is_some() => vec![index],
         Some(index) => return Err(not_found("partition", &format!("{name}-{index}"))),
         None => (0..)
             .take(topic.partitions.len().min(SEARCHED_PARTITIONS_MAX))
             .collect(),
     };
-    let count = u32::try_from(partitions.len()).unwrap_or(u32::MAX);
     if request.partition.is_none() && partitions.len() < topic.partitions.len() {
-        let all = topic.partitions.len();
+        let (count, all) = (partitions.len(), topic.partitions.len());
+        let seen = request.seen.map(|(partition, _)| partition);
+        let further =
+            seen.filter(|seen| !partitions.contains(seen) && topic.partition(*seen).is_some());
+        partitions.extend(further);
+        let further = further.map_or_else(String::new, |index| format!(" and partition {index}"));
         results.notes.push(format!(
-            "Only the first {count} of {all} partitions are searched; choose one."
+            "Only the first {count} of {all} partitions{further} are searched; choose one."
         ));
     }
-    for partition in partitions.iter().copied() {
+    // With a record that is known to match, half of the search is for that one and those before it.
+    let shares = partitions.len() * if request.seen.is_some() { 2 } else { 1 };
+    for partition in partitions {
         let question = FindRecords {
             topic: name.clone(),
             partition,
             start: request.start,
             filter: request.filter.clone(),
-            bytes_max: SEARCH_BYTES_MAX.div_ceil(partitions.len()),
-            time_max: SEARCH_TIME_MAX / count,
+            bytes_max: SEARCH_BYTES_MAX.div_ceil(shares),
+            time_max: SEARCH_TIME_MAX / u32::try_from(shares).unwrap_or(u32::MAX),
         };
         let answer = question.ask(&asker, topic).await;
         match answer.unwrap_or_else(|| Err(NOT_LEADER.to_owned())) {
-            Ok(found) => results.add(&request, partition, found),
+            Ok(mut found) => {
+                if let Some((_, offset)) = request.seen.filter(|(seen, _)| *seen == partition) {
+                    let note = question
+                        .continue_at(&asker, topic, offset, &mut found)
+                        .await;
+                    results.notes.extend(note);
+                }
+                results.add(&request, partition, found);
+            }
             Err(reason) => results
                 .notes
                 .push(format!("Partition {partition} is missing: {reason}.")),
@@ -326,7 +367,16 @@ async fn search(visit: &mut Visit, topic: &str, request: &Request) -> Result<Res
 
 pub(super) async fn browser(visit: &mut Visit) -> Result<String, Refusal> {
     let topic = visit.topic(Operation::Describe)?;
-    let request = Request::list(&visit.context.query).map_err(invalid)?;
+    let query = &visit.context.query;
+    let (request, range) = match (
+        Request::list(query),
+        TimeRange::of(query, visit.context.now_ms),
+    ) {
+        (Ok(request), Ok(range)) => (request, range),
+        (Err(reason), _) | (_, Err(reason)) => {
+            return Ok(records::invalid_search(&visit.context, &reason));
+        }
+    };
     if let Err((_, reason)) = visit.require_contents(&topic) {
         return Ok(records::browser(
             &visit.context,
@@ -335,9 +385,7 @@ pub(super) async fn browser(visit: &mut Visit) -> Result<String, Refusal> {
             false,
         ));
     }
-    let query = &visit.context.query;
     let plot = query.get("field").map(|field| request.clone().plot(field));
-    let range = TimeRange::of(query, visit.context.now_ms).map_err(invalid)?;
     if let Some((plot, range)) = plot.clone().zip(range) {
         let plot = plots::advance(visit, &topic, plot, range).await?;
         return Ok(records::range_page(&visit.context, &plot));

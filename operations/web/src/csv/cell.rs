@@ -76,11 +76,17 @@ impl<'a> Cell<'a> {
         if is_word {
             return out.push_str(text);
         }
-        // Readings that were sent as strings would otherwise count only while they are positive.
-        let is_negative = text.starts_with('-') && text.parse().is_ok_and(f64::is_finite);
-        if is_negative {
-            return out.extend(["\"", text, "\""]);
-        }
+        let parts = Vec::from_iter(text.split_inclusive(OTHER_SEPARATORS));
+        // Whatever the separator, a cell that starts in these has only numbers. A text such as
+        // `+49301234` would lose its sign, though.
+        let last_numbers = match parts.len() == 1 && !text.starts_with('-') {
+            true => 0,
+            false => parts
+                .iter()
+                .rev()
+                .take_while(|part| is_number(part))
+                .count(),
+        };
         out.push('"');
         if text.starts_with(['\t', '\r', '\n']) {
             out.push('\'');
@@ -88,15 +94,26 @@ impl<'a> Cell<'a> {
         let is_ignored = |sign: char| {
             sign.is_whitespace() || sign.is_control() || matches!(sign, '"' | '\u{feff}')
         };
-        for part in text.split_inclusive(OTHER_SEPARATORS) {
-            if part
+        let mut follows_semicolon = false;
+        for (index, part) in parts.iter().enumerate() {
+            let is_between_semicolons = follows_semicolon && part.ends_with(';');
+            let is_safe =
+                index + last_numbers >= parts.len() || is_between_semicolons && is_number(part);
+            let has_sign = part
                 .trim_start_matches(is_ignored)
-                .starts_with(FORMULA_SIGNS)
-            {
+                .starts_with(FORMULA_SIGNS);
+            if has_sign && !is_safe {
                 out.push('\'');
             }
+            follows_semicolon = part.ends_with(';');
             out.push_str(&part.replace('"', "\"\""));
         }
         out.push('"');
     }
+}
+
+/// Whether a part of a text is empty or a number, with a decimal point or comma.
+fn is_number(part: &str) -> bool {
+    let number = part.trim_end_matches(OTHER_SEPARATORS).trim_matches(' ');
+    number.is_empty() || number.replace(',', ".").parse().is_ok_and(f64::is_finite)
 }

@@ -3,7 +3,7 @@
 //! The header must name the members of all records, and memory must not grow with their number.
 //! So the caller reads twice: [`Sheet::survey`] finds the columns, and [`Sheet::write`] fills them.
 //!
-//! Invariants        1. a number keeps its digits, and is the only cell that starts with a sign.
+//! Invariants        1. a number keeps its digits, and only numbers start a cell with a sign.
 //!                   2. a value that does not fit the columns stands whole in the column `value`.
 
 mod cell;
@@ -160,6 +160,12 @@ impl Sheet {
             selection,
             ..Self::default()
         }
+    }
+
+    /// The earliest timestamp that it selects.
+    #[must_use]
+    pub const fn start_ms(&self) -> Option<i64> {
+        self.selection.from_ms
     }
 
     /// Compares keys with this function.

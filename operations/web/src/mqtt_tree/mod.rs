@@ -200,17 +200,14 @@ impl TopicRow {
             Some(_) => ("mqtt", self.topic.as_str()),
             None => ("key", key.as_str()),
         };
-        // A search from the end of the log might give up before it reaches an old message.
-        let is_recent = self.age_ms.is_some_and(|age_ms| age_ms < 30_000);
-        let before = (!is_recent).then(|| (self.offset + 1).to_string());
+        // A rule may spread the messages of one MQTT topic over all partitions.
         self.link = Some(link(
             "/ui/records",
             &[
                 ("topic", &self.kafka_topic),
-                ("partition", &self.partition.to_string()),
                 selector,
                 ("field", self.plot_field.as_deref().unwrap_or_default()),
-                ("before", before.as_deref().unwrap_or_default()),
+                ("seen", &format!("{}-{}", self.partition, self.offset)),
             ],
         ));
     }

@@ -140,7 +140,7 @@ pub(super) fn search_form(query: &Query) -> Markup {
     let order = query.text("order");
     html! {
         div.heading {
-            form.fields role="search" {
+            form.fields role="search" autocomplete="off" {
                 input type="hidden" name="order" value=(order);
                 input type="search" name="client" value=(query.text("client"))
                     aria-label="Client id, user or address" placeholder="Client id, user or address";
@@ -279,6 +279,8 @@ fn figures(details: &Details, departure: Option<&OfflineClient>) -> Markup {
         } @else if let Some(client) = departure {
             (figure("Offline for", &age_text(client.age_ms), &client.reason))
             (identity(client.user.as_deref(), &client.address))
+        } @else {
+            (figure("Last connection", "unknown", "the gateway has no record of it"))
         }
         @if details.connection.is_some() || details.has_offline_session {
             (figure("Backlog", &backlog, remark))

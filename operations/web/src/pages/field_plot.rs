@@ -45,7 +45,9 @@ impl Scale {
             false => high.abs().max(1.0),
         };
         let step = round_up(spread.max(1e-300)) / 10.0;
-        let bottom = (low / step).floor() * step;
+        // A constant value stays clear of the axis.
+        let margin = if high > low { 0.0 } else { step };
+        let bottom = (low / step).floor() * step - margin;
         let height = 2.0 * step * ((high - bottom) / step / 2.0).ceil().max(1.0);
         Self {
             bottom,
@@ -73,19 +75,23 @@ pub(super) fn range_controls(query: &Query) -> Markup {
         ("day", "Day"),
         ("week", "Week"),
     ];
-    let is_custom = query.get("start").is_some() && query.get("range").is_none();
+    // The search of the table may begin elsewhere than at the latest record.
+    let cleared = ["start", "end", "before", "offset", "time"].map(|name| (name, ""));
+    let is_custom =
+        query.get("range").is_none() && cleared.iter().any(|(name, _)| query.get(name).is_some());
+    let link = |value| query.link(PATH, &[&[("range", value)][..], &cleared].concat());
     let time = |name: &str| query.time_ms(name).ok().flatten();
     html! {
         div.heading.range {
             nav.tabs aria-label="Range of the plot" {
                 @for (value, name) in ranges {
-                    a href=(query.link(PATH, &[("range", value), ("start", ""), ("end", "")]))
+                    a href=(link(value))
                         data-night[value == "night"]
                         aria-current=[(value == query.text("range") && !is_custom).then_some("page")] { (name) }
                 }
             }
-            form.fields action=(PATH) {
-                @for name in ["topic", "partition", "key", "mqtt", "field"] {
+            form.fields action=(PATH) autocomplete="off" {
+                @for name in ["topic", "partition", "key", "mqtt", "field", "seen"] {
                     input type="hidden" name=(name) value=(query.text(name));
                 }
                 (time_field("From", "start", time("start")))
@@ -107,6 +113,20 @@ pub(super) fn of_rows<'a>(query: &Query, rows: impl Iterator<Item = &'a Row> + C
     figure(field, &series, &(first_ms..=last_ms)).unwrap_or_else(|| html! {
         p.banner.warning { "No record that was searched has a number in “" (shortened(field)) "”." }
     })
+}
+
+/// Says how many records match the search and are not in the plot.
+fn skipped_note(series: &Series) -> Markup {
+    let skipped_count = series.skipped_count();
+    html! {
+        @if skipped_count > 0 {
+            p.banner.warning.skipped {
+                "The plot skips " (count(skipped_count)) " " (records_noun(Some(skipped_count)))
+                @if series.has_exact_key() { " with a longer key, or" }
+                " without a committed number in this field."
+            }
+        }
+    }
 }
 
 /// The plot of a range, as far as it has been read.
@@ -150,7 +170,10 @@ fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<M
     let record_count: u64 = lines.iter().map(|line| line.record_count).sum();
     let (start_ms, span_ms) = (*times.start(), times.end().saturating_sub(*times.start()));
     let (ticks, pattern) = time_ticks(times);
-    let share_of = |time_ms: i64| time_ms.saturating_sub(start_ms) as f64 / span_ms.max(1) as f64;
+    let share_of = |time_ms: i64| match span_ms {
+        0 => 0.5,
+        _ => time_ms.saturating_sub(start_ms) as f64 / span_ms as f64,
+    };
     let range = format!(
         "Values from {} to {}",
         scale.label(lowest.1),
@@ -189,6 +212,7 @@ fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<M
                 }
             }
         }
+        (skipped_note(series))
     })
 }
 
@@ -243,12 +267,13 @@ fn number_text(number: f64) -> String {
     }
 }
 
-/// A single record has two equal points, which the round ends of a line show as a dot.
+/// A single record has two equal points, which the round ends of a wide line show as a dot.
 fn draw(line: &Line, position: &dyn Fn(Point) -> String) -> Markup {
     html! {
         g {
             @for segment in &line.segments {
-                polyline points=(String::from_iter(segment.iter().copied().map(position))) {}
+                @let is_dot = segment.len() <= 2 && segment.first() == segment.last();
+                polyline.dot[is_dot] points=(String::from_iter(segment.iter().copied().map(position))) {}
             }
         }
     }

@@ -4,12 +4,13 @@
 //!                      without escaping.
 //!                   2. names travel in query parameters, never in paths or element ids.
 //!                   3. the script replaces only elements with `data-live`, so a form that is being
-//!                      filled in stays outside of them.
+//!                      filled in stays outside of them, or in a `details` that is open.
 
 pub mod access;
 pub mod clients;
 pub mod cluster;
 pub mod doctor;
+pub mod download;
 mod field_plot;
 pub mod fleet;
 mod flows;
@@ -184,7 +185,7 @@ impl Context {
     /// A form with one field that narrows a list.
     fn filter(&self, label: &str, example: &str) -> Markup {
         html! {
-            form.fields role="search" {
+            form.fields role="search" autocomplete="off" {
                 input type="search" name="filter" value=(self.query.text("filter"))
                     aria-label=(label) placeholder=(example);
                 button { "Filter" }

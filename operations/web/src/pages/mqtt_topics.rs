@@ -42,7 +42,7 @@ pub fn render(context: &Context, tree: Result<&(Vec<Line>, Report), &str>) -> St
     let content = html! {
         (heading(PATH))
         div.heading {
-            form.fields role="search" {
+            form.fields role="search" autocomplete="off" {
                 input type="hidden" name="order" value=(order);
                 input type="search" name="filter" value=(query.text("filter"))
                     aria-label="Part of a name, or an MQTT topic filter" placeholder="pump, or plant/+/level";

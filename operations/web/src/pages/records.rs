@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Context, REFRESH_SECONDS, empty, field_plot, local_time, table, time_field, topics};
-use crate::csv::Selection;
-use crate::display::{as_text, shortened, show, without_terminator};
+use super::{
+    Context, REFRESH_SECONDS, download, empty, field_plot, local_time, table, time_field, topics,
+};
+use crate::display::{as_text, plain_number, shortened, show, without_terminator};
 use crate::limits::{PLOTTED_RECORDS_MAX, PREVIEW_BYTES_MAX, RECORDS_MAX, VALUE_BYTES_MAX};
 use crate::query::{Query, link};
 use crate::range_plot::RangePlot;
@@ -38,6 +39,9 @@ pub struct Request {
     pub start: Start,
     /// What it finds.
     pub filter: Filter,
+    /// For the latest records: the partition and offset of one that is known to match. A search
+    /// from the end of a busy log may stop before it reaches the records of a quiet sensor.
+    pub seen: Option<(i32, i64)>,
 }
 
 /// What a search has found so far.
@@ -70,10 +74,14 @@ impl Request {
             count: RECORDS_MAX,
             value_bytes: PREVIEW_BYTES_MAX,
         };
+        let seen = query.text("seen").split_once('-');
+        let seen =
+            seen.and_then(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok()));
         Ok(Self {
             partition: query.number("partition")?,
             start,
             filter,
+            seen: seen.filter(|_| start == Start::Before(i64::MAX)),
         })
     }
 
@@ -100,10 +108,13 @@ impl Request {
 impl Results {
     /// Adds a note if the centre may have other times for the rows.
     pub fn note_times(&mut self, corrections: &kafka_lite::wall_clock::Corrections) {
-        let mut times = self.rows.iter().map(|(_, row)| row.time_ms);
-        let caveat = times.find_map(|time_ms| corrections.caveat(time_ms));
+        let caveat = self.times().find_map(|time_ms| corrections.caveat(time_ms));
         self.notes
             .extend(caveat.map(|caveat| format!("Note: {caveat}.")));
+    }
+
+    fn times(&self) -> impl Iterator<Item = i64> {
+        self.rows.iter().map(|(_, row)| row.time_ms)
     }
 
     /// Whether a search back has examined many offsets, or has reached its bounds.
@@ -171,13 +182,17 @@ pub fn browser(
             Err(reason) => p.banner.warning { (reason) },
             Ok((list, plotted)) => {
                 (search_form(&context.query))
-                (download_form(context, None))
+                @let times = list.times().chain(plotted.iter().flat_map(Results::times));
+                (download::form_for_rows(context, request, times))
                 @if may_produce { (produce_form(topic)) }
                 @if plotted.is_some() { (field_plot::range_controls(&context.query)) }
                 div #records data-live {
                     @if let Some(plotted) = plotted {
                         @let rows = plotted.rows.iter().map(|(_, row)| row);
                         (field_plot::of_rows(&context.query, rows))
+                        @for note in plotted.notes.iter().filter(|note| !list.notes.contains(note)) {
+                            p.banner.warning { (note) }
+                        }
                     }
                     (fields(&context.query, list))
                     @for note in &list.notes { p.banner.warning { (note) } }
@@ -203,11 +218,24 @@ pub fn range_page(context: &Context, plot: &RangePlot) -> String {
     let content = html! {
         (topics::heading(topic, title, PATH))
         (search_form(query))
-        (download_form(context, Some((*plot.times.start(), *plot.times.end()))))
+        (download::form_for_plot(query, plot))
         (field_plot::range_controls(query))
         div #records data-live { (field_plot::of_range(query, plot)) }
     };
     context.page("Topics", title, seconds, &content)
+}
+
+/// The forms of a search that is invalid, so that the user can correct it.
+#[must_use]
+pub fn invalid_search(context: &Context, reason: &str) -> String {
+    let (query, title) = (&context.query, title(&context.query));
+    let content = html! {
+        (topics::heading(query.text("topic"), title, PATH))
+        (search_form(query))
+        @if query.get("field").is_some() { (field_plot::range_controls(query)) }
+        p.banner.warning { (shortened(reason)) }
+    };
+    context.page("Topics", title, 0, &content)
 }
 
 /// The sensor whose records or plot the page shows, or else their topic.
@@ -234,7 +262,7 @@ fn search_fields(query: &Query) -> Markup {
     let has_range =
         query.get("field").is_some() && RANGE.iter().any(|name| query.get(name).is_some());
     html! {
-        form.fields.search role="search" action=(PATH) {
+        form.fields.search role="search" action=(PATH) autocomplete="off" {
             input type="hidden" name="topic" value=(query.text("topic"));
             label { "Partition"
                 input type="number" min="0" name="partition" value=(query.text("partition")) placeholder="all";
@@ -263,54 +291,12 @@ fn search_fields(query: &Query) -> Markup {
 }
 
 /// Only for a visitor who comes from the tree of MQTT topics.
-fn mqtt_field(query: &Query) -> Markup {
+pub(super) fn mqtt_field(query: &Query) -> Markup {
     html! {
         @if let Some(topic) = query.get("mqtt") {
             label.wide { "MQTT topic" input name="mqtt" value=(topic); }
         }
     }
-}
-
-/// The form starts with the range of the plot, if there is one.
-fn download_form(context: &Context, range: Option<(i64, i64)>) -> Markup {
-    let query = &context.query;
-    let from_ms = query
-        .time_ms("time")
-        .ok()
-        .flatten()
-        .unwrap_or(context.now_ms - 86_400_000);
-    let (start_ms, end_ms) = range.unzip();
-    html! {
-        details #download {
-            summary { "Download as CSV" }
-            form.fields action="/ui/records.csv" {
-                input type="hidden" name="topic" value=(query.text("topic"));
-                (time_field("Start", "start", start_ms.or(Some(from_ms))))
-                (time_field("End", "end", end_ms))
-                label.wide { "Whole key" input name="key" value=(query.text("key")) placeholder="all"; }
-                (mqtt_field(query))
-                button.primary { "Download" }
-            }
-        }
-    }
-}
-
-/// The records that the form of the download asks for.
-///
-/// # Errors
-/// A sentence for the user.
-pub fn download_selection(query: &Query) -> Result<Selection, String> {
-    let (from_ms, to_ms) = (query.time_ms("start")?, query.time_ms("end")?);
-    if to_ms.is_some() && to_ms < from_ms {
-        return Err("The end is before the start.".to_owned());
-    }
-    let [key, mqtt_topic] = ["key", "mqtt"].map(|name| query.get(name).map(str::to_owned));
-    Ok(Selection {
-        key,
-        mqtt_topic,
-        from_ms,
-        to_ms,
-    })
 }
 
 fn produce_form(topic: &str) -> Markup {
@@ -426,6 +412,9 @@ fn fields(query: &Query, results: &Results) -> Markup {
         .iter()
         .filter_map(|(_, row)| row.value.as_ref())
     {
+        if !value.is_partial() && plain_number(&value.bytes).is_some() {
+            paths.insert(WHOLE_VALUE.to_owned());
+        }
         if let (false, Ok(json)) = (
             value.is_partial(),
             serde_json::from_slice(without_terminator(&value.bytes)),
@@ -450,6 +439,9 @@ fn fields(query: &Query, results: &Results) -> Markup {
 
 /// The path of the number in a JSON value that is most likely a reading.
 pub(crate) fn first_reading(value: &[u8]) -> Option<String> {
+    if plain_number(value).is_some() {
+        return Some(WHOLE_VALUE.to_owned());
+    }
     let mut paths = BTreeSet::new();
     collect_paths(
         &serde_json::from_slice(without_terminator(value)).ok()?,

@@ -48,7 +48,7 @@ pub fn overview(context: &Context, listing: &Listing<'_>) -> String {
         }
         div.heading {
             h2 { "Gateways" }
-            form.fields role="search" {
+            form.fields role="search" autocomplete="off" {
                 @for name in kept {
                     @if let Some(value) = query.get(name) {
                         input type="hidden" name=(name) value=(value);
@@ -63,9 +63,13 @@ pub fn overview(context: &Context, listing: &Listing<'_>) -> String {
             @if !all.is_empty() {
                 (states(query, &selection, now_ms))
                 (gateways(context, &selection, now_ms))
-            } @else if listing.read.is_some() {
-                (empty("No gateways", &html! {
-                    "A gateway appears once its mirror has status.interval."
+            } @else {
+                @let title = if listing.read.is_some() { "No gateways" } else { "No gateways are known yet" };
+                (empty(title, &html! {
+                    "To add one, run " code { "sluice site init SITE --nodes HOST --centre HOST:PORT" }
+                    ", and install its bundle with " code { "sudo sluice site join SITE/HOST.tar" }
+                    ". On a gateway that already has a mirror, add "
+                    code { "status.interval = \"5m\"" } " to that mirror."
                 }))
             }
         }
