@@ -15,6 +15,7 @@ from support.network import Network
 CENTRE = "kafka.example.com"
 NEW_CENTRE = "kafka.example.net"
 NAMES = ["gw1", "gw2", "gw3", "gw4", CENTRE]
+HUBS = [f"hub{number}.example.com" for number in range(1, 5)]
 AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 
 
@@ -29,6 +30,8 @@ def flow_warnings(booted):
 def machine(tmp_path, request):
     """Boots a new machine with one of NAMES."""
     names = [*NAMES, NEW_CENTRE] if "new_centre" in request.fixturenames else NAMES
+    if "hubs" in request.fixturenames:
+        names = [*HUBS, "gw1", CENTRE]
     if reason := router.why_not():
         pytest.skip(reason)
     require("curl", "kcat", "mosquitto_pub", "mosquitto_sub", "openssl")
@@ -56,6 +59,15 @@ def gateway(machine):
     booted = machine("gw1")
     booted.run("systemctl start sluice")
     return booted
+
+
+@pytest.fixture
+def hubs(machine):
+    """Four servers just after the package was installed."""
+    servers = [machine(name) for name in HUBS]
+    for server in servers:
+        server.run("systemctl start sluice")
+    return servers
 
 
 def start_centre(booted):
