@@ -66,13 +66,14 @@ pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
     ),
     ("security", &["kafka-lite", "mqtt-mapping", "mqtt-wire"]),
     ("sparkplug", &["kafka-lite"]),
-    ("http-api", &["kafka-lite"]),
+    ("http-api", &["json-fields", "kafka-lite"]),
     ("health", &["kafka-lite", "storage"]),
     (
         "web",
         &[
             "fleet-status",
             "health",
+            "json-fields",
             "kafka-lite",
             "sparkplug",
             "storage",
