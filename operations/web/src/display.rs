@@ -1,6 +1,6 @@
 //! The bytes of a record as JSON, text or hex. The result is plain text; the templates escape it.
 
-use serde::de::IgnoredAny;
+use json_fields::reader::Reader;
 
 use crate::limits::TEXT_CHARACTERS_MAX;
 use crate::search::Excerpt;
@@ -12,7 +12,7 @@ const INDENT_LEVELS_MAX: usize = 8;
 pub(crate) fn show(excerpt: &Excerpt, format: &str) -> String {
     let bytes = excerpt.bytes.as_slice();
     match (format, as_text(excerpt)) {
-        ("json", Some(text)) if serde_json::from_str::<IgnoredAny>(text).is_ok() => {
+        ("json", Some(text)) if Reader::new(text.as_bytes()).documents(Reader::skip).is_ok() => {
             visible(&indent(text))
         }
         ("text", _) => visible(&String::from_utf8_lossy(bytes)),

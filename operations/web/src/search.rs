@@ -13,7 +13,6 @@ use kafka_lite::producer::AbortedTransaction;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use kafka_lite::wall_clock::Corrections;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::display::{plain_number, without_terminator};
 use crate::limits::{HEADERS_MAX, READ_BYTES, VALUE_BYTES_MAX};
@@ -248,18 +247,15 @@ impl Filter {
 
 fn number_at(value: &[u8], path: &str) -> Option<f64> {
     let json = Some(value).filter(|value| value.len() <= VALUE_BYTES_MAX)?;
-    let root: Value = serde_json::from_slice(without_terminator(json)).ok()?;
-    if path == WHOLE_VALUE {
-        return root.as_f64();
-    }
-    let nested = || {
-        path.split('.').try_fold(&root, |parent, name| {
-            parent
-                .get(name)
-                .or_else(|| parent.get(name.parse::<usize>().ok()?))
-        })
+    let wanted = if path == WHOLE_VALUE { "" } else { path };
+    let mut found = None;
+    let mut visit = |number: json_fields::Number<'_>| {
+        if number.path == wanted.as_bytes() {
+            found = Some(number.value);
+        }
     };
-    root.get(path).or_else(nested)?.as_f64()
+    json_fields::for_each_number(without_terminator(json), &mut visit).ok()?;
+    found
 }
 
 impl Search {
@@ -532,5 +528,7 @@ mod tests {
         let found = ["a.b.1", "x.y", "s", "."].map(|path| number_at(json, path));
         assert_eq!(found, [Some(2.5), Some(3.0), None, None]);
         assert_eq!(number_at(b"21.5", "."), Some(21.5));
+        let failed = ["t", "h"].map(|path| number_at(br#"{"t":nan,"h":40}"#, path));
+        assert_eq!(failed, [None, Some(40.0)]);
     }
 }

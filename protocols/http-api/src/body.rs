@@ -43,10 +43,10 @@ pub(crate) fn text(body: &[u8]) -> Result<&str, Refusal> {
 
 fn check_line(line: &str) -> Result<(), Refusal> {
     json::check(line).map_err(|error| {
-        let cause = error
-            .to_string()
-            .replace(" at line 1 column ", " at column ");
-        Refusal::malformed(format!("invalid JSON: {cause}"))
+        Refusal::malformed(format!(
+            "invalid JSON: {} at column {}",
+            error.cause, error.column
+        ))
     })
 }
 

@@ -1,21 +1,73 @@
 //! Takes JSON apart without building a tree, so that values keep their spelling and cost no memory.
 
+use json_fields::reader::{JsonError, Reader};
 use serde::de::IgnoredAny;
 
 use crate::Refusal;
 
+/// The longest word or escape, which may begin before the end of a text that is cut off.
+const TOKEN_BYTES_MAX: usize = "-Infinity".len();
+
+/// Where a text stops being JSON, and why.
+#[derive(Debug)]
+pub(crate) struct SyntaxError {
+    pub(crate) cause: String,
+    /// From 1, like the column.
+    pub(crate) line: usize,
+    pub(crate) column: usize,
+    /// More text might make it valid.
+    pub(crate) may_be_cut_off: bool,
+}
+
+impl SyntaxError {
+    fn at(text: &[u8], index: usize) -> Self {
+        let (before, rest) = text.split_at(index.min(text.len()));
+        let lines = || before.split(|byte| *byte == b'\n');
+        Self {
+            cause: match rest.first() {
+                Some(byte) => format!("unexpected `{}`", byte.escape_ascii()),
+                None => "unexpected end".to_owned(),
+            },
+            line: lines().count(),
+            column: lines().next_back().map_or(0, <[u8]>::len) + 1,
+            may_be_cut_off: rest.len() < TOKEN_BYTES_MAX,
+        }
+    }
+}
+
+/// Whether a response may contain the text as it is. Unlike [`check`], it refuses `NaN`.
+pub(crate) fn is_strict(text: &str) -> bool {
+    serde_json::from_str::<IgnoredAny>(text).is_ok()
+}
+
 /// Checks that the text is one JSON value. Its nesting takes no stack.
-pub(crate) fn check(text: &str) -> Result<(), serde_json::Error> {
-    serde_json::from_str::<IgnoredAny>(text).map(drop)
+pub(crate) fn check(text: &str) -> Result<(), SyntaxError> {
+    let bytes = text.as_bytes();
+    let (value, rest) = bytes.split_at(value_length(bytes)?);
+    match whitespace_length(rest) {
+        length if length == rest.len() => Ok(()),
+        length => Err(SyntaxError {
+            cause: "trailing characters".to_owned(),
+            ..SyntaxError::at(bytes, value.len() + length)
+        }),
+    }
 }
 
 /// The length of the JSON value at the start of `text`. Its strings are not checked for UTF-8.
-pub(crate) fn value_length(text: &[u8]) -> Result<usize, serde_json::Error> {
-    let mut values = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
-    // Without a value, parsing the blank text gives the error for that.
-    let value = values.next();
-    value.unwrap_or_else(|| serde_json::from_slice(text))?;
-    Ok(values.byte_offset())
+pub(crate) fn value_length(text: &[u8]) -> Result<usize, SyntaxError> {
+    let range = Reader::new(text)
+        .span(Reader::skip_unlimited)
+        .map_err(|error| match error {
+            JsonError::Invalid(index) => SyntaxError::at(text, index),
+            JsonError::TooDeep => SyntaxError::at(text, 0),
+        })?;
+    // `12-34` is not two numbers.
+    let is_bare = !matches!(text.get(range.start), Some(b'{' | b'[' | b'"'));
+    let continues = |byte: &u8| !b" \t\r\n\"[]{},:".contains(byte);
+    match is_bare && text.get(range.end).is_some_and(continues) {
+        true => Err(SyntaxError::at(text, range.end)),
+        false => Ok(range.end),
+    }
 }
 
 /// The length of the whitespace at the start of `text`.
@@ -36,7 +88,18 @@ pub(crate) struct Json<'a>(pub(crate) &'a str);
 
 impl<'a> Json<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, Refusal> {
-        check(text).map_err(|error| Refusal::malformed(format!("invalid JSON: {error}")))?;
+        check(text).map_err(
+            |SyntaxError {
+                 cause,
+                 line,
+                 column,
+                 ..
+             }| {
+                Refusal::malformed(format!(
+                    "invalid JSON: {cause} at line {line} column {column}"
+                ))
+            },
+        )?;
         Ok(Self(text.trim_ascii()))
     }
 
@@ -91,10 +154,8 @@ fn values(mut rest: &str) -> impl Iterator<Item = Json<'_>> {
         if rest.starts_with([']', '}']) {
             return None;
         }
-        let mut stream = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
-        stream.next()?.ok()?;
         let value;
-        (value, rest) = rest.split_at_checked(stream.byte_offset())?;
+        (value, rest) = rest.split_at_checked(value_length(rest.as_bytes()).ok()?)?;
         Some(Json(value))
     })
 }

@@ -26,7 +26,7 @@ impl List {
         let text = window.rest().trim_ascii_start();
         let is_one_value = match json::value_length(text) {
             Ok(length) => text.trim_ascii_end().len() == length,
-            Err(error) => error.is_eof(),
+            Err(error) => error.may_be_cut_off,
         };
         if is_one_value && matches!(text.first(), Some(b'[' | b'{')) {
             return Self::begin_array(window);

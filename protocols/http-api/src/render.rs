@@ -169,7 +169,7 @@ impl<'a> Renderer<'a> {
         let text = (is_json && !bytes.iter().any(is_control)).then(|| str::from_utf8(bytes));
         let encoding = match text {
             // In valid JSON a line break can only be white space.
-            Some(Ok(text)) if text.trim_ascii() != "null" && json::check(text).is_ok() => {
+            Some(Ok(text)) if text.trim_ascii() != "null" && json::is_strict(text) => {
                 return self.text.extend(text.split(['\r', '\n']));
             }
             Some(Ok(text)) => {

@@ -125,6 +125,27 @@ fn a_plain_body_is_one_record_with_the_bytes_of_its_key() {
 }
 
 #[test]
+fn a_failed_measurement_is_stored_and_responses_stay_strict_json() {
+    let value = r#"{"t":NaN,"a":[-Infinity,nan],"h":40}"#;
+    let v2 = format!(r#"{{"records":[{{"value":{value}}},{{"value":7}}]}}"#);
+    for (content_type, text) in [
+        (NDJSON, format!("{value}\n7\n")),
+        ("application/vnd.kafka.json.v2+json", v2),
+    ] {
+        let stored = records(&post("/topics/t", content_type, &text).unwrap());
+        assert_eq!(
+            [&stored[0]["value"], &stored[1]["value"]],
+            [&json!(value), &json!(7)]
+        );
+    }
+    for text in ["nanny", "12-34", "[1 2]", "{}{}"] {
+        assert!(post("/topics/t", NDJSON, text).is_err(), "{text}");
+    }
+    let list = format!("[{}]", [value; 100].join(","));
+    assert!(pieces("application/json", &list).unwrap().len() > 1);
+}
+
+#[test]
 fn json_values_keep_their_spelling() {
     let value = r#"{"b": 1.10, "a": [123456789012345678901234567890, "]}"]}"#;
     let v2 = format!(r#" {{"records" : [ {{"value":{value},"partition":2}} ]}} "#);
@@ -198,7 +219,7 @@ fn a_bad_request_gets_its_status_and_the_place_of_the_fault() {
             NDJSON,
             "1\n\n{\"a\":}\n",
             400,
-            "line 3: invalid JSON: expected value at column 6",
+            "line 3: invalid JSON: unexpected `}` at column 6",
         ),
         ("/topics/t", NDJSON, "\n", 400, "no records"),
         ("/topics/t", NDJSON, &deep, 400, "line 1"),

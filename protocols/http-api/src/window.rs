@@ -143,12 +143,8 @@ impl<'a> Window<'a> {
         let rest = self.rest();
         let length = match json::value_length(rest) {
             Ok(length) => length,
-            Err(error) if error.is_eof() && rest.len() > self.item_bytes_max => rest.len(),
-            Err(error) => {
-                let message = error.to_string();
-                let cause = message.split(" at line ").next().unwrap_or_default();
-                return Err(self.invalid_json(cause, error.line()));
-            }
+            Err(error) if error.may_be_cut_off && rest.len() > self.item_bytes_max => rest.len(),
+            Err(error) => return Err(self.invalid_json(error.cause, error.line)),
         };
         self.check_length("a JSON value", length)?;
         let text = str::from_utf8(rest.get(..length).unwrap_or_default());

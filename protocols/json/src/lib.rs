@@ -1,4 +1,5 @@
-//! The JSON parser and the paths that the built-in transforms and the MQTT rules share.
+//! The JSON parser that MQTT rules, built-in transforms, HTTP ingest, plots and exports share, and
+//! the paths of the first two.
 
 #![forbid(unsafe_code)]
 #![expect(
@@ -8,7 +9,9 @@
 
 pub mod limits;
 pub mod members;
+mod numbers;
 mod path;
 pub mod reader;
 
+pub use self::numbers::{Number, for_each_number};
 pub use self::path::{Path, field_text, find_fields};

@@ -9,10 +9,13 @@ use crate::limits::MEMBERS_MAX;
 use crate::reader::{Parsed, Reader, Text};
 
 /// Begins a path that counts only from the top of a document, as in JSONPath.
-const TOP_PREFIX: &str = "$.";
+pub(crate) const TOP_PREFIX: &str = "$.";
 
 /// Ends a member that need not occur.
-const RARE_SUFFIX: char = '?';
+pub(crate) const RARE_SUFFIX: char = '?';
+
+/// The fault of a path in the notation of another tool.
+pub(crate) const NOT_A_MEMBER: &str = "is not a member";
 
 /// A set of members, a bit for each.
 type Mask = u64;
@@ -192,20 +195,30 @@ pub(crate) fn step(path: &[u8], name: &[u8]) -> Step {
 
 /// The path without its prefix and suffix. Refuses the notations of other tools: taken as a name,
 /// they would match nothing.
-pub(crate) fn checked_path(written: &str) -> Result<&str, String> {
+fn checked_path(written: &str) -> Result<&str, String> {
     let written = written.strip_suffix(RARE_SUFFIX).unwrap_or(written);
     let path = written.strip_prefix(TOP_PREFIX).unwrap_or(written);
+    let is_foreign = written.starts_with('/') || path.contains(['"', '\'', ';', ',']);
+    match path
+        .split('.')
+        .find_map(fault_of_name)
+        .or_else(|| is_foreign.then_some(NOT_A_MEMBER))
+    {
+        None => Ok(path),
+        Some(reason) => Err(format!(
+            "`{written}` {reason}; write a member like `ssn` or `who.email`"
+        )),
+    }
+}
+
+/// Why a name without quotes is not taken as it is written.
+pub(crate) fn fault_of_name(name: &str) -> Option<&'static str> {
     let is_index = |rest: &str| rest.starts_with(|sign| matches!(sign, ']' | '0'..='9'));
-    let reason = if path.split('.').any(str::is_empty) {
-        "has an empty name"
-    } else if path.contains('*') || path.split('[').skip(1).any(is_index) {
-        "has a wildcard or an index, but a path leads through arrays by itself"
-    } else if written.starts_with('/') || path.contains(['"', '\'', ';', ',']) {
-        "is not a member"
+    if name.is_empty() {
+        Some("has an empty name")
+    } else if name.contains('*') || name.split('[').skip(1).any(is_index) {
+        Some("has a wildcard or an index, but a path leads through arrays by itself")
     } else {
-        return Ok(path);
-    };
-    Err(format!(
-        "`{written}` {reason}; write a member like `ssn` or `who.email`"
-    ))
+        None
+    }
 }

@@ -1,7 +1,7 @@
 //! The fields of a payload from which a record gets its key, headers and time.
 
 use crate::limits::FIELD_BYTES_MAX;
-use crate::members::{Step, checked_path, step};
+use crate::members::{NOT_A_MEMBER, RARE_SUFFIX, Step, TOP_PREFIX, fault_of_name, step};
 use crate::reader::{Parsed, Reader, text_of};
 
 /// A set of paths, a bit for each.
@@ -14,15 +14,53 @@ const PATHS_PER_PASS: usize = Mask::BITS as usize;
 pub struct Path(String);
 
 impl Path {
-    /// Reads a path as the transforms write it.
+    /// Reads names that are separated by dots. A name in double quotes is a JSON string, and may
+    /// have any character. Without quotes, the notations of other tools are refused.
     pub fn parse(written: &str) -> Result<Self, String> {
-        checked_path(written).map(|path| Self(path.to_owned()))
+        let refuse = |reason: &str| {
+            format!(
+                "`{written}` {reason}; write a member like `ssn` or `who.email`, and an unusual \
+                 name in double quotes"
+            )
+        };
+        if written.starts_with('/') || written.trim() != written {
+            return Err(refuse(NOT_A_MEMBER));
+        }
+        let path = written.strip_suffix(RARE_SUFFIX).unwrap_or(written);
+        let mut rest = path.strip_prefix(TOP_PREFIX).unwrap_or(path);
+        let mut names = Vec::new();
+        loop {
+            let (name, after) = split_name(rest).map_err(refuse)?;
+            names.push(name);
+            if after.is_empty() {
+                return Ok(Self(names.join(".")));
+            }
+            rest = after
+                .strip_prefix('.')
+                .ok_or_else(|| refuse(NOT_A_MEMBER))?;
+        }
     }
 
     /// The names, separated by dots.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+}
+
+/// The first name of a path and what follows it, or its fault.
+fn split_name(path: &str) -> Result<(String, &str), &'static str> {
+    if path.starts_with('"') {
+        let string = Reader::new(path.as_bytes()).string();
+        let text = string.map_err(|_| "has an invalid JSON string")?;
+        let name = String::from_utf8_lossy(text.decoded(&mut Vec::new())).into_owned();
+        return Ok((name, path.get(text.raw.len() + 2..).unwrap_or_default()));
+    }
+    let (name, rest) = path.split_at(path.find('.').unwrap_or(path.len()));
+    match fault_of_name(name) {
+        Some(fault) => Err(fault),
+        None if name.contains(['"', '\'']) => Err(NOT_A_MEMBER),
+        None => Ok((name.to_owned(), rest)),
     }
 }
 

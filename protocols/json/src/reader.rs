@@ -10,8 +10,9 @@ use crate::limits::{JSON_DEPTH_MAX, JSON_SEARCH_BYTES};
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const RECORD_SEPARATOR: u8 = 0x1e;
 
-/// What Python and C write for a failed reading, although JSON does not allow it.
-const NOT_FINITE: [&str; 7] = ["NaN", "Infinity", "-Infinity", "nan", "-nan", "inf", "-inf"];
+/// What Python, C and Arduino write for a failed reading, although JSON does not allow it. The
+/// longer of two that begin alike comes first.
+const NOT_FINITE: [&str; 5] = ["nan(ind)", "nan", "infinity", "inf", "ovf"];
 
 /// Why a value cannot be read. It holds nothing of the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,13 +202,20 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn members(&mut self, mut each: impl FnMut(&mut Self, Text<'a>) -> Parsed) -> Parsed {
         self.sequence(b'}', |reader| {
-            let name = reader.string()?;
-            if reader.peek() != Some(b':') {
-                return reader.invalid();
-            }
-            reader.index += 1;
+            let name = reader.name()?;
             each(reader, name)
         })
+    }
+
+    /// Consumes the name of a member with its colon.
+    #[inline]
+    fn name(&mut self) -> Parsed<Text<'a>> {
+        let name = self.string()?;
+        if self.peek() != Some(b':') {
+            return self.invalid();
+        }
+        self.index += 1;
+        Ok(name)
     }
 
     /// Reads the array whose `[` was peeked; `each` must consume one element.
@@ -255,6 +263,38 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// As [`Self::skip`], at any depth: its nesting takes a byte for each level, and no stack.
+    pub fn skip_unlimited(&mut self) -> Parsed {
+        let mut closing_brackets = Vec::new();
+        loop {
+            if closing_brackets.last() == Some(&b'}') {
+                self.name()?;
+            }
+            if let Some(opening @ (b'{' | b'[')) = self.peek() {
+                let closing = if opening == b'{' { b'}' } else { b']' };
+                closing_brackets.push(closing);
+                self.index += 1;
+                if self.peek() != Some(closing) {
+                    continue;
+                }
+            } else {
+                self.scalar()?;
+            }
+            while closing_brackets
+                .pop_if(|closing| self.peek() == Some(*closing))
+                .is_some()
+            {
+                self.index += 1;
+            }
+            if closing_brackets.is_empty() {
+                return Ok(());
+            }
+            if !self.take(b",") {
+                return self.invalid();
+            }
+        }
+    }
+
     /// Consumes a string, a number, `true`, `false` or `null`.
     #[inline]
     pub fn scalar(&mut self) -> Parsed {
@@ -279,13 +319,10 @@ impl<'a> Reader<'a> {
     #[cold]
     fn not_finite(&mut self, start: usize) -> Parsed {
         let rest = self.bytes.get(start..).unwrap_or_default();
-        let Some(word) = NOT_FINITE
-            .iter()
-            .find(|word| rest.starts_with(word.as_bytes()))
-        else {
+        let Some(length) = not_finite_length(rest) else {
             return self.invalid();
         };
-        self.index = start + word.len();
+        self.index = start + length;
         Ok(())
     }
 
@@ -339,6 +376,19 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The length of the word for a failed reading at the start of a text, with any sign and case.
+#[must_use]
+pub fn not_finite_length(text: &[u8]) -> Option<usize> {
+    let sign_length = usize::from(matches!(text.first(), Some(b'+' | b'-')));
+    NOT_FINITE.iter().find_map(|word| {
+        let length = sign_length + word.len();
+        let found = text.get(sign_length..length)?;
+        found
+            .eq_ignore_ascii_case(word.as_bytes())
+            .then_some(length)
+    })
+}
+
 /// The text of a valid value: a string without quotes and escapes, anything else as it is written.
 pub fn text_of<'a>(value: &'a [u8], scratch: &'a mut Vec<u8>) -> &'a [u8] {
     match Reader::new(value).string() {
@@ -385,4 +435,25 @@ pub fn may_hold_object(value: &[u8], error: JsonError) -> bool {
     value.get(..index).unwrap_or(value).contains(&b'{')
         || value.iter().find(|byte| !is_leading(byte)) == Some(&b'{')
         || (0..head.len()).any(|start| head.get(start..).is_some_and(is_object))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reader;
+
+    #[test]
+    fn both_ways_to_skip_a_value_agree_on_all_short_texts() {
+        let tokens = ["{", "}", "[", "]", ",", "\"a\":", "\"a\"", " NaN "];
+        let mut valid_count = 0;
+        for number in 0..1 << 18 {
+            let text = String::from_iter((0..6).map(|place| tokens[(number >> (3 * place)) & 7]));
+            let limited = Reader::new(text.as_bytes()).span(Reader::skip);
+            let unlimited = Reader::new(text.as_bytes()).span(Reader::skip_unlimited);
+            assert_eq!(limited, unlimited, "{text}");
+            valid_count += usize::from(limited == Ok(0..text.len()));
+        }
+        assert!(valid_count > 10, "{valid_count}");
+        let deep = "[".repeat(100_000) + &"]".repeat(100_000);
+        assert_eq!(Reader::new(deep.as_bytes()).skip_unlimited(), Ok(()));
+    }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use json_fields::reader::not_finite_length;
 
 use crate::display::without_terminator;
 
@@ -12,10 +13,6 @@ const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'
 
 /// A spreadsheet that expects another separator ignores our quotes, and starts a cell after these.
 const OTHER_SEPARATORS: [char; 4] = [';', '\t', '\r', '\n'];
-
-/// What Python and C write for a failed reading, although JSON does not allow it.
-pub(super) const NOT_FINITE: [&str; 7] =
-    ["NaN", "Infinity", "-Infinity", "nan", "-nan", "inf", "-inf"];
 
 #[derive(Clone, Debug)]
 pub(super) enum Cell<'a> {
@@ -58,7 +55,7 @@ impl<'a> Cell<'a> {
                 Self::Text(serde_json::from_str(json).map_or(Cow::Borrowed(json), Cow::Owned))
             }
             Some(b'{' | b'[') => Self::Text(json.into()),
-            Some(_) if NOT_FINITE.contains(&json) => Self::Text(json.into()),
+            Some(_) if not_finite_length(json.as_bytes()).is_some() => Self::Text(json.into()),
             Some(_) => Self::Plain(json.into()),
         }
     }

@@ -1,21 +1,17 @@
 //! The members of a JSON value under their paths, such as `motor.rpm` or `values.0`.
 //!
-//! `serde_json` checks the text and finds the end of each member. Its `Value` would reorder the
-//! members and round the numbers.
+//! They keep their order, and numbers keep their spelling.
 
-use serde::de::IgnoredAny;
+use json_fields::reader::Reader;
 
 use super::MEMBERS_MAX;
-use super::cell::{Cell, NOT_FINITE};
+use super::cell::Cell;
 
 /// What lies deeper stays JSON.
 const DEPTH_MAX: usize = 8;
 
 /// Bytes of a path. A value with a longer one is not taken apart.
 const PATH_BYTES_MAX: usize = 256;
-
-/// Bytes of a value in which `NaN` is accepted, because that costs a copy for each nested one.
-const MASKED_BYTES_MAX: usize = 4096;
 
 /// Empty unless the value is a JSON object or array within the bounds.
 pub(super) fn of(value: &[u8]) -> Vec<(String, Cell<'_>)> {
@@ -33,32 +29,12 @@ pub(super) fn of(value: &[u8]) -> Vec<(String, Cell<'_>)> {
     }
 }
 
-/// A short text with a padded zero for each `NaN` and its like, so that the parser finds its end.
-fn masked(text: &str) -> Option<String> {
-    let mask = |part: &str| {
-        let bare = part.trim_ascii_start();
-        match NOT_FINITE.iter().find(|word| bare.starts_with(**word)) {
-            Some(word) => part.replacen(word, &format!("{:1$}", "0", word.len()), 1),
-            None => part.to_owned(),
-        }
-    };
-    (text.len() <= MASKED_BYTES_MAX)
-        .then(|| text.split_inclusive([':', ',', '[']).map(mask).collect())
-}
-
 /// The first JSON value of a text, and what follows the separator after it.
 fn split_first(text: &str) -> Option<(&str, &str)> {
-    let end_in = |json: &str| {
-        let mut values = serde_json::Deserializer::from_str(json).into_iter::<IgnoredAny>();
-        values.next()?.ok().map(|_| values.byte_offset())
-    };
-    let start = text.trim_ascii_start();
-    let end = match NOT_FINITE.iter().find(|word| start.starts_with(**word)) {
-        Some(word) => text.len() - start.len() + word.len(),
-        None if start.starts_with(['{', '[']) => end_in(text).or_else(|| end_in(&masked(text)?))?,
-        None => end_in(text)?,
-    };
-    let (first, rest) = text.split_at_checked(end)?;
+    let range = Reader::new(text.as_bytes())
+        .span(Reader::skip_unlimited)
+        .ok()?;
+    let (first, rest) = text.split_at_checked(range.end)?;
     let rest = rest.trim_ascii_start();
     Some((
         first.trim_ascii_start(),

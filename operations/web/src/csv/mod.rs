@@ -25,7 +25,7 @@ const MEMBERS_MAX: usize = 1000;
 
 /// Records in a row at or after the end time that end the search of a partition. Producers set
 /// timestamps, so one such record does not mean that no earlier reading follows.
-pub(crate) const LATE_RECORDS_MAX: u32 = 100_000;
+pub const LATE_RECORDS_MAX: u32 = 100_000;
 
 const FIXED: [&str; 7] = [
     "time_utc",

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use serde_json::Value;
 
 use super::{
     Context, REFRESH_SECONDS, download, empty, field_plot, local_time, table, time_field, topics,
@@ -415,11 +414,8 @@ fn fields(query: &Query, results: &Results) -> Markup {
         if !value.is_partial() && plain_number(&value.bytes).is_some() {
             paths.insert(WHOLE_VALUE.to_owned());
         }
-        if let (false, Ok(json)) = (
-            value.is_partial(),
-            serde_json::from_slice(without_terminator(&value.bytes)),
-        ) {
-            collect_paths(&json, "", &mut paths);
+        if !value.is_partial() {
+            collect_paths(&value.bytes, &mut paths);
         }
     }
     html! {
@@ -443,11 +439,7 @@ pub(crate) fn first_reading(value: &[u8]) -> Option<String> {
         return Some(WHOLE_VALUE.to_owned());
     }
     let mut paths = BTreeSet::new();
-    collect_paths(
-        &serde_json::from_slice(without_terminator(value)).ok()?,
-        "",
-        &mut paths,
-    );
+    collect_paths(value, &mut paths);
     paths.into_iter().min_by_key(|path| match path.as_str() {
         "value" => 0,
         "id" | "seq" | "time" | "timestamp" | "ts" => 2,
@@ -455,13 +447,19 @@ pub(crate) fn first_reading(value: &[u8]) -> Option<String> {
     })
 }
 
-fn collect_paths(json: &Value, path: &str, paths: &mut BTreeSet<String>) {
-    if json.is_number() && paths.len() < SUGGESTED_FIELDS_MAX {
-        paths.insert(if path.is_empty() { WHOLE_VALUE } else { path }.to_owned());
-    }
-    for (name, child) in json.as_object().into_iter().flatten() {
-        let separator = if path.is_empty() { "" } else { "." };
-        collect_paths(child, &format!("{path}{separator}{name}"), paths);
+/// Adds nothing for a value that is not JSON.
+fn collect_paths(value: &[u8], paths: &mut BTreeSet<String>) {
+    let mut extended = paths.clone();
+    let mut visit = |number: json_fields::Number<'_>| {
+        if !number.is_in_array && extended.len() < SUGGESTED_FIELDS_MAX {
+            extended.insert(match number.path {
+                [] => WHOLE_VALUE.to_owned(),
+                path => String::from_utf8_lossy(path).into_owned(),
+            });
+        }
+    };
+    if json_fields::for_each_number(without_terminator(value), &mut visit).is_ok() {
+        *paths = extended;
     }
 }
 
