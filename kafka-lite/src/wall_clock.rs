@@ -10,7 +10,9 @@ mod certificates;
 mod corrections;
 mod status;
 
-pub use arrival::{ARRIVAL_HEADER, arrival_ms};
+pub use arrival::{
+    ARRIVAL_HEADER, Arrival, DEVICE_AHEAD_MAX_MS, DEVICE_AHEAD_UNMARKED_MS, SKEW_HEADER, arrival_ms,
+};
 pub use certificates::CertificateTime;
 pub use corrections::{CORRECTIONS_CONFIG, ClockTag, Correction, Corrections, PeriodCorrection};
 pub use status::{CLOCK_TOLERANCE_MS, ClockStatus, EvidenceWait, STEP_MIN_MS};

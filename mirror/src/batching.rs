@@ -5,8 +5,9 @@
 //! What it is not    a choice of when: the lane says which range.
 //! Invariants        1. with a fixed end the result depends on the source and the [`Batching`]
 //!                   alone: a resend has the same records. 2. a timestamp changes only as
-//!                   [`Corrections`], [`Timestamps`] or [`RefusedTimes`] says, and the original one
-//!                   is kept in a header.
+//!                   [`Corrections`], [`Timestamps`], [`RefusedTimes`] or a device's
+//!                   [arrival](crate::CorrectedArrival) says, and the original one is kept in a
+//!                   header.
 
 use kafka_lite::record_batch::{BatchProducer, BatchReadError, BuildError, Compression};
 use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
@@ -52,6 +53,8 @@ pub struct Batching {
     pub lane: Option<(i32, i32)>,
     /// The errors of the timestamps that the broker has set.
     pub corrections: Corrections,
+    /// The true present time, ms, if the clock is confirmed.
+    pub confirmed_now_ms: Option<i64>,
     /// What becomes of the timestamps that have no known error.
     pub timestamps: Timestamps,
     /// The timestamps that the centre does not take.

@@ -34,6 +34,7 @@
 #![forbid(unsafe_code)]
 
 pub mod batching;
+mod device_time;
 mod lane;
 mod link_pool;
 pub mod mirror;
@@ -51,6 +52,7 @@ pub mod translation;
 pub mod verify;
 
 pub use batching::{Batching, BuildFault, Built, Draft, correction_of};
+pub use device_time::CorrectedArrival;
 pub use link_pool::LinkPool;
 pub use mirror::{
     CLOCK_HEADER, Expired, Mirror, Resend, STATUS_TOPIC, SourceStart, StatusRecord, TargetProblem,

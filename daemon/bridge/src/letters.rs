@@ -241,6 +241,7 @@ fn message_of(bridge: &BridgeConfig, record: &Record<'_>) -> Option<Message> {
         is_desired: false,
         expires_at: None,
         stored_at: details.stored_at,
+        arrival: None,
         properties: details.into_properties().boxed(),
     })
 }

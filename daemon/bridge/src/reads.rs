@@ -13,7 +13,7 @@ use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
-use kafka_lite::wall_clock::{ClockTag, ExpiryClock};
+use kafka_lite::wall_clock::{Arrival, ClockTag, ExpiryClock};
 use mirror::SourceKey;
 use mqtt::forward::{Selected, Selection};
 use mqtt::history::{Decoder, is_dead_letter};
@@ -224,7 +224,7 @@ impl Selector {
         &self,
         chunk: &mut Chunk,
         offset: i64,
-        stored_at: (ClockTag, i64),
+        (stored_at, arrival): ((ClockTag, i64), Option<Arrival>),
         stored: StoredMessage,
         clock: &dyn ExpiryClock,
     ) -> usize {
@@ -234,7 +234,11 @@ impl Selector {
             Selected::Expired => chunk.expired += 1,
             Selected::Forward(topic, refusal) => {
                 let expiry_seconds = stored.expiry_left(clock).ok().flatten();
+                // Only a device's time differs from that of its message.
+                let has_device_time =
+                    stored_at.0 == ClockTag::NONE && stored_at.1 != stored.timestamp_ms;
                 let message = Message {
+                    arrival: arrival.filter(|_| has_device_time),
                     is_desired: stored.is_desired(),
                     properties: stored.message.properties,
                     expires_at: expiry_seconds
@@ -294,7 +298,13 @@ pub(super) async fn read(
         }
         if !selector.withholds(&shard, (key, record.offset), &stored) {
             let stored_at = (batch.clock_tag(), record.timestamp);
-            bytes += selector.add(&mut chunk, record.offset, stored_at, stored, clock);
+            bytes += selector.add(
+                &mut chunk,
+                record.offset,
+                (stored_at, Arrival::of(record)),
+                stored,
+                clock,
+            );
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;

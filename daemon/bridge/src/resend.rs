@@ -100,7 +100,7 @@ async fn read_records(
             bytes += selector.add(
                 &mut found,
                 record.offset,
-                stored_at,
+                (stored_at, None),
                 stored,
                 shard.expiry_clock(),
             );

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
-use mirror::Now;
+use kafka_lite::wall_clock::{Arrival, CLOCK_SET_MS, ClockStatus, ClockTag, Correction};
+use mirror::{CorrectedArrival, Now};
 use mqtt_mapping::forward::Selection;
 use mqtt_wire::message::MessageProperties;
 
@@ -36,6 +36,18 @@ pub struct Message {
     pub expires_at: Option<Duration>,
     /// The tag and the timestamp with which it was first stored, if they are known.
     pub stored_at: Option<(ClockTag, i64)>,
+    /// If that timestamp is a device's.
+    pub arrival: Option<Arrival>,
+}
+
+/// The time that a bridge adds to a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AddedTime {
+    /// In ms since 1970.
+    pub(crate) time_ms: i64,
+    pub(crate) is_marked: bool,
+    /// The time by this site's clock for which evidence may still arrive.
+    pub(crate) pending_ms: Option<i64>,
 }
 
 impl Message {
@@ -95,7 +107,7 @@ impl Message {
         &self,
         now: &Now,
         selection: &Selection,
-        corrections: &Corrections,
+        clock: &ClockStatus,
     ) -> Option<Box<MessageProperties>> {
         let mut properties = self.properties_at(now.monotonic);
         let time_name = selection.time_property.as_ref();
@@ -112,25 +124,28 @@ impl Message {
         }
         let pairs = &mut properties.user_properties;
         if let Some(time_name) = time_name
-            && let Some((time_ms, correction)) = self.added_time(selection, corrections)
+            && let Some(AddedTime {
+                time_ms, is_marked, ..
+            }) = self.added_time(now, selection, clock)
         {
             // The time of a clock that was never set says nothing.
             if time_ms >= CLOCK_SET_MS {
                 pairs.push((Arc::clone(time_name), time_ms.to_string().into()));
             }
-            if correction.is_marked() {
+            if is_marked {
                 pairs.push((UNVERIFIED.0.into(), UNVERIFIED.1.into()));
             }
         }
         properties.boxed()
     }
 
-    /// The corrected time in ms since 1970, if the bridge is to add it as a property.
+    /// The corrected time, if the bridge is to add it as a property.
     pub(crate) fn added_time(
         &self,
+        now: &Now,
         selection: &Selection,
-        corrections: &Corrections,
-    ) -> Option<(i64, Correction)> {
+        clock: &ClockStatus,
+    ) -> Option<AddedTime> {
         let time_name = selection.time_property.as_ref()?;
         let mut pairs = self
             .properties
@@ -140,14 +155,30 @@ impl Message {
             return None;
         }
         let (tag, stored_ms) = self.stored_at?;
+        let corrections = &clock.corrections;
+        let is_pending = |correction| matches!(correction, Correction::Pending(_));
+        if let Some(arrival) = self.arrival {
+            let arrival = CorrectedArrival::new(arrival, corrections);
+            let now_ms = now.wall_ms.saturating_add(clock.shift_ms);
+            let judged = arrival.judge(stored_ms, clock.is_confirmed.then_some(now_ms));
+            let (time_ms, is_marked) = judged.unwrap_or((stored_ms, false));
+            let pending_ms = is_pending(arrival.correction).then_some(arrival.time_ms);
+            return Some(AddedTime {
+                time_ms,
+                is_marked,
+                pending_ms,
+            });
+        }
         let is_unset_producer = tag == ClockTag::NONE && (0..CLOCK_SET_MS).contains(&stored_ms);
         let correction = mirror::correction_of(corrections, tag, stored_ms);
-        if is_unset_producer {
-            return Some((
-                stored_ms.saturating_add(corrections.unset_shift_ms),
-                correction,
-            ));
-        }
-        Some((correction.apply(stored_ms), correction))
+        let time_ms = match is_unset_producer {
+            true => stored_ms.saturating_add(corrections.unset_shift_ms),
+            false => correction.apply(stored_ms),
+        };
+        Some(AddedTime {
+            time_ms,
+            is_marked: correction.is_marked(),
+            pending_ms: is_pending(correction).then_some(time_ms),
+        })
     }
 }

@@ -138,9 +138,8 @@ impl Forwarder {
 
     /// A message as it would be sent now.
     fn outgoing(&self, now: &Now, message: &Message) -> Message {
-        let properties = (self.window.limits.takes_properties).then(|| {
-            message.outgoing_properties(now, &self.selection, &self.timing.clock.corrections)
-        });
+        let properties = (self.window.limits.takes_properties)
+            .then(|| message.outgoing_properties(now, &self.selection, &self.timing.clock));
         Message {
             properties: properties.flatten(),
             ..message.clone()

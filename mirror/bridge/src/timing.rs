@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kafka_lite::wall_clock::{ClockStatus, Correction, EvidenceWait};
+use kafka_lite::wall_clock::{ClockStatus, EvidenceWait};
 use mirror::{Interruptions, Now};
 
 use crate::Forwarder;
@@ -51,26 +51,22 @@ impl Forwarder {
         let entry = self
             .entry(number)
             .filter(|_| self.window.limits.takes_properties);
-        let added = entry.and_then(|entry| {
-            entry
-                .message
-                .added_time(&self.selection, &clock.corrections)
-        });
-        let Some((time_ms, correction)) = added else {
+        let added = entry.and_then(|entry| entry.message.added_time(now, &self.selection, clock));
+        let Some(added) = added else {
             return true;
         };
-        let age_ms = now
-            .wall_ms
-            .saturating_add(clock.shift_ms)
-            .saturating_sub(time_ms);
+        let now_ms = now.wall_ms.saturating_add(clock.shift_ms);
         // A wait would drop a live-only message.
-        if matches!(correction, Correction::Pending(_))
+        if let Some(pending_ms) = added.pending_ms
             && !entry.is_some_and(|entry| self.is_live_only(entry))
-            && self.timing.wait.holds(now.monotonic, age_ms)
+            && self
+                .timing
+                .wait
+                .holds(now.monotonic, now_ms.saturating_sub(pending_ms))
         {
             return false;
         }
-        self.timing.marked_count += u64::from(correction.is_marked());
+        self.timing.marked_count += u64::from(added.is_marked);
         true
     }
 }

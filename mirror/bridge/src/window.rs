@@ -283,7 +283,7 @@ impl Forwarder {
             && self.entry(sent.number).is_some_and(|entry| {
                 let message = &entry.message;
                 message
-                    .outgoing_properties(now, &self.selection, &self.timing.clock.corrections)
+                    .outgoing_properties(now, &self.selection, &self.timing.clock)
                     .is_some()
             });
         self.counts.without_properties += u64::from(has_lost_properties);

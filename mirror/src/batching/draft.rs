@@ -2,11 +2,14 @@
 //!
 //! A draft owns all that it needs, so the caller may fill it on another thread.
 
+use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{
     BatchHeader, BatchOptions, BatchReadError, BatchView, DecompressLimits, Record, RecordHeader,
     StreamingBuilder,
 };
-use kafka_lite::wall_clock::{CLOCK_SET_MS, Correction};
+use kafka_lite::wall_clock::{
+    ARRIVAL_HEADER, Arrival, CLOCK_SET_MS, ClockTag, Correction, SKEW_HEADER,
+};
 use mirror_policy::limits::{BATCH_READS_MAX, CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
 use mirror_state::origin::{
     GAP_HEADER, ORIGIN_HEADER, OriginWriter, TIMESTAMP_HEADER, UNVERIFIED_HEADER,
@@ -14,6 +17,7 @@ use mirror_state::origin::{
 use mirror_state::schemas::with_id;
 
 use super::{Batching, BuildFault, Built, Timestamps, correction_of};
+use crate::device_time::CorrectedArrival;
 use crate::selection::{Selected, select};
 use crate::translation::Unknown;
 
@@ -33,6 +37,8 @@ pub struct Draft {
     origin: OriginWriter,
     /// The key and the value with the centre's schema ids.
     translated: [Vec<u8>; 2],
+    /// Rules with `time=` write to the source, or to a topic from which it is derived.
+    has_device_times: bool,
 }
 
 impl Draft {
@@ -56,8 +62,14 @@ impl Draft {
                 .site
                 .origin_writer(&batching.topic, batching.source),
             translated: Default::default(),
+            has_device_times: false,
             batching,
         }
+    }
+
+    /// Says that the source has times from `time=`. Elsewhere, a local arrival is only a copy.
+    pub const fn expect_device_times(&mut self) {
+        self.has_device_times = true;
     }
 
     /// Where the next read begins.
@@ -195,9 +207,11 @@ impl Draft {
             batch.clock_tag(),
             record.timestamp,
         );
+        let arrival = self.arrival_of(batch, record);
+        let evidence = arrival.map_or(correction, |arrival| arrival.correction);
         let would_wait = self.batching.ends_before_pending
             && self.built.pending_ms.is_none()
-            && matches!(correction, Correction::Pending(_));
+            && matches!(evidence, Correction::Pending(_));
         if count >= self.batching.records_max || ((is_over || would_wait) && count > 0) {
             self.built.is_full = true;
             return Ok(false);
@@ -217,26 +231,61 @@ impl Draft {
             }
             Err(unknown) => return Err(BuildFault::Schema(unknown)),
         };
-        self.append(record, correction, headers, ids)?;
+        if matches!(evidence, Correction::Pending(_)) {
+            let time_ms =
+                arrival.map_or_else(|| correction.apply(record.timestamp), |it| it.time_ms);
+            self.built.pending_ms.get_or_insert(time_ms);
+        }
+        self.append(record, (correction, arrival), headers, ids)?;
         self.bytes = self.bytes.saturating_add(size);
         self.built.end_offset = record.offset.saturating_add(1);
         Ok(true)
     }
 
+    /// `None` unless the timestamp is a device's. A Kafka producer may have copied the header.
+    fn arrival_of(&self, batch: &BatchHeader, record: &Record<'_>) -> Option<CorrectedArrival> {
+        if batch.clock_tag() != ClockTag::NONE {
+            return None;
+        }
+        let arrival = Arrival::of(record)?;
+        let is_of_broker = batch.producer().is_none() || Watermark::is_transform(batch.producer_id);
+        let is_of_device =
+            matches!(arrival, Arrival::Forwarded(_)) || (self.has_device_times && is_of_broker);
+        is_of_device.then(|| CorrectedArrival::new(arrival, &self.batching.corrections))
+    }
+
     fn append(
         &mut self,
         record: &Record<'_>,
-        correction: Correction,
+        (correction, arrival): (Correction, Option<CorrectedArrival>),
         headers: Vec<RecordHeader<'_>>,
         [key_id, value_id]: [Option<i32>; 2],
     ) -> Result<(), BuildFault> {
-        let (timestamp, is_marked) = self.outgoing_time(record.timestamp, correction);
+        let device_time = arrival.and_then(|arrival| self.device_time(record.timestamp, arrival));
+        let (timestamp, is_marked) =
+            device_time.unwrap_or_else(|| self.outgoing_time(record.timestamp, correction));
+        let arrival_ms = arrival.and_then(|arrival| arrival.for_centre_ms(timestamp));
+        let arrival_texts = arrival_ms
+            .map(|ms| [ms, timestamp.saturating_sub(ms)].map(|number| number.to_string()));
         let format = self.batching.site.header_format();
         let gap = self.gap();
         let mut headers: Vec<RecordHeader<'_>> = headers;
         let converted = format.convert(&headers);
         converted.apply(&mut headers);
+        if arrival.is_some() {
+            // That of an earlier mirror may no longer fit.
+            headers.retain(|header| header.key != SKEW_HEADER);
+        }
         let own_count = headers.len();
+        if let Some([arrival, skew]) = &arrival_texts {
+            for stored in headers
+                .iter_mut()
+                .filter(|header| header.key == ARRIVAL_HEADER)
+            {
+                stored.value = Some(arrival.as_bytes());
+            }
+            headers.push(header(SKEW_HEADER, skew.as_bytes()));
+        }
         let original;
         if timestamp != record.timestamp {
             original = format.timestamp(record.timestamp);
@@ -244,7 +293,10 @@ impl Draft {
         }
         if is_marked {
             self.built.marked += 1;
-            headers.push(header(UNVERIFIED_HEADER.0, UNVERIFIED_HEADER.1));
+            let mark = header(UNVERIFIED_HEADER.0, UNVERIFIED_HEADER.1);
+            if !headers.contains(&mark) {
+                headers.push(mark);
+            }
         }
         if let Some(gap) = &gap {
             headers.push(header(GAP_HEADER, gap));
@@ -264,13 +316,24 @@ impl Draft {
         Ok(())
     }
 
+    /// As [`Self::outgoing_time`] for a device's time; `None` if there is nothing to judge it by.
+    fn device_time(&self, device_ms: i64, arrival: CorrectedArrival) -> Option<(i64, bool)> {
+        let (wanted_ms, is_marked) = arrival.judge(device_ms, self.batching.confirmed_now_ms)?;
+        let present_ms = self.batching.timestamps.present_ms();
+        let replacement = |time_ms| self.batching.refused_times.replacement(time_ms, present_ms);
+        let Some(replacement_ms) = replacement(wanted_ms) else {
+            return Some((wanted_ms, is_marked));
+        };
+        let accepted_arrival_ms = arrival
+            .confirmed_ms()
+            .filter(|ms| replacement(*ms).is_none());
+        Some((accepted_arrival_ms.unwrap_or(replacement_ms), true))
+    }
+
     /// The timestamp for the centre, and whether it is marked.
-    fn outgoing_time(&mut self, stored_ms: i64, correction: Correction) -> (i64, bool) {
+    fn outgoing_time(&self, stored_ms: i64, correction: Correction) -> (i64, bool) {
         let rule = self.batching.timestamps;
         let corrected_ms = correction.apply(stored_ms);
-        if matches!(correction, Correction::Pending(_)) {
-            self.built.pending_ms.get_or_insert(corrected_ms);
-        }
         let is_corrected = corrected_ms != stored_ms && rule != Timestamps::Omit;
         let wanted_ms = if is_corrected {
             corrected_ms

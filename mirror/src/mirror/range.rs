@@ -96,6 +96,11 @@ impl Mirror {
             refused_times: lane.adaptations.refused_times.clone(),
             ends_before_pending: intent.is_none() && !self.timing.wait.is_over(),
             corrections: corrections.clone(),
+            confirmed_now_ms: self
+                .clocks
+                .own
+                .is_confirmed
+                .then(|| self.clocks.corrected(now).wall_ms),
             shift_ms: if is_own {
                 corrections.unset_shift_ms
             } else {

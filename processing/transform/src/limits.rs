@@ -126,7 +126,7 @@ pub const BUILTIN_SLICE_BYTES: usize = 16 << 10;
 /// What each record adds to those bytes, so that empty records end a slice too.
 pub const BUILTIN_RECORD_COST_BYTES: usize = 64;
 
-/// Memory charged for a key that a built-in remembers: 56 bytes in a B-tree node that is half full.
+/// Memory charged for a key that a built-in remembers: 64 bytes in a B-tree node that is half full.
 pub const KEY_ENTRY_BYTES: usize = 128;
 
 /// Records on a shard after which a member that none of them had is reported.

@@ -155,6 +155,16 @@ def test_expiry_quiet_sensors_and_lag_count_from_the_arrival(tmp_path):
         assert wait_until(lambda: readers(broker, "oldest_age_seconds")["mirror"], "an age") < 600
 
 
+def test_the_lag_of_the_next_gateway_counts_from_the_arrival(tmp_path):
+    with Broker(tmp_path / "next", {}, mirror_table(topic="readings")) as relay:
+        keys = {"name": "hq", "bootstrap": relay.bootstrap, "topics": ["readings"]}
+        with Broker(tmp_path / "gateway", RULES, table("mirror", keys)) as gateway:
+            send(gateway, OLD_MS)
+            wait_until(lambda: readers(relay, "lag_records") == {"mirror": 1}, "the backlog")
+            age = wait_until(lambda: readers(relay, "oldest_age_seconds")["mirror"], "an age")
+            assert age < 600
+
+
 @pytest.mark.parametrize("is_from_centre", [False, True])
 def test_a_command_does_not_expire_by_the_arrival_of_its_reading(tmp_path, stack, is_from_centre):
     """Kafka Streams keeps the headers of the reading."""

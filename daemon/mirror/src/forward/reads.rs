@@ -13,6 +13,7 @@ use node::limits::TIER_READ_TIMEOUT;
 use node::partition::Partition;
 use node::shard::service::MirrorRead;
 use node::site::exit::Content;
+use node::site::routes::has_device_times;
 use runtime::task;
 use storage::disk::Clock;
 
@@ -92,6 +93,10 @@ impl Runner {
         let Some(mut draft) = draft else {
             return;
         };
+        let source = self.sources.active(lane.source);
+        if source.is_some_and(|source| has_device_times(self.shard(), source.partition.topic())) {
+            draft.expect_device_times();
+        }
         let work_bytes = match kind {
             ReadKind::New | ReadKind::Rebuild => estimated_record_bytes(&pieces),
             ReadKind::MoreOfNew | ReadKind::MoreOfRebuild => usize::MAX,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use kafka_lite::serialize::to_postcard;
-use kafka_lite::wall_clock::arrival_ms;
+use kafka_lite::wall_clock::{Arrival, ClockTag, arrival_ms};
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::task;
 use serde::{Deserialize, Serialize};
@@ -207,20 +207,31 @@ async fn read_round(shard: &Shard, is_bucket_silent: &mut bool) {
     }
 }
 
+/// Record bytes of a batch that is decompressed in case it has an arrival from another site. The
+/// age of a larger one counts from its timestamp.
+const ARRIVAL_READ_BYTES_MAX: usize = 1 << 20;
+
 async fn timestamp_at(shard: &Shard, partition: &Partition, offset: i64) -> Option<i64> {
     let pieces = partition
         .read(offset..i64::MAX, Isolation::ReadUncommitted, 1)
         .await
         .ok()?;
     let (first, _) = BatchView::split_first(pieces.first()?).ok()??;
-    if !routes::has_device_times(shard, partition.topic()) {
-        return Some(first.header().max_timestamp);
+    let header = first.header();
+    let has_device_times = routes::has_device_times(shard, partition.topic());
+    // Any other topic may get such times from a mirror or a downlink.
+    let is_small = header.estimated_record_bytes() <= ARRIVAL_READ_BYTES_MAX;
+    if !has_device_times && (header.clock_tag() != ClockTag::NONE || !is_small) {
+        return Some(header.max_timestamp);
     }
     let mut scratch = Vec::new();
-    let mut records = first
-        .records(&DecompressLimits::default(), &mut scratch)
-        .ok()?;
-    Some(arrival_ms(&records.next()?.ok()?))
+    let records = first.records(&DecompressLimits::default(), &mut scratch);
+    let record = records.ok().and_then(|mut records| records.next()?.ok());
+    match record.as_ref().and_then(Arrival::of) {
+        Some(Arrival::Forwarded(forwarded_ms)) => Some(forwarded_ms),
+        _ if has_device_times => Some(arrival_ms(&record?)),
+        _ => Some(header.max_timestamp),
+    }
 }
 
 /// Adds the metrics of a shard's report.

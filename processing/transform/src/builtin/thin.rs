@@ -6,6 +6,7 @@
 use json_fields::members::Members;
 use json_fields::reader::{number_of, text_of, trimmed};
 use kafka_lite::record_batch::Record;
+use kafka_lite::wall_clock::{Arrival, arrival_ms};
 
 use super::Decision;
 use super::key_table::KeyTable;
@@ -19,6 +20,21 @@ const EXACT_INTEGERS_END: f64 = 9_007_199_254_740_992.0;
 pub(super) struct Reading {
     number: f64,
     timestamp: i64,
+    arrival_ms: i64,
+}
+
+/// What last passed for a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sample {
+    /// The last two intervals in which a record passed, so that a late record is no second one.
+    intervals: [i64; 2],
+    arrival_ms: i64,
+}
+
+/// Whether a record must pass because its device's clock may stand still. The arrival alone would
+/// thin an uploaded backlog to one reading.
+fn is_overdue(last_arrival_ms: i64, arrival_ms: i64, interval_ms: i64) -> bool {
+    arrival_ms.abs_diff(last_arrival_ms) >= 2 * interval_ms.unsigned_abs()
 }
 
 #[derive(Debug)]
@@ -70,8 +86,11 @@ impl Deadband {
             self.passed.remove();
             return Decision::Pass;
         };
-        let timestamp = record.timestamp;
-        let reading = Reading { number, timestamp };
+        let reading = Reading {
+            number,
+            timestamp: record.timestamp,
+            arrival_ms: arrival_ms(record),
+        };
         if (self.passed.get()).is_some_and(|last| self.is_redundant(last, reading)) {
             return Decision::Drop;
         }
@@ -85,22 +104,20 @@ impl Deadband {
         let rounding = 2.0 * f64::EPSILON * next.number.abs().max(last.number.abs());
         let is_equal = change <= 0.0 && next.number.abs() < EXACT_INTEGERS_END;
         let is_steady = is_equal || change + rounding < self.band;
-        is_steady && next.timestamp.abs_diff(last.timestamp) < self.heartbeat_ms.unsigned_abs()
+        is_steady
+            && next.timestamp.abs_diff(last.timestamp) < self.heartbeat_ms.unsigned_abs()
+            && !is_overdue(last.arrival_ms, next.arrival_ms, self.heartbeat_ms)
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Downsample {
     interval_ms: i64,
-    /// The last two intervals in which a record passed, so that a late record is no second one.
-    pub(super) passed: KeyTable<[i64; 2]>,
+    pub(super) passed: KeyTable<Sample>,
 }
 
 impl Downsample {
-    pub(super) fn new(
-        variables: Variables<'_>,
-        passed: KeyTable<[i64; 2]>,
-    ) -> Result<Self, String> {
+    pub(super) fn new(variables: Variables<'_>, passed: KeyTable<Sample>) -> Result<Self, String> {
         Ok(Self {
             interval_ms: variables.required("INTERVAL", "1m", duration_ms)?,
             passed,
@@ -114,12 +131,22 @@ impl Downsample {
             return Decision::Pass;
         }
         let interval = record.timestamp.div_euclid(self.interval_ms);
-        let known = self.passed.get();
-        if known.is_some_and(|known| known.contains(&interval)) {
-            return Decision::Drop;
-        }
-        let previous = known.map_or(interval, |[last, _]| last);
-        self.passed.set([interval, previous]);
+        let arrival_ms = Arrival::of(record).map(Arrival::ms);
+        let intervals = match self.passed.get() {
+            None => [interval, interval],
+            Some(last) if !last.intervals.contains(&interval) => [interval, last.intervals[0]],
+            Some(last)
+                if arrival_ms
+                    .is_some_and(|ms| is_overdue(last.arrival_ms, ms, self.interval_ms)) =>
+            {
+                last.intervals
+            }
+            Some(_) => return Decision::Drop,
+        };
+        self.passed.set(Sample {
+            intervals,
+            arrival_ms: arrival_ms.unwrap_or(record.timestamp),
+        });
         Decision::Pass
     }
 }

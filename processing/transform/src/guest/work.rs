@@ -1,6 +1,7 @@
 //! The record that a module is working on, between its input and its output.
 
 use kafka_lite::record_batch::{BatchError, Record, RecordHeader, RecordHeaders, decode_payload};
+use kafka_lite::wall_clock::{ARRIVAL_HEADER, Arrival, SKEW_HEADER};
 
 use crate::builtin::{Decision, Refusal};
 use crate::definition::Place;
@@ -18,13 +19,15 @@ pub(crate) const MQTT_TOPIC_HEADER: &[u8] = b"mqtt.topic";
 
 /// Headers that decide who receives an MQTT message, and for how long. On ingest they are restored
 /// if a module drops the topic, because subscribers are served from what is stored.
-const MQTT_DELIVERY_HEADERS: [&[u8]; 5] = [
+const MQTT_DELIVERY_HEADERS: [&[u8]; 4] = [
     MQTT_TOPIC_HEADER,
     b"mqtt.qos",
     b"mqtt.retain",
     b"mqtt.expiry",
-    kafka_lite::wall_clock::ARRIVAL_HEADER,
 ];
+
+/// Headers that go with the timestamp, which every output takes from its input.
+const ARRIVAL_HEADERS: [&[u8]; 2] = [ARRIVAL_HEADER, SKEW_HEADER];
 
 /// How far the module is with the current record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,17 +209,19 @@ impl Work {
             let cause = format!("the module wrote a record with an invalid {field}");
             Failure::new(FailureKind::Interface, cause)
         })?;
-        let original = is_in_place.then(|| decode_payload(&self.payload).ok());
-        let original = original.flatten().map(|record| record.headers);
-        let original = original.unwrap_or_default();
+        let input = decode_payload(&self.payload).ok().map(|record| Record {
+            timestamp: current.timestamp,
+            ..record
+        });
+        let original = input.map(|record| record.headers).unwrap_or_default();
         let has_topic = |mut all: RecordHeaders<'_>| all.any(|one| one.key == MQTT_TOPIC_HEADER);
         let restores = place == Place::Ingest && has_topic(original) && !has_topic(written.headers);
         let is_brokers = |header: &RecordHeader<'_>| {
-            BROKER_HEADERS.contains(&header.key)
+            ARRIVAL_HEADERS.contains(&header.key)
+                || (is_in_place && BROKER_HEADERS.contains(&header.key))
                 || (restores && MQTT_DELIVERY_HEADERS.contains(&header.key))
         };
-        let kept = original.filter(is_brokers);
-        if kept.clone().next().is_none() {
+        if original.filter(is_brokers).count() == 0 {
             self.output
                 .push(current.offset, current.timestamp, topic, payload);
             return Ok(());
@@ -227,6 +232,9 @@ impl Work {
             ..written
         };
         let own = written.headers.filter(|header| !is_brokers(header));
+        // Without the input's origin header, another site's clock would pass for this one's.
+        let inherits = is_in_place || input.is_some_and(|input| Arrival::of(&input).is_some());
+        let kept = original.filter(|header| inherits && is_brokers(header));
         self.output.push_record(topic, &record, own.chain(kept));
         Ok(())
     }

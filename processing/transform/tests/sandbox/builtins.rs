@@ -1,6 +1,6 @@
 //! The built-in transforms: what they pass, change, drop and reject.
 
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
 use serde_json::{Map, Value, json};
 use transform::delivery::Delivery;
 use transform::{
@@ -283,6 +283,34 @@ fn downsample_passes_the_first_record_of_each_key_and_interval() {
     let keys: [&str; 5] = [&long[0], &long[1], &long[0], "a", "a\0"];
     let records = keys.map(|key| (key, 2000, &b"x"[..]));
     assert_eq!(offsets(&run(&mut downsample, 0, &records)), [0, 1, 4]);
+}
+
+#[test]
+fn a_clock_that_stands_still_silences_nothing_and_a_backlog_is_thinned_by_its_times() {
+    let stuck = [0, 900, 1900, 2000, 3900, 4000].map(|arrival_ms| (0, arrival_ms));
+    let backlog = [0, 500, 900, 1000, 1500, 2000].map(|device_ms| (device_ms, 60_000));
+    for times in [stuck, backlog] {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for (device_ms, arrival_ms) in times {
+            let arrival = (NOW_MS + arrival_ms).to_string();
+            let header = RecordHeader {
+                key: b"mqtt.arrival",
+                value: Some(arrival.as_bytes()),
+            };
+            builder
+                .append(NOW_MS + device_ms, None, Some(b"1"), &[header])
+                .unwrap();
+        }
+        let pieces = vec![builder.finish().unwrap().into()];
+        for mut thinning in [
+            processor(Builtin::Downsample, &["INTERVAL=1s"]),
+            processor(Builtin::Deadband, &["DEADBAND=1", "HEARTBEAT=1s"]),
+        ] {
+            let mut pass = Pass::new(pieces.clone(), 0..i64::MAX, PassOptions::default());
+            finish(&mut pass, &mut thinning).unwrap();
+            assert_eq!(offsets(&pass), [0, 3, 5], "{times:?}");
+        }
+    }
 }
 
 #[test]

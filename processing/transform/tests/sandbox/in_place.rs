@@ -49,6 +49,44 @@ fn a_thinned_batch_keeps_its_offsets_sequences_and_codec() {
 }
 
 #[test]
+fn an_output_inherits_the_arrival_unless_it_is_that_of_an_unknown_clock() {
+    // Three zeros are a record with an empty key, an empty value and no headers.
+    let write_new = "(i32.store (i32.const 2048) (i32.const 0))
+        (drop (call $write (i32.const 2048) (i32.const 3)))";
+    for (place, body, keys, expected) in [
+        (Place::Topic, write_new, &["mqtt.arrival", "unit"][..], true),
+        (Place::Topic, COPY, &["mqtt.arrival"], true),
+        (Place::Mirror, write_new, &["mqtt.arrival"], true),
+        (Place::Topic, write_new, &["mqtt.arrival", "_o"], false),
+        (Place::Topic, write_new, &["unit"], false),
+    ] {
+        let header = |key: &&'static str| RecordHeader {
+            key: key.as_bytes(),
+            value: Some(b"7"),
+        };
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder
+            .append(
+                5,
+                None,
+                Some(b"x"),
+                &Vec::from_iter(keys.iter().map(header)),
+            )
+            .unwrap();
+        let pieces = vec![builder.finish().unwrap().into()];
+        let mut pass = Pass::new(pieces, 0..1, PassOptions::default());
+        finish(&mut pass, &mut processor(place, body)).unwrap();
+        let output = pass.output().iter().next().unwrap().record;
+        let found = Vec::from_iter(output.headers.map(|header| header.key));
+        assert_eq!(
+            found,
+            Vec::from_iter(expected.then_some(b"mqtt.arrival")),
+            "{keys:?}"
+        );
+    }
+}
+
+#[test]
 fn a_failure_or_a_second_output_refuses_the_batch_and_names_the_record() {
     let body = when('!', "unreachable") + &when('2', COPY) + COPY;
     for (value, expected) in [("!", "panicked"), ("2", "second record")] {

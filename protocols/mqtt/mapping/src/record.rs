@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BuildError, Record, RecordHeader};
-use kafka_lite::wall_clock::{ARRIVAL_HEADER, ClockTag, ExpiryClock};
+use kafka_lite::wall_clock::{ARRIVAL_HEADER, ClockTag, ExpiryClock, arrival_ms};
 use mqtt_wire::filter::{is_clean, is_topic_name};
 use mqtt_wire::message::{Message, MessageProperties, Qos};
 use mqtt_wire::view::MessageView;
@@ -251,13 +251,11 @@ impl StoredMessage {
                 let topic = std::str::from_utf8(value).ok();
                 let topic = topic.filter(|topic| is_topic_name(topic));
                 stored.message.topic = topic.unwrap_or_default().into();
+            } else if header.key == ARRIVAL_HEADER {
+                stored.timestamp_ms = arrival_ms(record);
             } else {
                 stored.read_header(&mut properties, header.key, value);
             }
-        }
-        // Another gateway's clock gave that arrival. A mirror corrects only the timestamp.
-        if stored.provenance != Provenance::Local {
-            stored.timestamp_ms = record.timestamp;
         }
         stored.message.properties = properties.boxed();
         stored
@@ -286,9 +284,6 @@ impl StoredMessage {
             properties.correlation_data = Some(Bytes::copy_from_slice(value));
         } else if name == EXPIRY {
             properties.expiry_seconds = text().and_then(|text| text.parse().ok());
-        } else if name == ARRIVAL_HEADER {
-            let arrival_ms = text().and_then(|text| text.parse().ok());
-            self.timestamp_ms = arrival_ms.unwrap_or(self.timestamp_ms);
         } else if name == REPEAT {
             self.provenance = Provenance::Repeated;
         } else if name == UTF8 {

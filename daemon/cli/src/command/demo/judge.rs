@@ -128,6 +128,7 @@ mod tests {
             source.append(0, None, Some(b"x"), &[]).unwrap();
             let batching = Batching {
                 corrections: kafka_lite::wall_clock::Corrections::default(),
+                confirmed_now_ms: None,
                 translation: None,
                 centre: String::new(),
                 kind: mirror::SourceKind::Clients,

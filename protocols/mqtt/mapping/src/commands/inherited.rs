@@ -23,7 +23,7 @@ pub struct Publication {
     /// The value of `mqtt.client`.
     pub client_id: Vec<u8>,
     /// They and `mqtt.qos` are still in the broker's order, so no program has set the topic anew.
-    is_in_order: bool,
+    pub(crate) is_in_order: bool,
 }
 
 impl Publication {

@@ -13,7 +13,7 @@ use mqtt_wire::filter::{is_topic_name, matches};
 
 use super::{ANY_TOPIC, Basis, History, Span, span_at};
 use crate::commands::expiry::shorter;
-use crate::commands::inherited::is_inherited;
+use crate::commands::inherited::{self, is_inherited};
 use crate::commands::published::PublishedTopics;
 use crate::mapping::{Mapping, OutgoingRule, TopicSource};
 use crate::partition::PartitionName;
@@ -160,7 +160,7 @@ impl Decoder<'_> {
                 let mut stored = self.apply_rule(rule, record, named)?;
                 if is_derived {
                     stored.message.qos = rule.qos();
-                } else {
+                } else if !is_forwarded_message(record, &stored) {
                     // A command may have inherited the arrival of a reading.
                     stored.timestamp_ms = record.timestamp;
                 }
@@ -249,6 +249,13 @@ impl Decoder<'_> {
         }
         Ok(stored)
     }
+}
+
+/// Whether it is the message of another site's MQTT client, under that client's topic.
+fn is_forwarded_message(record: &Record<'_>, stored: &StoredMessage) -> bool {
+    stored.client_id.is_some()
+        && stored.provenance != Provenance::Local
+        && inherited::Publication::of(record).is_some_and(|headers| headers.is_in_order)
 }
 
 /// Removes what describes only the reading whose headers a command has inherited. The correlation
