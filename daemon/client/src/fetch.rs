@@ -21,6 +21,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchError, BatchView, DecompressLimits, Record};
+use kafka_lite::wall_clock::ARRIVAL_HEADER;
 
 use super::cluster::Cluster;
 use super::error::{ClientError, check, is_stale_metadata};
@@ -46,8 +47,35 @@ pub struct Position {
     pub first_wanted: i64,
     /// End of what the caller wants, exclusive.
     pub end: Option<i64>,
-    /// The first record of this time or later is that end, ms since 1970.
-    pub end_time: Option<i64>,
+    /// Records of this time or later are not wanted.
+    pub end_time: Option<EndTime>,
+}
+
+/// The end of a time range. A Kafka producer's record of that time ends the partition. MQTT
+/// messages may have the times of devices, whose clocks differ, so earlier ones may follow those.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndTime {
+    /// In ms since 1970.
+    pub time_ms: i64,
+    /// Earlier messages are skipped too.
+    pub start_ms: Option<i64>,
+    /// So many later messages in a row are skipped before the partition ends.
+    pub skipped_max: u32,
+    /// Those that were skipped since the last wanted record.
+    pub skipped_count: u32,
+}
+
+impl EndTime {
+    /// Whether a record of this time or later is skipped, instead of being the end.
+    fn skips(&mut self, record: &Record<'_>) -> bool {
+        self.skipped_count += 1;
+        self.skipped_count <= self.skipped_max && is_message(record)
+    }
+}
+
+fn is_message(record: &Record<'_>) -> bool {
+    let mut keys = record.headers.map(|header| header.key);
+    keys.any(|key| key == b"mqtt.topic" || key == ARRIVAL_HEADER)
 }
 
 /// One record and what is known around it.
@@ -528,8 +556,19 @@ impl Reader<'_> {
             if record.offset < position.next.max(position.first_wanted) {
                 continue;
             }
-            if position.end_time.is_some_and(|end| record.timestamp >= end) {
-                position.end = Some(record.offset);
+            if let Some(end_time) = &mut position.end_time {
+                if record.timestamp < end_time.time_ms {
+                    end_time.skipped_count = 0;
+                    if Some(record.timestamp) < end_time.start_ms && is_message(&record) {
+                        position.next = record.offset + 1;
+                        continue;
+                    }
+                } else if end_time.skips(&record) {
+                    position.next = record.offset + 1;
+                    continue;
+                } else {
+                    position.end = Some(record.offset);
+                }
             }
             if position.end.is_some_and(|end| record.offset >= end) {
                 position.next = record.offset;

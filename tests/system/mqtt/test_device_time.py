@@ -96,6 +96,80 @@ def test_the_mirror_corrects_the_fallback_and_never_a_devices_time(stack, tmp_pa
     assert [hours_from_now(int(sent[b"time"])) for sent in bridged] == [0, 0, -3, 0, 0]
 
 
+@pytest.mark.default
+def test_mirror_and_bridge_judge_a_devices_time_by_its_corrected_arrival(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path)
+    cloud = BridgeTarget(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, -3 * HOUR, RULES)
+    gateway.tables += cloud.table
+    stack.enter_context(gateway)
+    now = time.time()
+    send(gateway, *(int(now + hours * HOUR) for hours in (-30, 0.25, 0.75, 9000)))
+    copied = {"mqtt.arrival": str(clock.now_ms())}
+    later_ms = int((now + 2 * HOUR) * 1000)
+    idempotent = {"enable.idempotence": True}
+    deliver(gateway, "readings", [b"x"], idempotent, timestamp=later_ms, headers=copied)
+    clock.synchronize()
+    uplink.mend(gateway)
+    cloud.link.mend()
+
+    def quarters(time_ms):
+        return round((int(time_ms) / 1000 - now) / HOUR * 4) / 4
+
+    *records, produced = uplink.received(5, "readings")
+    expected = [(-30, False), (0.25, False), (0.75, True), (0, True)]
+    assert [(quarters(record.timestamp), is_marked(record)) for record in records] == expected
+    assert [quarters(dict(record.headers)["mqtt.arrival"]) for record in records] == [0] * 4
+    assert produced.timestamp == later_ms and not is_marked(produced)
+    bridged = [dict(cloud.reader.message().properties["user_property"]) for _ in records]
+    assert [(quarters(sent[b"time"]), b"_clock" in sent) for sent in bridged] == expected
+
+
+def test_a_time_that_the_centre_refuses_becomes_the_arrival(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path)
+    limit = ("-c", "message.timestamp.before.max.ms=3600000")
+    uplink.centre.cli("topic", "create", "readings", *limit)
+    gateway, clock = clocked_gateway(tmp_path, uplink, 0, RULES)
+    clock.synchronize()
+    stack.enter_context(gateway)
+    send(gateway, OLD_MS)
+    uplink.mend(gateway)
+    [record] = uplink.received(1, "readings")
+    assert is_marked(record) and record.timestamp == int(dict(record.headers)["mqtt.arrival"])
+
+
+@pytest.mark.default
+def test_a_message_expires_by_its_arrival_at_the_centre_and_behind_a_downlink(stack, tmp_path):
+    centre = Broker(tmp_path / "centre", {"mqtt.rules": "plant/# -> readings"})
+    stack.enter_context(centre).cli("topic", "create", "readings")
+    rule = {"mqtt.publish.rules": "readings -> cmd/{key} expiry=1h"}
+    down = downlink_table(centre.bootstrap, topics=[], **{"downlink.topics": ["readings"]})
+    other = stack.enter_context(Broker(tmp_path / "other", rule, down))
+    keys = {"name": "hq", "bootstrap": centre.bootstrap, "topics": ["readings"]}
+    gateway = stack.enter_context(Broker(tmp_path / "gateway", RULES, table("mirror", keys)))
+    subscribers = [session(broker, "display", "#") for broker in (centre, other)]
+    sensor = Client5(gateway.mqtt_port, "sensor")
+    sensor.publish("plant/boiler", json.dumps({"ts": OLD_MS}), 1, 1, message_expiry=600)
+    assert [client.message()[0] for client in subscribers] == ["plant/boiler"] * 2
+
+    # A late command has the headers of the fresh reading.
+    copied = [pair for pair in read(centre)[0].headers if pair[0] != "mqtt.topic"]
+    deliver(centre, "readings", [b"late"], key=b"valve", timestamp=OLD_MS, headers=copied)
+    deliver(centre, "readings", [b"fresh"], key=b"valve")
+    assert subscribers[1].message()[1] == b"fresh"
+
+
+@pytest.mark.default
+def test_a_fast_device_does_not_end_a_time_range_and_a_group_skips_nothing(tmp_path):
+    with Broker(tmp_path, RULES) as broker:
+        send(broker, OLD_MS, OLD_MS + 9000, "none", OLD_MS + 1)
+        consume = ("consume", "readings", "-f", "%o ", "-o")
+        assert broker.cli(*consume, f":@{OLD_MS + 5}").stdout == "0 3 "
+        assert broker.cli(*consume, f"@{OLD_MS + 2}:@{OLD_MS + 9001}").stdout == "1 "
+        assert broker.cli(*consume, f":@{OLD_MS + 5}", "-g", "daily").stdout == "0 "
+        assert broker.cli(*consume, ":end", "-g", "daily").stdout == "1 2 3 "
+
+
 def test_only_a_confirmed_clock_judges_the_future(stack, tmp_path):
     gateway, clock = clocked_gateway(tmp_path, Uplink(stack, tmp_path), 0, RULES)
     stack.enter_context(gateway)

@@ -201,6 +201,11 @@ impl<'a> GroupReader<'a> {
         let mut positions = range.positions(cluster, partitions, isolation)?;
         let committed = committed_offsets(cluster, self.group)?;
         for (one, position) in &mut positions {
+            // A commit would pass the skipped records, and the group would never get them.
+            if let Some(end_time) = &mut position.end_time {
+                end_time.skipped_max = 0;
+                end_time.start_ms = None;
+            }
             if let Some(offset) = committed.get(one) {
                 position.next = *offset;
                 position.first_wanted = *offset;

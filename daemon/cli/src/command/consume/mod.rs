@@ -46,7 +46,8 @@ Offsets (-o START[:STOP]):
   @TIME            the first record at or after a time: seconds, ms, µs or ns since 1970,
                    2026-11-23 (UTC), 2026-11-23T10:00:00Z, or before now: @-1h30m
   :end :N :@TIME   stop before the current end, an offset, a time. A partition that has
-                   not reached N stops at its current end, unless START is `end`
+                   not reached N stops at its current end, unless START is `end`. Without
+                   -g, a STOP time skips the MQTT messages outside the times, and reads on
 
 Formats (-f):
   json             one object per line; bytes that are not UTF-8 are in key_base64, value_base64

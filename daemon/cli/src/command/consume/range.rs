@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use config::value::{LogEnd, clean, log_end, number};
 use kafka_lite::order::CollectByInsert;
+use web::csv::LATE_RECORDS_MAX;
 
-use crate::client::fetch::Position;
+use crate::client::fetch::{EndTime, Position};
 use crate::client::isolation::Isolation;
-use crate::client::offsets::{TopicPartition, Wanted, list_offsets, list_same};
+use crate::client::offsets::{TopicPartition, Wanted, list_same};
 use crate::client::{ClientError, Cluster};
 use crate::command::time::{now_ms, parse_time};
 
@@ -40,7 +41,7 @@ pub(super) enum StopAt {
     End,
     /// This offset, or the end of a partition that is shorter.
     Offset(i64),
-    /// The first record of this time or later, ms since 1970.
+    /// This time, ms since 1970. See [`EndTime`].
     Time(i64),
 }
 
@@ -147,13 +148,12 @@ impl OffsetRange {
         } else {
             BTreeMap::new()
         };
-        let stop_time = if let StopAt::Time(time) = self.stop {
-            let wanted = partitions.iter();
-            let wanted = wanted.map(|one| (one.clone(), Wanted::Time(time)));
-            list_offsets(cluster, &wanted.collect_by_insert())?
-        } else {
-            BTreeMap::new()
-        };
+        let end_time = self.stop_time().map(|time_ms| EndTime {
+            time_ms,
+            start_ms: self.start_time(),
+            skipped_max: LATE_RECORDS_MAX,
+            skipped_count: 0,
+        });
         let positions = partitions.iter().map(|one| {
             let first = first.get(one).copied().unwrap_or(0);
             let end = end.get(one).copied().unwrap_or(first);
@@ -166,19 +166,17 @@ impl OffsetRange {
                 StartAt::Time(_) => start_time.get(one).copied().unwrap_or(end),
             };
             let stop = match self.stop {
-                StopAt::Never => None,
+                StopAt::Never | StopAt::Time(_) => None,
                 StopAt::End => Some(end),
                 // Only who asks for new records waits for them.
                 StopAt::Offset(offset) if self.start == StartAt::End => Some(offset),
                 StopAt::Offset(offset) => Some(offset.min(end)),
-                StopAt::Time(_) => stop_time.get(one).copied().flatten(),
             };
-            let stop_time = self.stop_time().filter(|_| stop.is_none());
             let position = Position {
                 next: wanted.min(end),
                 first_wanted: wanted,
                 end: stop,
-                end_time: stop_time,
+                end_time,
             };
             (one.clone(), position)
         });
