@@ -20,7 +20,7 @@ from support.desired_state import (
 from support.device_commands import back_up, held_count, restore
 from support.kafka import Connection
 from support.producers import deliver, publish
-from support.rules import change, findings, receive, session
+from support.rules import Gateway, change, findings, receive, session
 
 LAG_MS = "7654321"
 
@@ -341,3 +341,66 @@ def test_a_shuffled_table_that_exceeds_the_cache_arrives_whole(
     assert receive(subscriber(broker), count) == expected
     for topic, value in expected[:: count // 10]:
         assert receive(subscriber(broker, topic), 1) == [(topic, value)]
+
+
+TYPO = {"mqtt.publish.rules": f"{TOPIC} -> st/{{key}} retain=true"}
+
+
+@pytest.mark.parametrize(
+    ("wrong", "how"),
+    [
+        pytest.param(TYPO, "reload", marks=pytest.mark.default),
+        pytest.param({"mqtt.publish.rules": "off"}, "restart", marks=pytest.mark.default),
+        (TYPO, "restart"),
+        ({"mqtt.publish.rules": "off"}, "reload"),
+    ],
+)
+def test_devices_get_what_they_missed_while_their_rule_was_wrong(tmp_path, wrong, how):
+    with Gateway(tmp_path, SETTINGS | {"shards": 2, "memory": "260M"}) as broker:
+        broker.cli("topic", "create", TOPIC, *COMPACT)
+        write(broker, "pump", "on")
+        publish(broker.mqtt_port, [("set/own/value", "1")], retain=True)
+        change(broker, wrong)
+        awake = session(broker, "awake", "set/+")
+        sleeper = session(broker, "sleeper", "set/#")
+        assert receive(sleeper, 1) == [("set/own/value", b"1")]
+        sleeper.disconnect()
+        write(broker, "boiler", "60", "65")
+        write(broker, "pump", None)
+        change(broker, SETTINGS, how)
+        if how == "restart":
+            awake = session(broker, "awake")
+        missed = [("set/boiler", b"65"), ("set/pump", b"")]
+        sleeper = session(broker, "sleeper")
+        assert receive(awake, 2) == receive(sleeper, 2) == missed
+
+        # Neither another rule nor a reconnect repeats them.
+        write(broker, "boiler", "70")
+        assert receive(awake, 1) == receive(sleeper, 1) == [("set/boiler", b"70")]
+        sleeper.disconnect()
+        change(broker, {"mqtt.rules": "other/# -> other"})
+        sleeper = session(broker, "sleeper")
+        write(broker, "boiler", "75")
+        assert receive(awake, 1) == receive(sleeper, 1) == [("set/boiler", b"75")]
+
+
+@pytest.mark.default
+def test_a_missed_clearing_is_sent_until_it_is_acknowledged(tmp_path):
+    with Gateway(tmp_path, TYPO) as broker:
+        broker.cli("topic", "create", TOPIC, *COMPACT)
+        pump = session(broker, "pump", "set/pump")
+        write(broker, "pump", "on", None)
+        change(broker, SETTINGS)
+        assert pump.message(acknowledge=False)[:2] == ("set/pump", b"")
+        broker.stop()
+        broker.start()
+        assert receive(session(broker, "pump"), 1) == [("set/pump", b"")]
+
+
+def test_values_from_before_the_first_rule_reach_a_stored_session(tmp_path):
+    with Broker(tmp_path) as broker:
+        broker.cli("topic", "create", TOPIC, *COMPACT)
+        session(broker, "boiler", "set/boiler").disconnect()
+        write(broker, "boiler", "65")
+        change(broker, SETTINGS, "restart")
+        assert receive(session(broker, "boiler"), 1) == [("set/boiler", b"65")]

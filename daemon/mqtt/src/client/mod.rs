@@ -5,6 +5,7 @@ pub(crate) mod connection;
 pub(crate) mod deliver;
 pub(crate) mod login;
 pub(crate) mod member;
+pub(crate) mod missed_values;
 pub(crate) mod open;
 pub(crate) mod owed;
 pub(crate) mod publish;

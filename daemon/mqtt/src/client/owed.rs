@@ -16,7 +16,7 @@ use mqtt::encode::Delivery;
 use mqtt::lazy::Lazy;
 use mqtt::live::CutId;
 use mqtt::message::Qos;
-use mqtt::retained::{Backlog, Missing, Snapshot};
+use mqtt::retained::{Backlog, DesiredValue, Missing, Snapshot};
 use mqtt::session::{PartitionName, Subscription};
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -75,7 +75,7 @@ pub(crate) enum Values {
     Before(i64),
     /// These follow them, since the waiting messages may include their earlier values.
     Since(i64),
-    /// Only the desired values that an earlier stage had to leave out.
+    /// Only the desired values that an earlier stage had to leave out, or that were missed.
     Withheld,
 }
 
@@ -322,16 +322,15 @@ impl Transfer<'_> {
         let from = Arc::clone(&missing.from);
         let mut page = retained::load_page(shard, Arc::clone(&filter), from, snapshot, count).await;
         let is_late = matches!(self.values(), Some(Values::Withheld));
-        let earlier = owed.withheld.borrow().clone().filter(|_| is_late);
-        let withheld = desired::complete_page(
-            shard,
-            &filter,
-            &missing.from,
-            count,
-            earlier.as_deref(),
-            &mut page,
-        )
-        .await;
+        let earlier = owed.withheld.borrow().clone();
+        let is_wanted = |value: DesiredValue| {
+            let was_withheld = earlier.as_ref().is_some_and(|it| it.includes(value));
+            let is_due = !value.is_cleared() && (!is_late || was_withheld);
+            is_due || deliveries.missed_values.includes(value)
+        };
+        let withheld =
+            desired::complete_page(shard, &filter, &missing.from, count, &is_wanted, &mut page)
+                .await;
         shard.yield_if_due().await;
         if owed.first(self.cut) != Some((Arc::clone(&filter), missing.clone())) {
             return;

@@ -31,7 +31,7 @@ use crate::base::{refusals, role};
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{self, Deliveries};
 use crate::client::owed::Values;
-use crate::client::{ClientState, member, open, owed, sys};
+use crate::client::{ClientState, member, missed_values, open, owed, sys};
 use crate::routing::RoutingState;
 use crate::routing::live::cut::Cut;
 use crate::routing::live::{Receiver as _, successors};
@@ -504,6 +504,7 @@ pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
         }
     }
     member::start(shard, connection, &deliveries);
+    missed_values::handle_resumed(shard, connection);
 }
 
 /// The present state of the retained messages that a session has not got. See [`Values`].

@@ -18,7 +18,7 @@ use crate::base::limits::{
 };
 use crate::base::partitions::{PartitionRef, locate};
 use crate::base::role;
-use crate::client::deliver;
+use crate::client::{deliver, missed_values};
 use crate::log::fetch::{Unreadable, start_offset};
 use crate::log::rules::commit::commit;
 use crate::log::rules::{self, bypass, history, is_due, state, wanted};
@@ -51,6 +51,7 @@ async fn follow(shard: Rc<Shard>, mut previous: Arc<History>) {
             crate::routing::router::scanner::handle_rules_changed(&shard, &previous, &topics);
             deliver::handle_rules_changed(&shard, &previous, &topics);
             shares::handle_rules_changed(&shard, &previous, &topics);
+            missed_values::handle_rules_changed(&shard);
         }
         previous = present;
     }

@@ -65,9 +65,7 @@ impl Lazy<Backlog> {
         if let Some(backlog) = self.get_mut() {
             change(backlog);
         }
-        self.free_if(|it| {
-            it.missing.is_empty() && it.in_flight.is_empty() && it.deferred.is_empty()
-        });
+        self.free_if(Backlog::is_empty);
     }
 }
 
@@ -81,6 +79,12 @@ impl Backlog {
             backlog.set(&filter.as_str().into(), Some(Missing { from, cut: 0 }));
         }
         backlog
+    }
+
+    /// Whether all messages have been sent and acknowledged.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.missing.is_empty() && self.in_flight.is_empty() && self.deferred.is_empty()
     }
 
     /// What to store: filters, each with the first topic that the client may not have.
@@ -150,9 +154,9 @@ impl Backlog {
 
     /// A topic's message was left out, and is missing until its filter is [set](Self::set) again.
     pub fn defer(&mut self, filter: &Arc<str>, topic: &Arc<str>) {
-        self.deferred
-            .entry(Arc::clone(filter))
-            .or_insert_with(|| Arc::clone(topic));
+        if self.deferred.get(filter).is_none_or(|first| topic < first) {
+            self.deferred.insert(Arc::clone(filter), Arc::clone(topic));
+        }
     }
 
     /// The filters with such messages, each with the first topic.

@@ -51,6 +51,7 @@ use crate::base::now_ms;
 use crate::base::partitions::PartitionRef;
 use crate::client::connection::MqttConnection;
 use crate::client::member::Memberships;
+use crate::client::missed_values::MissedValues;
 use crate::client::owed::Owed;
 use crate::client::sys::SysFeed;
 use crate::log::rules::order::Gate;
@@ -100,6 +101,7 @@ pub(crate) struct Deliveries {
     /// and is read from its beginning; `u64::MAX` when that is done.
     made_behind: Cell<u64>,
     pub(crate) owed: Owed,
+    pub(crate) missed_values: MissedValues,
     /// Made with its first shared subscription.
     pub(crate) memberships: OnceCell<Box<Memberships>>,
     ended: Cell<bool>,
@@ -160,6 +162,7 @@ impl Deliveries {
                 session.catalog_version
             }),
             owed: Owed::new(&session.retained),
+            missed_values: MissedValues::new(shard, session),
             memberships: OnceCell::new(),
             ended: Cell::new(false),
             end: Notify::default(),
@@ -355,11 +358,13 @@ impl Deliveries {
             .registration
             .get()
             .map_or(u64::MAX, Registration::catalog_version_max);
+        let backlog = self.owed.backlog.borrow();
         session.catalog_version = session
             .catalog_version
             .min(self.made_behind.get())
+            .min(self.missed_values.catalog_version_max(&backlog))
             .min(version_max);
-        session.retained = self.owed.backlog.borrow().snapshot();
+        session.retained = backlog.snapshot();
         session.set_window(self.outbound.borrow().window());
         kept
     }

@@ -213,3 +213,33 @@ fn long_rules_are_split_and_an_unknown_version_is_refused() {
     let newer = History::decode(1, [("rules.00", &[2][..])].into_iter());
     assert_eq!(newer.unwrap_err(), "entry rules has the unknown version 2");
 }
+
+#[test]
+fn desired_values_are_missed_only_if_their_own_rule_has_changed() {
+    let (right, typo) = ("t1 -> set/{key} retain=true", "t1 -> st/{key} retain=true");
+    let mut history = History::default();
+    let mut change = |version: u64, incoming: &str, outgoing: &str, end: i64| {
+        let rules = Rules {
+            incoming: Mapping::parse(incoming).unwrap(),
+            outgoing: Outgoing::parse(outgoing).unwrap(),
+        };
+        let ends = TopicEnds {
+            topic_id: name("t1", 0).topic_id,
+            name: "t1".to_owned(),
+            ends: vec![end],
+        };
+        let affected = Vec::from_iter(history.is_affected(&rules, "t1").then_some(ends));
+        history.change(rules, version, &affected);
+        let missed = |since| history.missed_desired_end(("t1", name("t1", 0)), (since, false));
+        [version - 1, version].map(missed)
+    };
+    assert_eq!(change(1, "", right, 0), [0, 0]);
+    assert_eq!(change(2, "a -> t2", right, 3), [0, 0]);
+    assert_eq!(change(3, "", typo, 4), [4, 0]);
+    assert_eq!(change(4, "", right, 4), [4, 0], "without a new record");
+    assert_eq!(change(5, "", "", 5), [0, 0]);
+    assert_eq!(change(6, "", right, 7), [7, 0]);
+    assert_eq!(change(7, "a -> t1", right, 9), [0, 0]);
+    let missed = |since| history.missed_desired_end(("t1", name("t1", 0)), (since, false));
+    assert_eq!([1, 6].map(missed), [7, 0]);
+}

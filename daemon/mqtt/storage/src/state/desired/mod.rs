@@ -36,7 +36,8 @@ pub struct Withheld {
 }
 
 impl Withheld {
-    fn includes(&self, value: DesiredValue) -> bool {
+    /// Whether the value existed at that moment.
+    pub fn includes(&self, value: DesiredValue) -> bool {
         self.ends
             .get(&value.partition)
             .is_none_or(|end| value.offset < *end)
@@ -44,7 +45,7 @@ impl Withheld {
 }
 
 /// The Kafka topics with desired state.
-fn topics(shard: &Shard) -> Vec<Arc<Topic>> {
+pub fn topics(shard: &Shard) -> Vec<Arc<Topic>> {
     let history = rules::history(shard);
     let outgoing = &history.rules().outgoing;
     if !outgoing.rules().iter().any(OutgoingRule::retains) {
@@ -158,13 +159,13 @@ pub fn ownership(shard: &Shard) -> impl Fn(&str) -> bool + use<> {
 }
 
 /// Adds up to `count` desired values to a page of clients' retained messages that begins at `from`.
-/// With `earlier`, it adds only those that existed then. The result says whether some are withheld.
+/// It adds only those that are wanted. The result says whether some are withheld.
 pub async fn complete_page(
     shard: &Rc<Shard>,
     filter: &Arc<str>,
     from: &Arc<str>,
     count: usize,
-    earlier: Option<&Withheld>,
+    is_wanted: &dyn Fn(DesiredValue) -> bool,
     page: &mut LoadedPage,
 ) -> Option<Withheld> {
     let sources = sources(shard, filter);
@@ -197,10 +198,7 @@ pub async fn complete_page(
             next = Some(topic);
             break;
         }
-        if !value.is_cleared()
-            && earlier.is_none_or(|earlier| earlier.includes(value))
-            && !unavailable.contains(&value.partition.topic_id)
-        {
+        if is_wanted(value) && !unavailable.contains(&value.partition.topic_id) {
             read_bytes += value.size_bytes as usize;
             wanted.push((topic, value));
         }
