@@ -144,6 +144,9 @@ fn harm_of_ignoring(condition: Condition, routes: &Routes) -> Option<String> {
         Condition::PayloadTimes => routes
             .has_payload_times()
             .then(|| "could not read the stored MQTT rules, which have time=".to_owned()),
+        Condition::ExtendedRules => routes.has_extended_rules().then(|| {
+            "could not read the stored MQTT rules, which have zone= or an unusual path".to_owned()
+        }),
         Condition::WideMapping => Some(format!(
             "would not forward the keys of topic {} that belong beyond the target's first 64 \
              partitions",

@@ -217,6 +217,12 @@ impl Routes {
         self.site.settings.rules.reads_times() || self.site.history.reads_times()
     }
 
+    /// Whether the stored rules have a zone or a path that release 0.7.0 cannot read.
+    #[must_use]
+    pub fn has_extended_rules(&self) -> bool {
+        self.site.settings.rules.has_extended_syntax() || self.site.history.has_extended_syntax()
+    }
+
     /// The catalog that these routes are based on.
     #[must_use]
     pub fn catalog(&self) -> &CatalogSnapshot {

@@ -30,6 +30,8 @@ pub enum Condition {
     PayloadFields,
     /// The stored MQTT rules have `time=`.
     PayloadTimes,
+    /// The stored MQTT rules have `zone=`, or a path with quotes, a space, a comma or a semicolon.
+    ExtendedRules,
     /// A mirror spreads the keys of a topic over more than 64 partitions.
     WideMapping,
     /// A renewal takes the place of installed files.
@@ -106,6 +108,11 @@ pub static REQUIREMENTS: &[Requirement] = &[
         name: "start-latest",
         release: [0, 7, 0],
         condition: Condition::SiteKeys(&["start", "forward.start"]),
+    },
+    Requirement {
+        name: "extended-rules",
+        release: [0, 8, 0],
+        condition: Condition::ExtendedRules,
     },
     Requirement {
         name: "unchecked-topics",

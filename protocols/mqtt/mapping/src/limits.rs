@@ -10,10 +10,6 @@ pub const RULE_HEADERS_MAX: usize = 16;
 /// uptime of 12 to 18 days in milliseconds. Such a message gets the time of its arrival.
 pub const DEVICE_TIME_MIN_MS: i64 = 1_577_836_800_000;
 
-/// How far a device's time may be ahead of a confirmed clock; Kafka 4 allows as much by default. A
-/// message with a later time gets that of its arrival.
-pub const DEVICE_AHEAD_MAX_MS: i64 = 3_600_000;
-
 /// How long an append may take without making a device's time too old for its topic, which would
 /// then refuse the whole batch.
 pub const APPEND_DELAY_MAX_MS: i64 = 60_000;

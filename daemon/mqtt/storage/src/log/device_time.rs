@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use kafka_lite::catalog::TopicId;
 use kafka_lite::wall_clock::UNCONFIRMED_LAG_MAX_MS;
-use mqtt::mapping::{DeviceTime, Target, TimeBounds};
+use mqtt::mapping::{Target, TimeBounds};
 use node::shard::Shard;
 
 use crate::log::LogState;
@@ -54,14 +54,11 @@ impl KnownBounds {
     }
 }
 
-/// Makes a device's time a miss if it cannot be true, or if the topic would refuse the message for
-/// it. `now_ms` gives the shard's wall clock.
+/// Applies [`TimeBounds::check`] to a device's time. `now_ms` gives the shard's wall clock.
 #[inline]
 pub fn check(shard: &Shard, topic_id: TopicId, target: &mut Target, now_ms: impl FnOnce() -> i64) {
-    if let Some(time_ms) = target.time.found_ms()
-        && !bounds(shard, topic_id, now_ms()).allows(time_ms)
-    {
-        target.time = DeviceTime::Missed;
+    if target.time.found_ms().is_some() {
+        target.time = bounds(shard, topic_id, now_ms()).check(target.time);
     }
 }
 

@@ -12,6 +12,7 @@
 //! Layout: `docs/formats/mqtt-rules.md`.
 
 mod change;
+mod desired;
 mod order;
 mod reading;
 mod stored;
@@ -171,6 +172,14 @@ impl History {
     #[must_use]
     pub fn reads_times(&self) -> bool {
         self.rules.incoming.reads_times() || self.replaced.values().any(Mapping::reads_times)
+    }
+
+    /// Whether it holds a rule with a zone or a path that release 0.7.0 cannot read.
+    #[must_use]
+    pub fn has_extended_syntax(&self) -> bool {
+        let bypassed = self.bypassed.iter().map(|bypassed| &bypassed.rules);
+        let mut earlier = self.replaced.values().chain(bypassed);
+        self.rules.incoming.has_extended_syntax() || earlier.any(Mapping::has_extended_syntax)
     }
 
     /// Rules that are not stored, and whose predecessors are unknown.

@@ -26,4 +26,9 @@ impl<'a> Fields<'a> {
         let index = self.paths.iter().position(|known| known == path)?;
         field_text((*self.values.get(index)?)?, scratch)
     }
+
+    /// The same for the last path.
+    pub(super) fn last_text<'b>(&'b self, scratch: &'b mut Vec<u8>) -> Option<&'b str> {
+        field_text((*self.values.last()?)?, scratch)
+    }
 }

@@ -16,6 +16,7 @@ mod outgoing;
 mod rule;
 mod template;
 mod time;
+mod words;
 
 use mqtt_wire::filter::{covers, overlap};
 use mqtt_wire::message::Message;
@@ -58,7 +59,7 @@ pub struct Target {
     pub headers: RuleHeaders,
     /// The next message of the same topic may get another key or other headers.
     pub reads_payload: bool,
-    /// The payload lacks a field, so the key is the default one or a header is left out.
+    /// The payload lacks a field, so the key has the MQTT topic or a header is left out.
     pub lacks_field: bool,
     /// Whether the payload has the fields of the key. `None` if the key has none, or if the message
     /// is not expected to have any.
@@ -173,7 +174,7 @@ impl Mapping {
     /// # Errors
     /// [`RuleError`] names the line and what is wrong in it.
     pub fn parse(text: &str) -> Result<Self, RuleError> {
-        let lines = text.split(['\n', ';']).map(str::trim);
+        let lines = words::lines(text).into_iter().map(str::trim);
         let rules = lines
             .filter(|line| !line.is_empty() && !line.starts_with("//"))
             .map(Rule::parse)
@@ -262,6 +263,12 @@ impl Mapping {
     #[must_use]
     pub fn reads_times(&self) -> bool {
         self.rules.iter().any(|rule| rule.time_path().is_some())
+    }
+
+    /// Whether a rule has a zone or a path that release 0.7.0 cannot read.
+    #[must_use]
+    pub fn has_extended_syntax(&self) -> bool {
+        self.rules.iter().any(Rule::has_extended_syntax)
     }
 
     /// The Kafka topics of the rules with `time=`, with `*` for what depends on the message.
@@ -461,6 +468,64 @@ mod tests {
         let rules = "a/+ -> p.{1} time={json:t}; b -> plain; c/# -> fixed time={json:t}";
         let mapping = Mapping::parse(rules).unwrap();
         assert_eq!(Vec::from_iter(mapping.timed_topics()), ["p.*", "fixed"]);
+    }
+
+    fn key_of(rules: &str, payload: &str) -> String {
+        let mut target = super::Target::default();
+        let mapping = Mapping::parse(rules).unwrap();
+        mapping.fill(&mut target, "m/1", C1, payload.as_bytes());
+        target.key
+    }
+
+    #[test]
+    fn a_rule_can_name_any_member() {
+        for (path, payload) in [
+            ("Serial Number", r#"{"Serial Number":"x"}"#),
+            (
+                "a.ns=2;s=Level, low.id",
+                r#"{"a":{"ns=2;s=Level, low":{"id":"x"}}}"#,
+            ),
+            (r#""/a*"."b[0]?""#, r#"{"/a*":{"b[0]?":"x"}}"#),
+            (r#"a."} {\" ';\n".b"#, r#"{"a":{"} {\" ';\n":{"b":"x"}}}"#),
+            (r#"""."ä""#, r#"{"":{"ä":"x"}}"#),
+        ] {
+            let rules = format!("a -> b; m/+ -> t key=k{{json:{path}}}{{1}} header.h=1; c -> d");
+            assert_eq!(key_of(&rules, payload), "kx1", "{path}");
+            let mapping = Mapping::parse(&rules).unwrap();
+            assert!(mapping.has_extended_syntax() && mapping.rules().len() == 3);
+            assert_eq!(Mapping::parse(&mapping.text()), Ok(mapping));
+        }
+        assert!(
+            !Mapping::parse("a -> b key={json:a.b} time={json:t}")
+                .unwrap()
+                .has_extended_syntax()
+        );
+        for option in [
+            "{json: a}",
+            "{json:a[0]}",
+            "{json:'a'}",
+            r#"{json:"a"b}"#,
+            "{json:a; c -> d key={1}",
+        ] {
+            assert!(
+                Mapping::parse(&format!("a -> b key={option}")).is_err(),
+                "{option}"
+            );
+        }
+    }
+
+    #[test]
+    fn devices_that_lack_a_field_of_the_key_stay_apart() {
+        for (payload, key) in [
+            (r#"{"hall":"a","id":7}"#, "a7"),
+            (r#"{"id":7}"#, "m/1/?7"),
+            (r#"{"id":8,"hall":null}"#, "m/1/?8"),
+            (r#"{"hall":7}"#, "m/1/7?"),
+            ("{}", "m/1"),
+            ("offline", "m/1"),
+        ] {
+            assert_eq!(key_of("m/+ -> t key={json:hall}{json:id}", payload), key);
+        }
     }
 
     #[test]

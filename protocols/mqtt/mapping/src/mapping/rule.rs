@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use jiff::tz::TimeZone;
 use json_fields::Path;
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use mqtt_wire::filter::{captures, diverge, is_topic_filter, overlap};
@@ -10,6 +11,8 @@ use thiserror::Error;
 use super::compare::{intersection, matches_pattern};
 use super::fields::Fields;
 use super::template::{Filling, Template, foreign_placeholder};
+use super::time::parse_zone;
+use super::words::words;
 use super::{CATCH_ALL_TOPIC, DeviceTime, Publisher, Target};
 use crate::limits::{RULE_HEADERS_MAX, RULES_MAX};
 use crate::record::RESERVED;
@@ -29,7 +32,9 @@ pub struct Rule {
     key: Template,
     headers: Vec<(String, Template)>,
     time: Option<Path>,
-    /// The paths of the key, the headers and the time.
+    /// That of the times which have none.
+    zone: Option<TimeZone>,
+    /// The paths of the headers, the key and the time, in this order.
     paths: Vec<Path>,
 }
 
@@ -44,6 +49,7 @@ impl fmt::Debug for Rule {
             key,
             headers,
             time: _,
+            zone: _,
             paths: _,
         } = self;
         formatter
@@ -97,15 +103,16 @@ impl Rule {
             .split('/')
             .filter(|level| matches!(*level, "+" | "#"))
             .count();
-        let mut words = rest.split_whitespace();
+        let mut words = words(rest).into_iter();
         let topic = words.next().ok_or("a topic is expected after ->")?;
         let topic = read_topic(topic, wildcards)?;
         let mut key = None;
         let mut time = None;
+        let mut zone = None;
         let mut headers = Vec::new();
         for word in words.filter(|word| *word != UNTRANSFORMED) {
             let (name, value) = word.split_once('=').ok_or_else(|| {
-                format!("`{word}`: key=..., time=... or header.NAME=... is expected")
+                format!("`{word}`: key=..., time=..., zone=... or header.NAME=... is expected")
             })?;
             let template = Template::parse(value, wildcards)?;
             match name.strip_prefix("header.") {
@@ -120,14 +127,23 @@ impl Rule {
                     let expected = || format!("`{word}`: time={{json:PATH}} is expected");
                     time = Some(template.into_only_path().ok_or_else(expected)?);
                 }
+                None if name == "zone" && zone.is_some() => return Err("a second zone".to_owned()),
+                None if name == "zone" => zone = Some(parse_zone(value)?),
                 None if name == "untransformed" => {
                     return Err(format!("`{word}`: write {UNTRANSFORMED}, or leave it out"));
                 }
-                None => return Err(format!("`{name}`: key, time or header.NAME is expected")),
+                None => {
+                    return Err(format!(
+                        "`{name}`: key, time, zone or header.NAME is expected"
+                    ));
+                }
             }
         }
         if headers.len() > RULE_HEADERS_MAX {
             return Err(format!("more than {RULE_HEADERS_MAX} headers"));
+        }
+        if zone.is_some() && time.is_none() {
+            return Err("zone= has no effect without time={json:PATH}".to_owned());
         }
         let key = key.map_or_else(|| Template::parse("{topic}", 0), Ok)?;
         let templates = headers.iter().map(|(_, template)| template).chain([&key]);
@@ -140,6 +156,7 @@ impl Rule {
             key,
             headers,
             time,
+            zone,
             paths,
         })
     }
@@ -169,7 +186,11 @@ impl Rule {
         target.reads_time = self.time.is_some();
         target.time = self.time_in(&fields, payload);
         if !self.key.write(&filling, &fields, &mut target.key) {
-            topic.clone_into(&mut target.key);
+            // The topic alone would merge the devices that share it.
+            match self.key.has_any_field(&fields) {
+                true => target.key.insert_str(0, &format!("{topic}/")),
+                false => topic.clone_into(&mut target.key),
+            }
             target.lacks_field = true;
         }
         // An empty message deletes a retained one.
@@ -190,12 +211,24 @@ impl Rule {
     }
 
     fn time_in(&self, fields: &Fields<'_>, payload: &[u8]) -> DeviceTime {
-        match &self.time {
-            Some(path) if !payload.is_empty() => {
-                DeviceTime::read(fields.text(path, &mut Vec::new()))
-            }
-            Some(_) | None => DeviceTime::Unwanted,
+        if self.time.is_none() || payload.is_empty() {
+            return DeviceTime::Unwanted;
         }
+        DeviceTime::read(fields.last_text(&mut Vec::new()), self.zone.as_ref())
+    }
+
+    /// Whether it has a zone or a path that release 0.7.0 cannot read.
+    pub(super) fn has_extended_syntax(&self) -> bool {
+        let options = self.text.split_once("->").map_or("", |(_, rest)| rest);
+        let is_extended =
+            |character: char| character.is_whitespace() || matches!(character, ';' | ',');
+        let has_quotes = |word: &&str| word.contains("{json:") && word.contains('"');
+        self.zone.is_some()
+            || self
+                .paths
+                .iter()
+                .any(|path| path.as_str().contains(is_extended))
+            || words(options).iter().any(has_quotes)
     }
 
     /// The path of its `time=`.
@@ -278,7 +311,7 @@ impl Rule {
     /// Not a field, because the nodes of a cluster compare the `Debug` form of their rules.
     pub(super) fn is_untransformed(&self) -> bool {
         let options = self.text.split_once("->").map_or("", |(_, rest)| rest);
-        options.split_whitespace().any(|word| word == UNTRANSFORMED)
+        words(options).contains(&UNTRANSFORMED)
     }
 
     /// The filter.

@@ -6,6 +6,10 @@ use json_fields::Path;
 
 use super::Publisher;
 use super::fields::Fields;
+use super::words::path_placeholder_length;
+
+/// Stands in a key for a field that the payload lacks.
+const MISSING_FIELD: char = '?';
 
 /// Text and places, in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,8 +41,11 @@ impl Template {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('{') {
-            let (name, behind) = after
-                .split_once('}')
+            let path_length = rest.get(before.len()..).and_then(path_placeholder_length);
+            let name_length = path_length.map(|length| length - "{}".len());
+            let (name, behind) = name_length
+                .or_else(|| after.find('}'))
+                .and_then(|length| after.get(..length).zip(after.get(length + 1..)))
                 .ok_or_else(|| format!("`{text}` has no }} after {{"))?;
             if !before.is_empty() {
                 parts.push(Part::Text(before.to_owned()));
@@ -57,24 +64,34 @@ impl Template {
         self.parts.iter().map(|part| part.text(filling))
     }
 
-    /// Appends the text of one message. False if it stops at a field that the payload lacks.
+    /// Appends the text of one message. False if the payload lacks a field.
     pub(super) fn write(
         &self,
         filling: &Filling<'_>,
         fields: &Fields<'_>,
         output: &mut String,
     ) -> bool {
+        let mut is_complete = true;
         for part in &self.parts {
             if let Part::Json(path) = part {
                 match fields.text(path, &mut Vec::new()) {
                     Some(text) => output.push_str(text),
-                    None => return false,
+                    None => {
+                        output.push(MISSING_FIELD);
+                        is_complete = false;
+                    }
                 }
             } else {
                 output.push_str(part.text(filling));
             }
         }
-        true
+        is_complete
+    }
+
+    /// Whether the payload has any of its fields.
+    pub(super) fn has_any_field(&self, fields: &Fields<'_>) -> bool {
+        let mut paths = self.payload_paths();
+        paths.any(|path| fields.text(path, &mut Vec::new()).is_some())
     }
 
     /// The paths of its `{json:…}`.
