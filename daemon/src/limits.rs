@@ -36,6 +36,10 @@ pub(crate) const FAILURE_LINGER: Duration = Duration::from_secs(2);
 /// Time that open connections get to receive their last answers after the stop signal.
 pub(crate) const STOP_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time after the stop signal in which mirrors may send the last connection events. The rest
+/// follows after the next start.
+pub(crate) const STOP_LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(3);
+
 const _: () = assert!(STOP_DRAIN_TIMEOUT.as_secs() < STOP_TIMEOUT.as_secs());
 
 /// How long a start waits for a port that is in use: a killed process's ring holds it for a moment.

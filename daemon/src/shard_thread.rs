@@ -297,6 +297,23 @@ pub(crate) async fn drain(shard: Rc<Shard>) {
     }
 }
 
+/// With connection events, clients are disconnected while the mirrors can still tell the centre.
+pub(crate) async fn disconnect_clients_early(shard: Rc<Shard>) {
+    if shard.settings().mqtt_events_topic.is_none() {
+        return;
+    }
+    match shard.is_clustered() {
+        true => mqtt_server::home::prepare_hand_over(shard).await,
+        false => drain(shard).await,
+    }
+}
+
+/// Stores the events of those clients, and forwards them.
+pub(crate) async fn forward_last_events(shard: Rc<Shard>) {
+    mqtt_server::events::flush(&shard).await;
+    mirror_service::forward_last_events(&shard).await;
+}
+
 /// Closes a shard. All shards must [`drain`] first: their connections store sessions in its logs.
 pub(crate) async fn stop(shard: Rc<Shard>) {
     mqtt_server::events::flush(&shard).await;

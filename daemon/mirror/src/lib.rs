@@ -24,4 +24,4 @@ mod service;
 pub use downlink::commands;
 pub use forward::{key_mapping, retry, selection};
 pub use operator::{control, replay, report, verify};
-pub use service::{MirrorService, reconnect_to_centre, store_progress};
+pub use service::{MirrorService, forward_last_events, reconnect_to_centre, store_progress};

@@ -70,7 +70,7 @@ use self::reload::{ConfigFiles, Reloader};
 use self::rollback_guard::RollbackGuard;
 use self::site_settings::SiteSettings;
 use crate::acceptor;
-use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
+use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_LAST_EVENTS_TIMEOUT, STOP_TIMEOUT};
 use crate::service_manager::start_progress::{ShardProgress, StartProgress};
 use crate::service_manager::{self, StatusLine, watchdog};
 use crate::shard_thread::{self, ShardStart};
@@ -503,7 +503,15 @@ async fn stop(
     guard: &RollbackGuard,
     signal: impl Future,
 ) -> Result<(), NotStarted> {
+    let events_deadline = tokio::time::Instant::now() + STOP_LAST_EVENTS_TIMEOUT;
     let stopping = tokio::time::timeout(STOP_TIMEOUT, async {
+        control
+            .run_on_all(shard_thread::disconnect_clients_early)
+            .await?;
+        let forwarded = control.run_on_all(shard_thread::forward_last_events);
+        let _is_in_time = tokio::time::timeout_at(events_deadline, forwarded)
+            .await
+            .is_ok();
         control.run_on_all(mirror_service::store_progress).await?;
         control
             .run_on_all(mqtt_server::home::prepare_hand_over)

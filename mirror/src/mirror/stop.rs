@@ -3,8 +3,10 @@
 //! A stop may be cut short at any point: the successor recovers as after a crash.
 
 use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 
-use super::Mirror;
+use super::{Mirror, lanes_of};
+use crate::LinkState;
 use crate::lane::Lane;
 
 impl Mirror {
@@ -14,6 +16,22 @@ impl Mirror {
         self.schedule.is_flushing = true;
         self.wake_all();
         self.drive(now);
+    }
+
+    /// Before a stop: sends the records of a source without the linger. To be repeated while it
+    /// returns true, which says that the centre lacks some below `end_offset` and can get them.
+    pub fn hasten(&mut self, now: &Now, source: SourceKey, end_offset: i64) -> bool {
+        let keys = Vec::from_iter(self.lanes.range(lanes_of(source)).map(|(key, _)| *key));
+        let mut is_lacking = self.unplaced.contains_key(&source);
+        for key in keys {
+            self.with_lane(key, |_, lane| {
+                lane.linger_until = lane.linger_until.map(|until| until.min(now.monotonic));
+                is_lacking |= lane.waits_from() < end_offset;
+            });
+            self.due.insert(key);
+        }
+        self.drive(now);
+        is_lacking && self.may_connect(now) && self.link_state() != LinkState::Down
     }
 
     /// Stores the cursors that have moved without further delay.

@@ -34,6 +34,8 @@ pub struct Forwarding {
     pub untranslated: Vec<(String, String)>,
     /// Mirrors, each with a topic of which the centre refuses timestamps.
     pub untimed: Vec<(String, String)>,
+    /// Mirrors, each with a target of the connection events that other sites may write to too.
+    pub shared_event_targets: Vec<(String, String)>,
     /// Seconds for which a record has waited for each reader.
     pub waits: Vec<(Reader, u64)>,
     /// How long the windows of each mirror may keep it from sending.
@@ -147,6 +149,14 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
         let advice = "check the clocks of this machine (`timedatectl`) and of the producers, and \
                       the topic's limits message.timestamp.*.max.ms at the centre";
         findings.push(Finding::warning("clock", detail).advise(advice));
+    }
+    // No warning, because it is right for a single site.
+    for (mirror, target) in shards(facts).flat_map(|shard| &shard.shared_event_targets) {
+        let detail = format!(
+            "if other sites also send connection events to topic {target}, they overwrite each \
+             other's clients; then put {{site}} into the target of mirror {mirror}"
+        );
+        findings.push(Finding::ok(&format!("events {mirror}"), detail));
     }
     findings.extend(crate::commands::examine(facts));
     findings.extend(crate::tables::examine(facts));

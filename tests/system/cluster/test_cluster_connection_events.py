@@ -2,14 +2,16 @@
 
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
 
-from support import wait_until
+from support import Broker, wait_until
 from support.cluster import Cluster
 from support.cluster_mqtt import connect, home
-from support.connection_events import SETTINGS, TOPIC, expect, online
+from support.connection_events import SETTINGS, TOPIC, expect, online, records
+from support.secure import table
 
 
 def wait_for_topic(cluster):
@@ -37,6 +39,7 @@ def test_a_failover_ends_the_connections_of_the_old_home(tmp_path, end):
         history = ["connected", "broker_stop"]
         expect(read, {"gone": history, "back": [*history, "connected"]})
         assert (b"the broker stopped" in read()[2].value) == (end == "stop")
+        assert json.loads(read()[-1].value)["run"] != relayed["run"]
 
 
 @pytest.mark.default
@@ -91,3 +94,19 @@ def test_on_flash_events_alone_flush_once_in_ten_seconds(tmp_path):
             time.sleep(0.2)
         added = [count - earlier for count, earlier in zip(flushes(), before, strict=True)]
         assert all(2 <= count <= 3 for count in added), added
+
+
+@pytest.mark.timed
+def test_a_stop_of_all_nodes_tells_the_centre(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        keys = {"name": "hq", "site": "plant", "bootstrap": centre.bootstrap, "topics": [TOPIC]}
+        cluster = Cluster(tmp_path / "site", 3, SETTINGS)
+        for node in cluster.nodes:
+            node.tables = table("mirror", keys)
+        with cluster, ThreadPoolExecutor(3) as threads:
+            door = connect(cluster.nodes[0], "door")
+            wait_until(lambda: online(records(centre)), "the client at the centre")
+            wait_for_topic(cluster)
+            list(threads.map(lambda node: node.stop(), cluster.nodes))
+            assert not online(records(centre))
+            door.close()

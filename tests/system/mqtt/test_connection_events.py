@@ -1,6 +1,7 @@
 """`mqtt.events.topic` on a single node: the last record of a key says whether it is connected."""
 
 import json
+import shutil
 import time
 from functools import partial
 
@@ -17,7 +18,6 @@ from support.secure import PASSWORD, SecureMqtt, Site, table
 from support.transforms import deploy_builtin
 
 FLASH = SETTINGS | {"storage.flash": "on"}
-PAUSE_AFTER_FLUSH_SECONDS = 5
 
 
 def flushes(broker):
@@ -91,7 +91,9 @@ def test_a_record_names_the_login_and_a_refused_client_has_none(tmp_path):
         before_ms = time.time() * 1000
         client = SecureMqtt(site, "ada", 'böiler "1"')
         [record] = wait_until(partial(records, site), "an event")
-        assert json.loads(record.value) == {
+        value = json.loads(record.value)
+        assert isinstance(value.pop("run"), int)
+        assert value == {
             "event": "connected",
             "client_id": record.key.decode(),
             "user": "ada",
@@ -249,24 +251,57 @@ def test_events_wait_while_the_topic_refuses_them(tmp_path):
 
 
 @pytest.mark.default
-def test_on_flash_events_wait_for_a_reading_or_the_stop(tmp_path):
+def test_on_flash_a_stop_stores_the_events_that_wait(tmp_path):
     with Broker(tmp_path, FLASH) as broker:
-        records(broker)
         sensor = Client(broker.mqtt_port, "sensor")
-        sensor.publish("first", "creates its topic", qos=1, packet_id=1)
-        sensor.receive()
         expect(partial(records, broker), {"sensor": ["connected"]})
-        time.sleep(PAUSE_AFTER_FLUSH_SECONDS)
-        before = flushes(broker)
-        for _ in range(20):
-            Client(broker.mqtt_port, "visitor").disconnect()
-        wait_for_flow(broker, "events", TOPIC, waiting=40)
-        sensor.publish("second", "shares its flush", qos=1, packet_id=2)
-        sensor.receive()
-        assert len(records(broker)) == 41 and flushes(broker) == before + 1
+        Client(broker.mqtt_port, "visitor").disconnect()
         broker.stop()
         broker.start()
-        assert b"the broker stopped" in records(broker)[41].value
+        expected = {"sensor": ["connected", "broker_stop"], "visitor": ["connected", "client"]}
+        expect(partial(records, broker), expected)
+        assert b"the broker stopped" in records(broker)[-1].value
+        sensor.close()
+
+
+def forwarding(centre, **keys):
+    return table("mirror", {"name": "hq", "bootstrap": centre.bootstrap, "topics": [TOPIC]} | keys)
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize("settings", [FLASH, SETTINGS | {"shards": 2, "memory": "260M"}])
+def test_a_stop_forwards_its_events_without_the_linger(tmp_path, settings):
+    with Broker(tmp_path / "centre") as centre:
+        mirror = forwarding(centre, **{"linger.ms": 5000})
+        with Broker(tmp_path / "gateway", settings, mirror) as gateway:
+            door = Client(gateway.mqtt_port, "door")
+            wait_until(lambda: online(records(centre)), "the client at the centre")
+            gateway.stop()
+            assert histories(records(centre)) == {"door": ["connected", "broker_stop"]}
+            door.close()
+
+
+@pytest.mark.default
+def test_the_run_ends_the_connections_that_a_new_card_does_not_know(tmp_path):
+    def listed():
+        shown = centre.cli("consume", "sluice-fleet", "-e", "-f", "%v\\n", check=False).stdout
+        run = shown and json.loads(shown.splitlines()[-1]).get("events_run")
+        last = {record.key: json.loads(record.value) for record in records(centre)}
+        current = {key: value for key, value in last.items() if value["run"] == run}
+        return [key for key, value in current.items() if value["event"] == "connected"]
+
+    with Broker(tmp_path / "centre") as centre:
+        mirror = forwarding(centre, **{"status.interval": "1h"})
+        with Broker(tmp_path / "gateway", SETTINGS, mirror) as gateway:
+            clients = [Client(gateway.mqtt_port, "old")]
+            wait_until(lambda: listed() == [b"old"], "the client at the centre")
+            assert "{site}" in gateway.cli("status", check=False).stdout
+            gateway.kill()
+            shutil.rmtree(gateway.data_dir)
+            gateway.start()
+            wait_until(lambda: not listed(), "the end of the run")
+            clients.append(Client(gateway.mqtt_port, "new"))
+            wait_until(lambda: listed() == [b"new"], "the new client at the centre")
 
 
 @pytest.mark.parametrize("pause_seconds", [0, 0.2])

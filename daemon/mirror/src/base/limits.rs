@@ -59,6 +59,12 @@ pub(crate) const MIRROR_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for another node to respond to the operator's request; below the admin API's own timeout.
 pub(crate) const MIRROR_CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time for which a stopping member stays for the last connection events of the MQTT home.
+pub(crate) const MIRROR_HOME_EVENTS_WAIT: Duration = Duration::from_millis(1500);
+
+/// Pause between two checks whether the last connection events have been sent, before a stop.
+pub(crate) const MIRROR_LAST_EVENTS_PAUSE: Duration = Duration::from_millis(20);
+
 /// Time that a stopping mirror waits for responses and writes. Then the next one recovers as after
 /// a crash.
 pub(crate) const MIRROR_STOP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -53,6 +53,15 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
         }
         if shard.id() == 0 {
             add_harmful_topics(shard, config, facts);
+            if let Some(topic) = &shard.settings().mqtt_events_topic
+                && config.priority_of(topic).is_some()
+                && !config.target.has_site()
+            {
+                let target = config.target.of("", topic);
+                facts
+                    .shared_event_targets
+                    .push((config.name.clone(), target));
+            }
         }
         add_downlink(shard, config, facts);
     }

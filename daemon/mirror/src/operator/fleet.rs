@@ -87,6 +87,7 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             facts.lacks_settings,
             facts.order,
             facts.renewal.clone(),
+            facts.events_run,
         ));
         let has_caught_up = has_sent_backlog && facts.overdue.is_none();
         if now >= due_at || sent_state != state || has_caught_up {
@@ -107,6 +108,7 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             () = runner.status_outdated.wait() => {
                 (due_at, check_interval) = (now, RECOVERY_CHECK_INTERVAL);
             }
+            () = shard.events_run.wait_for_change(facts.events_run) => {}
             () = runner.clock.status_requests.wait() => {
                 if shard.is_centre_time_overdue() {
                     due_at = now;
@@ -141,6 +143,7 @@ struct Facts {
     revision: u64,
     /// The start of each module's hash, by the name of its transform.
     modules: Map<String, Value>,
+    events_run: Option<u32>,
 }
 
 impl Facts {
@@ -181,6 +184,7 @@ impl Facts {
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
             revision: shard.process().site_source().applied.unwrap_or(0),
+            events_run: shard.events_run.get(),
         }
     }
 
@@ -228,6 +232,7 @@ impl Facts {
             "lacks_settings": self.lacks_settings.then_some(true),
             "modules": (!self.modules.is_empty()).then_some(&self.modules),
             "run": *RUN,
+            "events_run": self.events_run,
             "renewal": self.renewal,
             "expiry": self.numbers(EXPIRY_METRIC).min(),
             "overdue": self.overdue.as_ref().map(|lag| lag.records),

@@ -1,6 +1,7 @@
 //! The mirrors as a service of the node: its hooks, and which partitions each mirror gets.
 
 mod handover;
+mod last_events;
 mod lifecycle;
 mod positions;
 mod rename;
@@ -21,6 +22,7 @@ use node::shard::service::{Loading, Service, Services, SharedLink};
 use runtime::metrics::Collector;
 use runtime::task;
 
+pub use self::last_events::forward_last_events;
 pub use self::lifecycle::{reconnect_to_centre, store_progress};
 use crate::base::{BaseState, state};
 use crate::downlink::{Downlinks, commands, replies, tables};

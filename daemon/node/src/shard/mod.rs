@@ -12,6 +12,7 @@
 
 pub mod control;
 pub(crate) mod core_options;
+pub mod events_run;
 pub(crate) mod long_work;
 mod pressure;
 pub mod service;
@@ -156,6 +157,8 @@ pub struct Shard {
     process: Arc<Process>,
     pub(crate) settings: RefCell<Arc<Config>>,
     pub(crate) site: crate::site::ShardSite,
+    /// See [`events_run::EventsRun`].
+    pub events_run: events_run::EventsRun,
     transform_bytes: Cell<u64>,
     outgoing: RefCell<Vec<Outgoing>>,
     wake_ups: wake_ups::WakeUps,
@@ -229,6 +232,7 @@ impl Shard {
             id: parts.id,
             settings: RefCell::new(parts.process.settings()),
             site: crate::site::ShardSite::default(),
+            events_run: events_run::EventsRun::default(),
             transform_bytes: Cell::new(0),
             process: parts.process,
             outgoing: RefCell::new((0..shards).map(|_| Outgoing::default()).collect()),

@@ -4,7 +4,8 @@
 //! the home. No connection waits for that.
 //!
 //! A *generation* lasts while the topic and the home stay the same. It begins with an empty queue
-//! and a report of each open connection, so it does not depend on what came before.
+//! and a report of each open connection, so it does not depend on what came before. Its
+//! records carry a random *run*, by which the centre tells them from all earlier ones.
 
 mod load;
 mod writer;
@@ -108,6 +109,7 @@ async fn run(shard: Rc<Shard>) {
             },
         }
         state.generation.set(None);
+        shard.events_run.set(None);
         state.queue.take();
         state.is_flushing.set(false);
         state.failure.take();
@@ -209,12 +211,7 @@ async fn flush_queue(shard: &Rc<Shard>) {
     let state = state(shard);
     state.is_flushing.set(true);
     state.changed.notify();
-    let is_done = || {
-        let queue = state.queue.borrow();
-        // A single node commits what it has appended, at the latest when it closes its journal.
-        let is_safe = !shard.is_clustered() || queue.in_flight_bytes() == 0;
-        !role::is_loaded(shard) || (queue.waiting_bytes() == 0 && is_safe)
-    };
+    let is_done = || !role::is_loaded(shard) || state.queue.borrow().count() == 0;
     let flushed = task::timeout(FLUSH_TIMEOUT, state.changed.until(is_done));
     if flushed.await.is_err() {
         let events = state.queue.borrow().count();

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
+use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub(super) struct Writer {
     checkpoint: Option<(Checkpoint, Promise<AppendResult>)>,
     /// The last term in which it has loaded a roster. That of a single node is 0.
     loaded_term: Option<u32>,
+    /// Drawn for each generation, so that no restored or new directory repeats it.
+    run: u32,
 }
 
 /// The term in which this node serves clients.
@@ -60,10 +63,11 @@ impl Writer {
     pub(super) fn new(shard: &Rc<Shard>) -> Self {
         Self {
             shard: Rc::clone(shard),
-            pace: Pace::new(shard.process().is_on_flash, shard.is_clustered()),
+            pace: Pace::new(shard.process().is_on_flash),
             results: VecDeque::new(),
             checkpoint: None,
             loaded_term: None,
+            run: 0,
         }
     }
 
@@ -93,6 +97,8 @@ impl Writer {
             }
         };
         state(&shard).failure.take();
+        self.run = u32::try_from(RandomState::new().hash_one(0_u8) >> 32).unwrap_or_default();
+        shard.events_run.set(Some(self.run));
         let topic_id = places.events.topic_id().0;
         let is_deleted = || shard.catalog().topic_by_id(&topic_id).is_none();
         task::select! {
@@ -155,7 +161,6 @@ impl Writer {
             let in_flight_bytes = self.in_flight_bytes();
             let (bytes_max, urgency) = match self.pace.poll(now, in_flight_bytes) {
                 _ if state.is_flushing.get() => (usize::MAX, Urgency::Prompt),
-                Turn::Early(bytes_max, wait) => (bytes_max, Urgency::within(wait)),
                 Turn::Due(bytes_max) => {
                     state.count_omitted(state.queue.borrow_mut().thin_above(bytes_max));
                     (bytes_max, Urgency::within(DUE_WAIT))
@@ -199,7 +204,7 @@ impl Writer {
             let mut queue = queue.borrow_mut();
             let left_bytes = in_flight_bytes_max.checked_sub(queue.in_flight_bytes())?;
             let events = queue.poll_batch(left_bytes.min(batch_bytes_max))?;
-            Some(encode_events(shard, events))
+            Some(encode_events(shard, events, self.run))
         };
         while let Some(batch) = next_batch() {
             let (fulfil, result) = promise();
@@ -351,14 +356,14 @@ fn describe(topic: &str, fault: &AppendFault) -> String {
     format!("failed to append to topic {topic}: {cause}")
 }
 
-fn encode_events(shard: &Shard, events: &[Event]) -> Result<Vec<u8>, BuildError> {
+fn encode_events(shard: &Shard, events: &[Event], run: u32) -> Result<Vec<u8>, BuildError> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.set_clock_tag(shard.clock_tag());
     let now = shard.clock().now();
     let now_ms = shard.wall_clock_ms();
     for event in events {
         let age_ms = i64::try_from(now.saturating_sub(event.time).as_millis()).unwrap_or(0);
-        event.append_to(&mut builder, (now_ms - age_ms).max(0))?;
+        event.append_to(&mut builder, (now_ms - age_ms).max(0), run)?;
     }
     builder.finish()
 }

@@ -11,7 +11,7 @@ use crate::Departure;
 use crate::clients::ASSIGNED_PREFIX;
 
 /// What a record takes beside its texts, and about what an [`Event`] takes in memory.
-const OVERHEAD_BYTES: usize = 170;
+const OVERHEAD_BYTES: usize = 190;
 
 const CONNECTED: &str = "connected";
 const DISCONNECTED: &str = "disconnected";
@@ -61,6 +61,7 @@ struct Value<'a> {
     client_id: &'a str,
     #[serde(flatten)]
     connection: &'a Connection,
+    run: u32,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     ongoing: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -138,13 +139,19 @@ impl Event {
         self.connection.size_bytes(&self.client_id)
     }
 
-    /// Adds its record to a batch. The end of a generated client id also gets a tombstone.
+    /// Adds its record to a batch. The end of a generated client id also gets a tombstone. `run`
+    /// names the writer, which reports all connections, so the records of other runs are outdated.
     ///
     /// # Errors
     /// The batch cannot take it.
-    pub fn append_to(&self, batch: &mut BatchBuilder, timestamp_ms: i64) -> Result<(), BuildError> {
+    pub fn append_to(
+        &self,
+        batch: &mut BatchBuilder,
+        timestamp_ms: i64,
+        run: u32,
+    ) -> Result<(), BuildError> {
         let key = Some(self.client_id.as_bytes());
-        batch.append(timestamp_ms, key, Some(&self.value()), &[])?;
+        batch.append(timestamp_ms, key, Some(&self.value(run)), &[])?;
         if self.has_tombstone() {
             batch.append(timestamp_ms, key, None, &[])?;
         }
@@ -159,8 +166,11 @@ impl Event {
         !self.is_connected() && suffix.is_some_and(is_uuid)
     }
 
-    #[expect(clippy::expect_used, reason = "the value has only texts and flags")]
-    pub(super) fn value(&self) -> Vec<u8> {
+    #[expect(
+        clippy::expect_used,
+        reason = "the value has only texts, numbers and flags"
+    )]
+    pub(super) fn value(&self, run: u32) -> Vec<u8> {
         let (reason, detail) = self.change.reason().unzip();
         let value = Value {
             event: match self.is_connected() {
@@ -169,10 +179,11 @@ impl Event {
             },
             client_id: &self.client_id,
             connection: &self.connection,
+            run,
             ongoing: self.change == Change::Ongoing,
             reason,
             detail,
         };
-        serde_json::to_vec(&value).expect("texts and flags are valid JSON")
+        serde_json::to_vec(&value).expect("texts, numbers and flags are valid JSON")
     }
 }

@@ -60,7 +60,7 @@ impl Site {
         }
         let first = usize::try_from(roster.offset()).unwrap();
         for event in &self.topic[first.max(self.log_start)..] {
-            roster.load_event(event.client_id.as_bytes(), Some(&event.value()));
+            roster.load_event(event.client_id.as_bytes(), Some(&event.value(1)));
         }
         roster.set_offset(self.end_offset());
         let end = Change::EndedWithBroker;
@@ -235,8 +235,9 @@ fn a_fleet_that_reconnects_once_loses_no_event() {
 
 #[test]
 fn values_are_json_and_only_generated_ids_get_a_tombstone() {
-    let text = |event: Event| String::from_utf8(event.value()).unwrap();
-    let fields = r#""client_id":"a\"b","user":"ada","address":"10.0.0.7:9","listener":"devices""#;
+    let text = |event: Event| String::from_utf8(event.value(5)).unwrap();
+    let fields =
+        r#""client_id":"a\"b","user":"ada","address":"10.0.0.7:9","listener":"devices","run":5"#;
     assert_eq!(
         text(event("a\"b", 9, Change::Connected)),
         format!(r#"{{"event":"connected",{fields}}}"#)
@@ -278,12 +279,8 @@ fn a_roster_ignores_other_topics_and_the_offset_of_a_deleted_one() {
 
 /// The times of the commits of a journal without readings, during two minutes of events. A mirror
 /// adds one `intent_delay` after each commit of events.
-fn commit_times(
-    is_clustered: bool,
-    period_ms: u64,
-    intent_delay: Option<Duration>,
-) -> Vec<Duration> {
-    let mut pace = Pace::new(true, is_clustered);
+fn commit_times(period_ms: u64, intent_delay: Option<Duration>) -> Vec<Duration> {
+    let mut pace = Pace::new(true);
     let mut commits = Vec::new();
     let mut commit_due = Duration::MAX;
     let mut waiting_bytes = 0;
@@ -302,15 +299,14 @@ fn commit_times(
             waiting_bytes += 200;
         }
         while waiting_bytes > 0 {
-            let (bytes_max, wait) = match pace.poll(now, in_flight_bytes) {
-                Turn::Early(bytes_max, wait) => (bytes_max, wait),
-                Turn::Due(bytes_max) => (bytes_max, DUE_WAIT),
+            let bytes_max = match pace.poll(now, in_flight_bytes) {
+                Turn::Due(bytes_max) => bytes_max,
                 Turn::WaitUntil(_) | Turn::WaitForResult => break,
             };
             let bytes = bytes_max.min(waiting_bytes);
             waiting_bytes -= bytes;
             in_flight_bytes += bytes;
-            commit_due = commit_due.min(now + wait);
+            commit_due = commit_due.min(now + DUE_WAIT);
             assert!(in_flight_bytes < 256 << 10, "it takes two commits");
         }
     }
@@ -319,13 +315,11 @@ fn commit_times(
 
 #[test]
 fn events_alone_flush_once_in_ten_seconds_and_do_not_wait_much_longer() {
-    for is_clustered in [false, true] {
-        for period_ms in [1, 20, 49, 50, 700, 3000] {
-            let commits = commit_times(is_clustered, period_ms, None);
-            assert!(commits.len() >= 9, "{period_ms} ms: {commits:?}");
-            let mut gaps = commits.windows(2).map(|pair| pair[1] - pair[0]);
-            assert!(gaps.all(|gap| gap.as_secs() >= 10), "{commits:?}");
-        }
+    for period_ms in [1, 20, 49, 50, 700, 3000] {
+        let commits = commit_times(period_ms, None);
+        assert!(commits.len() >= 9, "{period_ms} ms: {commits:?}");
+        let mut gaps = commits.windows(2).map(|pair| pair[1] - pair[0]);
+        assert!(gaps.all(|gap| gap.as_secs() >= 10), "{commits:?}");
     }
 }
 
@@ -333,7 +327,7 @@ fn events_alone_flush_once_in_ten_seconds_and_do_not_wait_much_longer() {
 fn the_intents_of_a_mirror_and_the_events_do_not_cause_each_other() {
     for delay_ms in [600, 1500, 4000, 6000] {
         for period_ms in [20, 300, 1000] {
-            let commits = commit_times(false, period_ms, Some(Duration::from_millis(delay_ms)));
+            let commits = commit_times(period_ms, Some(Duration::from_millis(delay_ms)));
             assert!(commits.len() <= 2 * 12, "{delay_ms} ms: {commits:?}");
         }
     }
