@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
+use config::limits::TRIAL_TOPIC;
 use node::shard::Shard;
 use runtime::stream::refusal::explain_to_server;
 use runtime::stream::tls_error;
@@ -37,6 +38,8 @@ pub struct Client {
     pub(super) chain: OnceLock<Arc<ClientChain>>,
     /// Set when the node that relays it has found its certificate revoked.
     revoked_elsewhere: OnceLock<()>,
+    /// Set when it has used the client id of `sluice doctor`.
+    pub doctor: OnceLock<()>,
 }
 
 /// Leaves the credentials out.
@@ -60,6 +63,7 @@ impl Client {
             grant: OnceLock::new(),
             chain: OnceLock::new(),
             revoked_elsewhere: OnceLock::new(),
+            doctor: OnceLock::new(),
         }
     }
 
@@ -74,6 +78,7 @@ impl Client {
             grant: OnceLock::new(),
             chain: OnceLock::new(),
             revoked_elsewhere: OnceLock::new(),
+            doctor: OnceLock::new(),
         }
     }
 
@@ -255,10 +260,15 @@ impl Client {
         let (resource, operation) = (resource.to_string(), operation.name());
         let (user, peer) = (self.name(), self.peer);
         let detail = format!("user {user:?} at {peer}: {operation} on {resource:?}");
-        if self.listener.config.protocol != config::listener::ListenerProtocol::Admin {
-            super::limits::CLIENT_DENIED.count_with_example(&detail);
+        // A probe is counted and audited, but the advice to allow it would be wrong.
+        if self.doctor.get().is_some() || resource.strip_prefix("Topic:") == Some(TRIAL_TOPIC) {
+            ACCESS_DENIED.count_with_example(&detail);
+        } else {
+            if self.listener.config.protocol != config::listener::ListenerProtocol::Admin {
+                super::limits::CLIENT_DENIED.count_with_example(&detail);
+            }
+            ACCESS_DENIED.reached(detail);
         }
-        ACCESS_DENIED.reached(detail);
         let fields = [
             ("request", request),
             ("operation", operation),

@@ -59,3 +59,9 @@ pub const CLUSTER_SECRET_CHARS_MIN: usize = 16;
 
 /// The partition with which `sluice doctor` tries its rights on a topic. No topic can have it.
 pub const TRIAL_PARTITION: i32 = i32::MAX;
+
+/// The topic on which a site's login tries a right that it should not have.
+pub const TRIAL_TOPIC: &str = "rights-check-of-sluice";
+
+/// The Kafka client id of `sluice doctor`.
+pub const DOCTOR_CLIENT_ID: &str = "sluice-doctor";

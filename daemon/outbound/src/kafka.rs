@@ -49,7 +49,7 @@ impl Connection {
     /// # Errors
     /// The step that failed.
     pub fn open(address: &HostPort, security: &Security, meter: &Meter) -> Result<Self, Problem> {
-        Self::open_as("sluice-doctor", address, security, meter)
+        Self::open_as(config::limits::DOCTOR_CLIENT_ID, address, security, meter)
     }
 
     /// As [`Self::open`], with this client id.

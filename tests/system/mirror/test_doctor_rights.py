@@ -43,7 +43,9 @@ def centre(tmp_path):
         yield broker
 
 
-@pytest.mark.parametrize("missing", [None, *GUIDE], ids=str)
+@pytest.mark.parametrize(
+    "missing", [pytest.param(None, marks=pytest.mark.default), *GUIDE], ids=str
+)
 def test_the_doctor_names_the_one_right_that_is_missing(centre, tmp_path, missing):
     for topic, right in GUIDE.keys() - {missing}:
         prefixed = ["--prefixed"] if topic.endswith(".") else []
@@ -70,6 +72,8 @@ def test_the_doctor_names_the_one_right_that_is_missing(centre, tmp_path, missin
         denied = "future topics (plant.*)" if missing[0] == "plant." else f"topic {missing[0]}"
         assert f"`{missing[1]}` on {denied}" in check["detail"]
     assert centre.cli("topic", "list").stdout == topics
+    rights_checks(tmp_path, keys)
+    assert "sluice acl create" not in centre.status_text() + centre.log()
 
 
 def test_apache_kafka_denies_the_same_requests(mirrored, tmp_path):

@@ -35,6 +35,9 @@ pub(super) struct Epilogue {
 /// Checks a request and hands what is allowed of it to its handler.
 pub(crate) fn admit(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     let (connection, client_id) = (&request.connection, request.client_id().unwrap_or_default());
+    if client_id == config::limits::DOCTOR_CLIENT_ID {
+        connection.session().doctor.get_or_init(|| ());
+    }
     if request.key == ApiKey::Fetch {
         connection
             .session()
