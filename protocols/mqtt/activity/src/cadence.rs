@@ -44,6 +44,19 @@ impl Cadence {
         Some(f64::from(self.gaps) * 60_000.0 / time_ms as f64)
     }
 
+    /// The mean of the gaps, in microseconds.
+    #[must_use]
+    pub fn mean_gap_us(&self) -> u64 {
+        let span_us = self.span_ms.unsigned_abs().saturating_mul(1000);
+        span_us.checked_div(self.gaps.into()).unwrap_or(0)
+    }
+
+    /// The number of messages, until the older half of their gaps is first dropped.
+    #[must_use]
+    pub fn message_count(&self) -> Option<u64> {
+        (self.longest_ms[0] == 0).then_some(u64::from(self.gaps) + 1)
+    }
+
     /// Whether several messages are overdue.
     #[must_use]
     pub fn is_quiet(&self, age_ms: Option<i64>) -> bool {

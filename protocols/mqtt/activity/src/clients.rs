@@ -9,14 +9,15 @@ use kafka_lite::order::StableSort;
 use mqtt_wire::reason::ReasonCode;
 use serde::{Deserialize, Serialize};
 
+use super::Activity;
 use super::table::{Value, Version};
-use super::{Activity, Topic};
 
 /// How the ids begin that the broker assigns. Such a client never returns under its id.
 pub(crate) const ASSIGNED_PREFIX: &str = "auto-";
 
-/// How soon after its CONNECT a device announces itself.
-const ANNOUNCEMENT_DELAY_MS_MAX: i64 = 2000;
+/// When the last connections of a client began, the latest first; 0 for none. The log is searched
+/// later than it is written, and a client may have reconnected since.
+pub type Starts = [i64; 4];
 
 /// The last connection of a client id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,9 @@ pub struct Client {
     pub user: Option<Box<str>>,
     /// Whether the id has had an earlier connection, or this one lasted for a minute.
     pub is_regular: bool,
+    /// The table sets them. A page has them in its supplement.
+    #[serde(skip)]
+    pub starts_ms: Starts,
 }
 
 /// Why a connection ended: a reason code of MQTT 5, or [`Departure::BROKER_FAILED`].
@@ -93,6 +97,13 @@ impl From<ReasonCode> for Departure {
 }
 
 impl Client {
+    /// When the connection began that it had at this time, if that is known.
+    pub(super) fn connection_at(&self, time_ms: i64) -> Option<i64> {
+        let has_left = self.departure.is_some() && time_ms > self.time_ms;
+        let mut starts = self.starts_ms.into_iter().filter(|_| !has_left);
+        starts.find(|start_ms| (1..=time_ms).contains(start_ms))
+    }
+
     /// Puts the latest departure first, and the clients that disconnected normally last.
     pub fn sort_by_departure(clients: &mut [(&str, &Self)]) {
         let normal = Some(ReasonCode::Success.into());
@@ -116,44 +127,7 @@ impl Value for Client {
     }
 }
 
-/// When the present connections began, ascending.
-#[derive(Debug)]
-pub struct Connections(Vec<i64>);
-
-impl Connections {
-    /// Whether several messages of a topic are overdue. None is if the last one announced a
-    /// connection that still lasts, as "online" does.
-    #[must_use]
-    pub fn is_quiet(&self, topic: &Topic, age_ms: Option<i64>) -> bool {
-        let earlier_count = self
-            .0
-            .partition_point(|began_ms| *began_ms <= topic.time_ms);
-        let began_ms = earlier_count
-            .checked_sub(1)
-            .and_then(|index| self.0.get(index));
-        // After a longer time, it would not have been the first message of that connection.
-        let delay_ms_max = topic
-            .cadence
-            .interval_ms()
-            .unwrap_or(0)
-            .min(ANNOUNCEMENT_DELAY_MS_MAX);
-        let is_announcement =
-            began_ms.is_some_and(|began_ms| topic.time_ms.saturating_sub(*began_ms) < delay_ms_max);
-        topic.cadence.is_quiet(age_ms) && !is_announcement
-    }
-}
-
 impl Activity {
-    /// The connections that still last.
-    #[must_use]
-    pub fn connections(&self) -> Connections {
-        let clients = self.clients.entries.values().map(|entry| &entry.value);
-        let connected = clients.filter(|client| client.departure.is_none());
-        let mut times = Vec::from_iter(connected.map(|client| client.time_ms));
-        times.stable_sort();
-        Connections(times)
-    }
-
     /// A client has connected to the home of this term, or has left it.
     pub fn handle_client(&mut self, client_id: &str, mut client: Client, mut term: u32) {
         let is_routine = client
@@ -170,7 +144,12 @@ impl Activity {
             }
             let has_lasted = client.time_ms.saturating_sub(old.time_ms) >= 60_000;
             client.is_regular = old.is_regular || client.departure.is_none() || has_lasted;
+            client.starts_ms = old.starts_ms;
             term = term.max(known.version.term);
+        }
+        if client.departure.is_none() {
+            client.starts_ms.rotate_right(1);
+            client.starts_ms[0] = client.time_ms;
         }
         let time_ms = client.time_ms;
         self.clients

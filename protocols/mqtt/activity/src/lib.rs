@@ -21,6 +21,7 @@ mod cadence;
 mod clients;
 mod cursor;
 pub mod events;
+mod origin;
 mod stored;
 mod table;
 #[cfg(test)]
@@ -33,9 +34,10 @@ use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
 
 pub use self::cadence::Cadence;
-pub use self::clients::{Client, Connections, Departure};
+pub use self::clients::{Client, Departure, Starts};
 use self::cursor::Cursor;
 pub use self::cursor::Extent;
+pub use self::origin::{Connections, Origin};
 pub use self::stored::Saver;
 use self::table::{Dropped, Table, Versioned};
 pub use self::topics::{Listed, Topic};
@@ -73,6 +75,9 @@ pub struct Page {
     clients: Vec<(Box<str>, Versioned<Client>)>,
 }
 
+/// What follows a page, with one element for each of its entries. Release 0.7.0 ignores it.
+type Supplement = (Vec<Origin>, Vec<Starts>);
+
 /// The cursors of a first page, which wait for the last.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cursors(Vec<(PartitionName, Versioned<Cursor>)>);
@@ -93,13 +98,34 @@ impl Page {
     #[must_use]
     #[expect(clippy::expect_used, reason = "postcard writes a page without failing")]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a vector takes everything")
+        let origins = self.topics.iter().map(|(_, topic)| topic.value.origin);
+        let starts = self.clients.iter().map(|(_, it)| it.value.starts_ms);
+        let supplement: Supplement = (origins.collect(), starts.collect());
+        postcard::to_allocvec(&(self, supplement)).expect("a vector takes everything")
     }
 
     /// Reads that form.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+        Self::take(bytes, true)
+            .or_else(|| Self::take(bytes, false))
+            .map(|(page, _)| page)
+    }
+
+    /// Reads a page, and returns what follows it.
+    fn take(bytes: &[u8], has_supplement: bool) -> Option<(Self, &[u8])> {
+        let (mut page, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        if !has_supplement {
+            return Some((page, rest));
+        }
+        let ((origins, starts), rest) = postcard::take_from_bytes::<Supplement>(rest).ok()?;
+        for ((_, topic), origin) in page.topics.iter_mut().zip(origins) {
+            topic.value.origin = origin;
+        }
+        for ((_, client), starts_ms) in page.clients.iter_mut().zip(starts) {
+            client.value.starts_ms = starts_ms;
+        }
+        Some((page, rest))
     }
 }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::{Activity, Cursors, Page, Part};
 
-const VERSION: u8 = 1;
+/// In version 1, pages have no supplement.
+const VERSION: u8 = 2;
 
 /// Twice the time after which Linux writes a dirty page by default.
 const WRITE_BACK_TIME: Duration = Duration::from_secs(60);
@@ -37,12 +38,14 @@ pub struct Saver {
     paid_at: Duration,
 }
 
-/// The generation and the pages of an intact file.
-fn open(file: &[u8]) -> Option<(u64, &[u8])> {
+/// The generation, the version and the pages of an intact file.
+fn open(file: &[u8]) -> Option<(u64, u8, &[u8])> {
     let (body, checksum) = file.split_last_chunk()?;
-    let (generation, pages) = body.strip_prefix(&[VERSION])?.split_first_chunk()?;
+    let (version, rest) = body.split_first()?;
+    let (generation, pages) = rest.split_first_chunk()?;
     let is_intact = crc32c::crc32c(body) == u32::from_be_bytes(*checksum);
-    is_intact.then_some((u64::from_be_bytes(*generation), pages))
+    let is_readable = is_intact && (1..=VERSION).contains(version);
+    is_readable.then_some((u64::from_be_bytes(*generation), *version, pages))
 }
 
 impl Saver {
@@ -54,9 +57,9 @@ impl Saver {
         (now, now_ms): (Duration, i64),
     ) -> (Self, bool) {
         let newest = files.iter().filter_map(|file| open(file)).max();
-        let (generation, mut rest) = newest.unwrap_or_default();
+        let (generation, version, mut rest) = newest.unwrap_or_default();
         let mut cursors = Cursors::default();
-        while let Ok((page, after)) = postcard::take_from_bytes::<Page>(rest) {
+        while let Some((page, after)) = Page::take(rest, version > 1) {
             activity.merge(part, page, &mut cursors, now_ms);
             rest = after;
         }

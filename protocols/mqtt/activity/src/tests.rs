@@ -5,7 +5,7 @@ use std::time::Duration;
 use mqtt_mapping::partition::PartitionName;
 use mqtt_wire::reason::ReasonCode;
 
-use super::{Activity, Client, Cursors, DAY_MS, Departure, Extent, Listed, Part, Saver};
+use super::{Activity, Client, Cursors, DAY_MS, Departure, Extent, Listed, Page, Part, Saver};
 
 const START_MS: i64 = 1_800_000_000_000;
 const LOG: PartitionName = PartitionName {
@@ -32,7 +32,7 @@ fn read(activity: &mut Activity, end: i64, reads: usize, name: impl Fn(i64) -> S
         let offsets = window.start..window.end.min(window.start + 5000);
         for offset in offsets.clone() {
             activity.handle_message(
-                &name(offset),
+                (&name(offset), ""),
                 (LOG, offset),
                 START_MS + offset * 1000,
                 now_ms,
@@ -69,6 +69,7 @@ fn client(port: u16, second: i64, reason: Option<ReasonCode>) -> Client {
         address: ([10, 0, 0, 1], port).into(),
         user: None,
         is_regular: false,
+        starts_ms: [0; 4],
     }
 }
 
@@ -213,4 +214,79 @@ fn writes_keep_their_rate_and_a_torn_file_leaves_the_other() {
         assert_eq!(loaded.client("a").map(|one| one.time_ms), times.pop());
         files[last][12] ^= 1;
     }
+}
+
+/// Plays a script with one step a second: `+ID` connects, `-ID` leaves, `ID` publishes to the one
+/// topic, and `.` waits for a minute. The log is read at `?` and at the end. Returns whether the
+/// topic is quiet after `silence_seconds`, on this node and on one that has loaded its tables.
+fn is_quiet_after(script: &str, silence_seconds: i64) -> bool {
+    let (mut activity, mut unread, mut second) = (Activity::new(1 << 30), Vec::new(), 0);
+    for step in script.split_whitespace().chain(["?"]) {
+        second += 1;
+        match step.split_at(1) {
+            ("+", id) => activity.handle_client(id, client(1, second, None), 0),
+            ("-", id) => {
+                activity.handle_client(id, client(1, second, Some(ReasonCode::Success)), 0);
+            }
+            (".", _) => second += 60,
+            ("?", _) => {
+                for (id, sent) in unread.drain(..) {
+                    let time_ms = START_MS + sent * 1000;
+                    activity.handle_message(("t", id), (LOG, sent), time_ms, time_ms);
+                }
+            }
+            _ => unread.push((step, second)),
+        }
+    }
+    let mut copy = Activity::new(1 << 30);
+    for part in [Part::Topics, Part::Clients] {
+        let page = Page::decode(&activity.page(part, 0, "").encode()).unwrap();
+        copy.merge(part, page, &mut Cursors::default(), START_MS);
+    }
+    assert_eq!(copy.client("a"), activity.client("a"));
+    let [own, copied] = [activity, copy].map(|tables| {
+        let (_, topic) = tables.topics_after("").next().unwrap();
+        (tables.connections()).is_quiet(topic, Some(silence_seconds * 1000))
+    });
+    assert_eq!(own, copied, "{script}");
+    own
+}
+
+#[test]
+fn a_dead_sensor_is_quiet_whoever_connects() {
+    for script in [
+        "+a a a a a -a +a a",
+        "+a a a a a -a +a a -a +a a -a +a a",
+        "+a a a a a ? . -a +a a ? . -a +a a ? . -a +a a",
+        "+a a a a a +b a",
+        // It sleeps between its readings.
+        "+a a -a +a a -a +a +b a -a",
+    ] {
+        assert!(is_quiet_after(script, 31), "{script}");
+        assert!(!is_quiet_after(script, 29), "{script}");
+    }
+}
+
+#[test]
+fn a_topic_that_announces_connections_is_not_quiet_while_the_last_one_lasts() {
+    for script in [
+        "+a a -a +a a".to_owned(),
+        "+a . a -a +a . a".to_owned(),
+        "+a a -a +b b -b +c c".to_owned(),
+        "+a a -a ".repeat(20) + "+a a",
+        "+a a a a -a a ? ".repeat(20) + "+a a",
+    ] {
+        assert!(!is_quiet_after(&script, 86_400), "{script}");
+    }
+}
+
+#[test]
+fn a_page_is_readable_with_and_without_its_supplement() {
+    let mut activity = Activity::new(1 << 30);
+    read(&mut activity, 100, 9, |offset| format!("a/{}", offset % 7));
+    let page = activity.page(Part::Topics, 0, "");
+    let bare = postcard::to_allocvec(&page).unwrap();
+    assert_eq!(Page::decode(&bare).unwrap().topics.len(), 7);
+    let ignoring: Page = postcard::from_bytes(&page.encode()).unwrap();
+    assert_eq!(ignoring.topics.len(), 7);
 }

@@ -7,7 +7,7 @@ use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
 
 use super::table::{Value, Version};
-use super::{Activity, Age, Cadence, Extent};
+use super::{Activity, Age, Cadence, Extent, Origin};
 
 /// A timestamp further ahead of the clock is wrong, and does not keep later messages out.
 const CLOCK_SKEW_MS: i64 = 60_000;
@@ -23,6 +23,19 @@ pub struct Topic {
     pub time_ms: i64,
     /// The gaps between its messages.
     pub cadence: Cadence,
+    /// Who has sent that message. A page has it in its supplement.
+    #[serde(skip)]
+    pub origin: Origin,
+}
+
+/// The client of a message.
+#[derive(Clone, Copy)]
+struct Sender<'a> {
+    client_id: &'a str,
+    /// When the connection of the message began, if that is known.
+    began_ms: Option<i64>,
+    /// That connection still lasts.
+    is_connected: bool,
 }
 
 /// A topic in a list.
@@ -54,51 +67,71 @@ impl Value for Topic {
 
 impl Topic {
     /// Counts a message, which may be older than the last.
-    fn add(&mut self, message: &Self, now_ms: i64) {
+    fn add(&mut self, message: &Self, sender: Sender<'_>, now_ms: i64) {
         let is_newer = match message.partition == self.partition {
             true if message.offset == self.offset => return,
             true => message.offset > self.offset,
             false => message.time_ms >= self.time_ms || self.time_ms > now_ms + CLOCK_SKEW_MS,
         };
         let gap = |from_ms, to_ms| elapsed_ms(from_ms, to_ms).filter(|gap_ms| *gap_ms >= 0);
-        if is_newer {
-            if let Some(gap_ms) = gap(self.time_ms, message.time_ms) {
-                self.cadence.add(gap_ms);
+        if !is_newer {
+            self.origin.add_earlier(sender.client_id, sender.began_ms);
+            if let Some(distance_ms) = gap(message.time_ms, self.time_ms) {
+                self.cadence.add_earlier(distance_ms);
             }
-            *self = Self {
-                cadence: self.cadence,
-                ..*message
-            };
-        } else if let Some(distance_ms) = gap(message.time_ms, self.time_ms) {
-            self.cadence.add_earlier(distance_ms);
+            return;
         }
+        // A hub that repeats a dead sensor's state at each start would make those gaps usual.
+        let may_repeat = self.origin.add(sender.client_id, sender.began_ms) && sender.is_connected;
+        if let Some(gap_ms) = gap(self.time_ms, message.time_ms)
+            && !(may_repeat && self.cadence.is_quiet(Some(gap_ms)))
+        {
+            self.cadence.add(gap_ms);
+        }
+        *self = Self {
+            cadence: self.cadence,
+            origin: self.origin,
+            ..*message
+        };
     }
 }
 
 impl Activity {
-    /// Takes a message from the log. It allocates only for a new topic.
+    /// Takes a message from the log, with its client id or "". It allocates only for a new topic.
     pub fn handle_message(
         &mut self,
-        name: &str,
+        (name, client_id): (&str, &str),
         (partition, offset): (PartitionName, i64),
         time_ms: i64,
         now_ms: i64,
     ) {
-        let message = Topic {
+        let client = self.client(client_id);
+        let began_ms = client.and_then(|client| client.connection_at(time_ms));
+        let sender = Sender {
+            client_id,
+            began_ms,
+            is_connected: client
+                .is_some_and(|it| it.departure.is_none() && began_ms == Some(it.time_ms)),
+        };
+        let mut message = Topic {
             partition,
             offset,
             time_ms: time_ms.max(0),
             cadence: Cadence::default(),
+            origin: Origin::default(),
         };
         // By the message's time, so that a node which reads old records outdates nothing newer.
         let version = Version::at(0, time_ms.min(now_ms));
         match self.topics.entries.get_mut(name) {
             Some(entry) => {
-                entry.value.add(&message, now_ms);
+                entry.value.add(&message, sender, now_ms);
                 entry.touch(version, &mut self.topics.changes);
             }
             None if self.topics.dropped.may_have_newer(name, time_ms) => {}
-            None => self.topics.put(name, message, version, now_ms),
+            None => {
+                message.origin.add(client_id, began_ms);
+                self.topics.put(name, message, version, now_ms);
+            }
         }
     }
 

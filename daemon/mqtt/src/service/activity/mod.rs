@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::wall_clock::elapsed_ms;
-use mqtt::activity::{Activity, Client, Departure, Part, Saver, TABLE_BYTES_MAX};
+use mqtt::activity::{Activity, Client, Departure, Part, Saver, Starts, TABLE_BYTES_MAX};
 use mqtt::reason::ReasonCode;
 use node::shard::{Shard, ShardId};
 use runtime::activity_files;
@@ -216,6 +216,7 @@ pub(crate) fn report(shard: &Rc<Shard>, connection: &MqttConnection, reason: Opt
         address: connection.peer(),
         user: connection.user().as_deref().map(shortened),
         is_regular: false,
+        starts_ms: Starts::default(),
     };
     let record = move |there: &Shard| {
         state(there)

@@ -10,7 +10,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use kafka_lite::wall_clock::arrival_ms;
 use mqtt::activity::Extent;
-use mqtt::record::RETAIN;
+use mqtt::record::{CLIENT, RETAIN};
 use mqtt::session::PartitionName;
 use node::limits::PARTITIONS_PER_STEP;
 use node::shard::{Shard, ShardId};
@@ -97,6 +97,11 @@ async fn extents(shard: Rc<Shard>) -> Vec<(PartitionName, Extent)> {
     extents
 }
 
+fn client_id<'a>(record: &Record<'a>) -> Option<&'a str> {
+    let header = { record.headers }.find(|header| header.key == CLIENT)?;
+    str::from_utf8(header.value?).ok()
+}
+
 fn clears_retained(record: &Record<'_>) -> bool {
     let mut headers = record.headers;
     record.value.is_none_or(<[u8]>::is_empty) && headers.any(|header| header.key == RETAIN)
@@ -125,7 +130,8 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
         if window.contains(&record.offset)
             && let Some(topic) = decoder.topic(batch, record)
         {
-            tables.handle_message(&topic, (name, record.offset), arrival_ms(record), now_ms);
+            let names = (&*topic, client_id(record).unwrap_or_default());
+            tables.handle_message(names, (name, record.offset), arrival_ms(record), now_ms);
             if decoder.ignores_retain(record) {
                 refusals::RETAIN_HEADER.reached(format_args!("MQTT topic {topic:?}"));
             }
