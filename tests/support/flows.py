@@ -28,3 +28,8 @@ def warnings(broker: Broker) -> list[dict[str, str]]:
     checks = broker.admin_json("/status")["checks"]
     problems = [check for check in checks if check["status"] in ("warning", "failed")]
     return [check for check in problems if check["name"] not in ("memory", "timestamps")]
+
+
+def wait_for_mark(broker: Broker, count: int = 1) -> None:
+    """Waits until the broker has stored this many changes of the marks of its fields."""
+    wait_until(lambda: broker.log().count("stored whether a field") >= count, "the mark")

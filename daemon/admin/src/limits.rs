@@ -64,3 +64,12 @@ pub(crate) const QUIET_COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Age of an MQTT topic's last message after which it no longer shows that a filter is mistyped.
 pub(crate) const SIMILAR_TOPIC_AGE_MS_MAX: i64 = 86_400_000;
+
+/// Marks of fields in the catalog from which each new one replaces that of a removed flow.
+pub(crate) const FIELD_MARKS_MAX: usize = 512;
+
+/// The shortest time between two updates of those marks.
+pub(crate) const FIELD_MARK_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause while they cannot be stored.
+pub(crate) const FIELD_MARK_RETRY_INTERVAL: Duration = Duration::from_secs(10);

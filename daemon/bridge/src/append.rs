@@ -258,7 +258,7 @@ async fn finish(
         if let (true, Some(message)) = (is_stored, messages.get(*number)) {
             shard
                 .service::<MqttService>()
-                .count_bridged(message.qos, target);
+                .count_bridged(message.qos, &message.topic, target);
         }
         if let Some(known) = outcomes.get_mut(*number) {
             *known = outcome;

@@ -39,5 +39,7 @@ pub use self::intake::deletion::{Deletion, delete_retained};
 pub use self::log::rules;
 pub use self::routing::router::spread::shard_for_connection;
 pub use self::routing::shares;
-pub use self::service::{MqttService, activity, bridging, clients, events, home, relay, status};
+pub use self::service::{
+    MqttService, activity, bridging, clients, events, home, relay, status, subscribers,
+};
 pub use self::state::retained::list_retained;

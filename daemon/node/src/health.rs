@@ -22,6 +22,9 @@ use crate::peers::{self, status::ClusterReport};
 use crate::repair::RepairReport;
 use crate::shard::Shard;
 
+/// Wakes the control thread when the field of a flow first occurs, is lost or returns.
+pub static FIELDS_CHANGED: tokio::sync::Notify = tokio::sync::Notify::const_new();
+
 /// A sentence for the operator if the shard cannot take records now.
 pub fn trouble(shard: &Shard) -> Option<String> {
     if let Some(reason) = shard.process().failure.reason() {
@@ -88,6 +91,7 @@ fn node_facts(shard: &Shard, readers: crate::readers::Report) -> ShardFacts {
         ..ShardFacts::default()
     };
     facts.routes = crate::site::routes::findings(shard);
+    facts.moves = crate::site::routes::moves(shard);
     let readers = facts.readers.readers.iter();
     facts.forwarding.waits = readers
         .map(|one| (one.reader.clone(), one.lag.waited_seconds))

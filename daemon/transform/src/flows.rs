@@ -1,8 +1,11 @@
 //! The transforms of a shard as flows.
 
+use std::time::Duration;
+
 use health::flows::{Cause, Flow, Kind, Tally};
 use node::shard::Shard;
-use transform::{Definition, Place, Presence, Processor};
+use storage::disk::Clock as _;
+use transform::{Definition, Expected, Place, Processor};
 
 use super::running::Running;
 use super::{PAUSED, status};
@@ -21,7 +24,7 @@ pub(super) fn describe(shard: &Shard, running: &Running) -> Flow {
         None => status.fault,
     };
     flow.add_missed(Cause::Lost, running.skipped_records(shard));
-    running.with_processor(|processor| add_counts(&mut flow, processor));
+    running.with_processor(|processor| add_counts(&mut flow, processor, shard.clock().now()));
     flow
 }
 
@@ -34,22 +37,22 @@ fn route(definition: &Definition) -> String {
     }
 }
 
-fn add_counts(flow: &mut Flow, processor: &mut Processor) {
+fn add_counts(flow: &mut Flow, processor: &mut Processor, now: Duration) {
     flow.passed = processor.counters().written_records;
     flow.add_missed(Cause::Rejected, processor.counters().rejected_records);
-    for (path, presence) in processor.member_presence() {
-        flow.add_tally(Cause::Member, &path, tally(presence));
-    }
-    if let Some(presence) = processor.number_presence() {
-        flow.add_tally(Cause::Number, "", tally(presence));
-    }
-}
-
-const fn tally(presence: Presence) -> Tally {
-    Tally {
-        hits: presence.present_count,
-        misses: presence.absent_count,
-        run: presence.absent_run,
-        longest_gap: presence.longest_gap,
+    for (expected, path, summary) in processor.summarize_fields(now) {
+        let cause = match expected {
+            Expected::Member => Cause::Member,
+            Expected::DefaultMember => Cause::OptionalField,
+            Expected::Number => Cause::Number,
+        };
+        let tally = Tally {
+            hits: summary.hit_count,
+            misses: summary.miss_count,
+            lost_source: summary.lost_source,
+            lost_misses: summary.lost_miss_count,
+            corrected_misses: 0,
+        };
+        flow.add_tally(cause, &path, tally);
     }
 }

@@ -231,6 +231,9 @@ impl Running {
         for warning in warnings.into_iter().flatten() {
             warn!(transform = self.name(), "{warning}");
         }
+        if self.with_processor(Processor::take_field_change) == Some(true) {
+            node::health::FIELDS_CHANGED.notify_one();
+        }
         let fault = match &result {
             Err(PassError::Unavailable(error)) => Some(error.to_string()),
             Ok(()) | Err(PassError::Corrupt(_)) => None,

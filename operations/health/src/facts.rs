@@ -7,8 +7,9 @@ use crate::cluster::Cluster;
 use crate::damage::Damage;
 use crate::disk::{Disk, Volume};
 use crate::finding::Report;
-use crate::flows::Flows;
+use crate::flows::{Flows, Site, Topic};
 use crate::forwarding::Forwarding;
+use crate::limits::MOVE_FINDINGS_MAX;
 use crate::links::{Mirror, Mqtt, Transforms};
 use crate::node::{Repair, Storage};
 use crate::takeovers::Contest;
@@ -126,6 +127,9 @@ pub struct ShardFacts {
     pub tables: crate::tables::Tables,
     /// Redacted fields that leave or are held back, and readings left behind; only on shard 0.
     pub routes: Vec<crate::Finding>,
+    /// Further such findings, each with the MQTT filter that a rule has moved and its new Kafka
+    /// topic. They count only after [`Facts::confirm_moves`].
+    pub moves: Vec<(crate::Finding, String, String)>,
     /// The readers of the partitions that it leads.
     pub readers: storage::readers::Report,
     /// Listeners for clients that it lacks, each with a node that has it; only on shard 0.
@@ -170,7 +174,7 @@ impl Facts {
     /// Leaves users, clients and topics out of `refusals` and `flash`, also for the other nodes.
     pub fn hide_clients(&mut self) {
         self.process.hides_clients = true;
-        self.flows.hides_mqtt_topics = true;
+        (self.flows).hide_topics(&|topic| !matches!(topic, Topic::Mqtt(_)));
         for (node, report) in self.site.iter_mut().flat_map(|site| &mut site.nodes) {
             for check in &mut report.checks {
                 if check.name == "refusals" {
@@ -179,6 +183,16 @@ impl Facts {
                     check.detail = format!("the flash of node {node} is wearing out");
                 }
             }
+        }
+    }
+
+    /// Adds the warnings about the moves of rules that have affected a message.
+    pub fn confirm_moves(&mut self, site: &Site) {
+        for shard in &mut self.shards {
+            let moves = shard.moves.drain(..);
+            let moved = moves.filter(|(_, filter, topic)| site.has_message(filter, topic));
+            let findings = moved.map(|(finding, ..)| finding);
+            shard.routes.extend(findings.take(MOVE_FINDINGS_MAX));
         }
     }
 

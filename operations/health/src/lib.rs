@@ -33,6 +33,7 @@ pub mod mqtt;
 pub mod node;
 mod outlook;
 mod readers;
+pub mod subscribers;
 pub mod tables;
 pub mod takeovers;
 pub mod targets;

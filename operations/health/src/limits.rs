@@ -17,15 +17,20 @@ pub(crate) const REPEATED_REFUSALS_MIN: u64 = 3;
 /// Age of the oldest unmirrored record that is a warning, unless windows hold it back.
 pub(crate) const LAG_WARNING_SECONDS: u64 = 3600;
 
-/// Records in a row without a key's field, or without a member that has never occurred, that are a
-/// warning. A few other messages between the readings are none.
+/// Records without a field that has never occurred, that are a warning.
 pub(crate) const FIELD_MISSES_MIN: u64 = 100;
 
-/// Records in a row without a member that has occurred before, that are a warning.
-pub(crate) const MEMBER_MISSES_MIN: u64 = 1000;
+/// Messages in another spelling since a filter's last match, that are a warning.
+pub(crate) const MISSPELT_MESSAGES_MIN: u64 = 100;
 
-/// Such a run must also be this many times as long as the longest earlier one.
-pub(crate) const MEMBER_GAP_FACTOR: u64 = 10;
+/// Refused MQTT filters that one shard remembers; the oldest make way.
+pub(crate) const REFUSED_FILTERS_MAX: usize = 16;
+
+/// Time for which it remembers them.
+pub(crate) const REFUSED_FILTER_TIME: Duration = Duration::from_secs(86_400);
+
+/// Moves of readings that get a finding each.
+pub(crate) const MOVE_FINDINGS_MAX: usize = 32;
 
 /// Sampled keys in the wrong partition that show another partitioner.
 pub(crate) const FOREIGN_KEYS_MIN: u64 = 3;

@@ -1,147 +1,55 @@
-//! The thresholds of the flows, on one shard and on several, and above all what stays quiet.
+//! The rules for the warnings and remarks of flows, and above all what stays quiet.
 
 use std::time::Duration;
 
+use health::flows::Kind::{BridgeForward, Downlink, Mirror, Publish, Rule, Transform};
 use health::flows::{
-    Absence, Cause, Flow, Flows, Kind, Name, Names, Refusal, Tally, Tracker, find_absent_sources,
-    judge, sum, table_text,
+    Cause, Flow, Flows, KafkaTopic, Kind, MqttTopic, Refusal, Row, Site, Tally, Topic, Tracker,
+    field_marks, judge, sum, table_text,
 };
+use health::subscribers::{RefusedFilters, Unreceived};
 
-const DAY_SECONDS: u64 = 86_400;
+type Configured<'a> = &'a [(Kind, &'a str)];
 
-/// One flow on several shards, which is sampled once a second.
-struct Counted {
-    cause: Cause,
-    shards: [Tally; 2],
-    tracker: Tracker,
-    now_seconds: u64,
-}
-
-impl Counted {
-    fn new(cause: Cause) -> Self {
-        Self {
-            cause,
-            shards: Default::default(),
-            tracker: Tracker::default(),
-            now_seconds: 0,
+fn covers(filter: &str, topic: &str) -> bool {
+    let mut levels = topic.split('/');
+    for wanted in filter.split('/') {
+        match (wanted, levels.next()) {
+            ("#", _) => return true,
+            ("+", Some(level)) if level != "#" => {}
+            (_, level) if level == Some(wanted) => {}
+            _ => return false,
         }
     }
-
-    fn count(&mut self, shard: usize, is_hit: bool, record_count: u64) -> &mut Self {
-        if let Some(tally) = self.shards.get_mut(shard) {
-            (0..record_count).for_each(|_| tally.count(is_hit));
-        }
-        self
-    }
-
-    fn sample(&mut self) -> Flow {
-        let report = |tally: Tally| {
-            let mut flow = Flow::new(Kind::Transform, "hot", "readings", "readings -> alarms");
-            flow.passed = tally.hits;
-            flow.add_tally(self.cause, "celsius", tally);
-            flow
-        };
-        let mut flows = sum(self.shards.map(report).into());
-        self.now_seconds += 1;
-        let now = Duration::from_secs(self.now_seconds);
-        self.tracker.handle_sample(now, &mut flows);
-        flows.remove(0)
-    }
-
-    fn warns(&mut self) -> bool {
-        judge(&self.sample()).is_some()
-    }
+    levels.next().is_none()
 }
 
-#[test]
-fn a_run_warns_from_its_threshold_until_a_hit_or_until_its_time_is_over() {
-    for (cause, earlier_hits, run_min, warning_seconds) in [
-        (Cause::KeyField, 0, 100, DAY_SECONDS),
-        (Cause::KeyField, 5, 100, DAY_SECONDS),
-        (Cause::Member, 0, 100, DAY_SECONDS),
-        (Cause::Member, 5, 1000, DAY_SECONDS),
-        (Cause::Number, 5, 1000, DAY_SECONDS),
-        (Cause::CommandKey, 5, 1, 300),
-    ] {
-        let mut flow = Counted::new(cause);
-        flow.count(0, true, earlier_hits);
-        assert!(!flow.count(0, false, run_min - 1).warns(), "{cause:?}");
-        assert!(flow.count(0, false, 1).warns(), "{cause:?}");
-        flow.now_seconds += warning_seconds - 2;
-        assert!(flow.warns() && !flow.warns(), "{cause:?}");
-        assert!(flow.count(0, false, 1).warns(), "{cause:?}");
-        assert!(!flow.count(0, true, 1).warns(), "{cause:?}");
-    }
-}
-
-#[test]
-fn commands_without_a_key_warn_if_they_recur_between_good_ones() {
-    let mut flow = Counted::new(Cause::CommandKey);
-    assert!(!flow.count(0, false, 3).count(0, true, 1).warns());
-    assert!(flow.count(0, false, 1).count(0, true, 1).warns());
-    flow.now_seconds += 300;
-    assert!(!flow.count(0, true, 1).warns());
-}
-
-#[test]
-fn what_needs_no_action_or_has_another_check_never_warns() {
-    for cause in [Cause::OptionalField, Cause::Expired, Cause::Rejected] {
-        assert!(!Counted::new(cause).count(0, false, 100_000).warns());
-    }
-}
-
-#[test]
-fn a_rare_member_stays_quiet_until_ten_times_its_longest_gap() {
-    let mut flow = Counted::new(Cause::Member);
-    for gap in [90, 900, 5000, 20_000] {
-        assert!(!flow.count(0, false, gap).warns(), "{gap}");
-        flow.count(0, true, 1);
-    }
-    assert!(!flow.count(0, false, 199_999).warns());
-    assert!(flow.count(0, false, 1).warns());
-}
-
-#[test]
-fn a_shard_with_only_misses_is_no_run_while_another_has_hits() {
-    let mut flow = Counted::new(Cause::KeyField);
-    for _ in 0..100 {
-        assert!(!flow.count(0, false, 50).count(1, true, 1).warns());
-    }
-    assert!(!flow.count(0, false, 99).warns());
-    assert!(flow.count(0, false, 1).warns(), "the other shard is idle");
-}
-
-#[test]
-fn a_shard_that_has_never_had_a_member_adds_no_run() {
-    let mut flow = Counted::new(Cause::Member);
-    assert!(flow.count(1, false, 100).warns());
-    assert!(!flow.count(0, true, 1).warns());
-    assert!(!flow.count(1, false, 100_000).warns());
-    assert!(flow.count(0, false, 1000).warns());
-}
-
-#[test]
-fn the_last_record_has_the_age_of_the_sample_that_showed_it() {
-    let mut flow = Counted::new(Cause::Member);
-    assert_eq!(flow.sample().passed_age_seconds, None);
-    assert_eq!(flow.count(1, true, 1).sample().passed_age_seconds, Some(0));
-    flow.now_seconds += 59;
-    assert_eq!(flow.sample().passed_age_seconds, Some(60));
-    flow.shards = Default::default();
-    assert_eq!(flow.sample().passed_age_seconds, None, "it was replaced");
-}
-
-fn names(texts: &str) -> Names {
-    let name = |text: &str| Name {
-        text: text.to_owned(),
-        is_candidate: !text.starts_with('_'),
+/// A site with these names as both Kafka and MQTT topics, the latest first. `!` after a name makes
+/// the Kafka topic empty. Each MQTT topic has had one message.
+fn site(names: &str) -> Site {
+    let topic = |name: &str| KafkaTopic {
+        name: name.trim_end_matches('!').to_owned(),
+        is_internal: name.starts_with('_'),
+        is_unused: name.ends_with('!'),
     };
-    Names {
-        all: texts.split_whitespace().map(name).collect(),
-        matches: |pattern, name| match pattern.strip_suffix(['*', '#']) {
+    let mqtt_topic = |(name, place): (&str, i64)| MqttTopic {
+        name: name.to_owned(),
+        kafka_topic: "mqtt".into(),
+        time_ms: 1_000_000 - place * 100_000,
+        is_recent: true,
+        message_count: Some(1),
+        ..MqttTopic::default()
+    };
+    Site {
+        topics: names.split_whitespace().map(topic).collect(),
+        mqtt_topics: names.split_whitespace().zip(0..).map(mqtt_topic).collect(),
+        marks: Default::default(),
+        matches: |pattern, name| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => pattern == name,
         },
+        overlaps: |left, right| covers(left, right) || covers(right, left),
+        covers,
     }
 }
 
@@ -153,52 +61,242 @@ fn flow(kind: Kind, route: &str) -> Flow {
     flow
 }
 
-/// Whether the first flow warns on a site with these Kafka and MQTT topics.
-fn is_mistyped(configured: &[(Kind, &str)], topics: &str) -> bool {
-    let mut flows = Vec::from_iter(configured.iter().map(|(kind, route)| flow(*kind, route)));
-    find_absent_sources(&mut flows, &names(topics), &names(topics));
-    flows.first().and_then(judge).is_some()
+fn flows(configured: Configured<'_>) -> Vec<Flow> {
+    Vec::from_iter(configured.iter().map(|(kind, route)| flow(*kind, route)))
+}
+
+fn judged(mut all: Vec<Flow>, site: &Site) -> Flows {
+    judge(&mut all, site);
+    Flows {
+        all,
+        hides_names: false,
+    }
+}
+
+fn first_row(all: Vec<Flow>, site: &Site) -> Row {
+    judged(all, site).rows().remove(0)
+}
+
+fn warns(configured: Configured<'_>, topics: &str) -> bool {
+    first_row(flows(configured), &site(topics)).is_warning()
+}
+
+/// The sum of shards that have each counted these hits and misses.
+fn counted(cause: Cause, shards: &[(u64, u64)]) -> Vec<Flow> {
+    let report = |&(hits, misses): &(u64, u64)| {
+        let mut flow = flow(Transform, "readings>alarms");
+        flow.passed = hits;
+        let tally = Tally {
+            hits,
+            misses,
+            ..Tally::default()
+        };
+        flow.add_tally(cause, "celsius", tally);
+        flow
+    };
+    sum(shards.iter().map(report).collect())
 }
 
 #[test]
-fn a_source_that_may_come_later_is_quiet() {
-    use Kind::{BridgeForward, Downlink, Mirror, Publish, Rule, Transform};
-    let cases: &[(&[(Kind, &str)], &str)] = &[
-        (&[(Rule, "alarms/#")], "meters/7"),
-        (&[(Rule, "alarm/#"), (Rule, "alarms/#")], "alarms/7"),
-        (&[(Rule, "alarm/#")], "alarm/7 alarms/7"),
-        (&[(BridgeForward, "hall-2/#")], "hall-1/power"),
-        (&[(Transform, "raw>clean")], "mqtt readings"),
-        (&[(Transform, "reading>readings")], "readings"),
-        (&[(Publish, "to.plant-7")], "mqtt to.plant-8"),
-        (&[(Publish, "order"), (Downlink, "order>order")], "orders"),
-        (&[(Mirror, "alarms")], "_schemas"),
-        (&[(Mirror, "alarms"), (Mirror, "mqtt")], "mqtt debug"),
-        (&[(Mirror, "alarms"), (Rule, "fire/#>alarms")], "mqtt"),
-        (&[(Mirror, "alarms"), (Downlink, "to.*>to.*")], "to.plant"),
-        (&[(Downlink, "orders>orders"), (Publish, "orders")], "mqtt"),
-    ];
-    for (configured, topics) in cases {
-        assert!(!is_mistyped(configured, topics), "{configured:?}");
+fn a_field_that_has_never_occurred_warns_unless_it_is_marked() {
+    for cause in [
+        Cause::KeyField,
+        Cause::TimeField,
+        Cause::Member,
+        Cause::Number,
+    ] {
+        let mut site = site("readings");
+        let warns = |shards, site: &Site| first_row(counted(cause, shards), site).is_warning();
+        assert!(warns(&[(0, 50), (0, 50)], &site));
+        assert!(!warns(&[(0, 99)], &site) && !warns(&[(0, 90_000), (1, 5000)], &site));
+        let marks = field_marks(&counted(cause, &[(1, 0)]));
+        assert_eq!(Vec::from_iter(marks.values()), [&Some(true)]);
+        site.marks.extend(marks.into_keys());
+        let row = first_row(counted(cause, &[(0, 5000)]), &site);
+        assert!(!row.is_warning() && row.detail.unwrap().starts_with("5000 "));
     }
 }
 
 #[test]
-fn a_source_with_almost_the_name_of_another_warns() {
-    use Kind::{BridgeForward, Downlink, Mirror, Publish, Rule, Transform};
-    let cases: &[(&[(Kind, &str)], &str)] = &[
+fn a_source_that_has_lost_a_field_warns_and_clears_the_mark() {
+    let mut lost = counted(Cause::KeyField, &[(100, 120)]);
+    lost[0].misses[0].tally.lost_source = Some("meters/7".to_owned());
+    lost[0].misses[0].tally.lost_misses = 110;
+    let all = sum([counted(Cause::KeyField, &[(500, 0)]), lost].concat());
+    assert_eq!(
+        Vec::from_iter(field_marks(&all).into_values()),
+        [Some(false)]
+    );
+    let row = first_row(all, &site("readings"));
+    assert!(row.is_warning());
+    let detail = row.detail.unwrap();
+    assert!(detail.starts_with("the last 110 ") && detail.ends_with("meters/7"));
+}
+
+#[test]
+fn what_needs_no_action_or_has_another_check_is_a_remark() {
+    for cause in [
+        Cause::OptionalField,
+        Cause::Expired,
+        Cause::Rejected,
+        Cause::Lost,
+    ] {
+        let row = first_row(counted(cause, &[(0, 100_000)]), &site("readings"));
+        assert!(!row.is_warning() && row.detail.is_some() && row.missed == 100_000);
+    }
+    let mut waiting = flows(&[(Downlink, "orders>orders")]);
+    waiting[0].delay = Some("no leader".to_owned());
+    let row = first_row(waiting, &site("orders"));
+    assert_eq!(
+        (&*row.state, row.detail.as_deref()),
+        ("delayed", Some("no leader"))
+    );
+}
+
+#[test]
+fn commands_without_a_key_warn_for_five_minutes_unless_corrected() {
+    let mut tracker = Tracker::default();
+    for (second, misses, corrected_misses, warns) in [
+        (1, 3, 0, true),
+        (2, 3, 3, false),
+        (10, 4, 3, true),
+        (309, 4, 3, true),
+        (310, 4, 3, false),
+    ] {
+        let mut all = counted(Cause::CommandKey, &[(1, misses)]);
+        all[0].misses[0].tally.corrected_misses = corrected_misses;
+        tracker.handle_sample(Duration::from_secs(second), &mut all);
+        assert_eq!(all[0].passed_age_seconds, Some(second - 1));
+        assert_eq!(
+            first_row(all, &site("readings")).is_warning(),
+            warns,
+            "{second}"
+        );
+    }
+}
+
+#[test]
+fn nodes_of_the_last_release_exchange_the_same_members() {
+    let text = r#"{"hits":1,"misses":2,"run":2,"longest_gap":0}"#;
+    let tally: Tally = serde_json::from_str(text).unwrap();
+    let sent = serde_json::to_value(tally).unwrap();
+    assert!(
+        ["hits", "misses", "run", "longest_gap"]
+            .iter()
+            .all(|name| sent[name].is_u64())
+    );
+}
+
+#[test]
+fn one_test_of_spelling_serves_topics_and_filters() {
+    for (source, topic, is_same) in [
+        ("alrams", "alarms", true),
+        ("alarm", "alarms", true),
+        ("eadings", "readings", true),
+        ("cmd", "cmnd", true),
+        ("Sensor-Data", "sensor_data", true),
+        ("sensorData", "sensors.dtaa", true),
+        ("to.plant7", "to.plant-7", true),
+        ("zähler", "Zähler", true),
+        ("alarns", "alarms", false),
+        ("tempratur", "temperature", false),
+        ("in", "bin", false),
+        ("line-2", "line-1", false),
+        ("line-1", "line-10", false),
+        ("line-a", "line-b", false),
+        ("tankA", "tankB", false),
+        ("tank", "tankB", false),
+        ("NBIRTH", "DBIRTH", false),
+        ("state", "status", false),
+        ("readings", "readings.clean", false),
+    ] {
+        assert_eq!(warns(&[(Publish, source)], topic), is_same, "{source}");
+        let (filter, topic) = (format!("plant/+/{source}"), format!("plant/7/{topic}"));
+        assert_eq!(warns(&[(Rule, &filter)], &topic), is_same, "{source}");
+    }
+}
+
+#[test]
+fn a_source_that_may_come_later_is_quiet() {
+    let cases: &[(Configured<'_>, &str)] = &[
+        (&[(Rule, "alarms/#")], "meters/7"),
+        (&[(Rule, "alarm/#"), (Rule, "alarms/#")], "alarms/7"),
+        (&[(Rule, "alarm/#")], "alarms/7 alarm/7"),
+        (
+            &[(Rule, "plant/+/alarm")],
+            "plant/alarm plant/7/alarm/count",
+        ),
+        (&[(Rule, "+/uptime")], "$SYS/Uptime"),
+        (&[(BridgeForward, "hall-2/#")], "hall-1/power"),
+        (&[(Transform, "raw>clean")], "mqtt readings"),
+        (&[(Transform, "reading>readings")], "readings"),
+        (&[(Transform, "error>a"), (Transform, "errors>b")], "errors"),
+        (&[(Publish, "line-1.*")], "line-10.power"),
+        (&[(Publish, "line*")], "linux"),
+        (&[(Publish, "order")], "order orders"),
+        (&[(Publish, "order"), (Downlink, "order>order")], "orders"),
+        (&[(Mirror, "*")], "readings!"),
+        (&[(Mirror, "alarms")], "_schemas"),
+        (&[(Mirror, "alarms")], "alarms! mqtt"),
+        (&[(Mirror, "alarms"), (Mirror, "mqtt")], "mqtt debug"),
+        (&[(Mirror, "alarms"), (Rule, "fire/#>alarms")], "mqtt"),
+        (
+            &[(Mirror, "alarms.*"), (Rule, "fire/#>alarms.*")],
+            "mqtt alarms",
+        ),
+        (
+            &[(Mirror, "alarms.hall"), (Rule, "fire/#>alarms.*")],
+            "mqtt",
+        ),
+        (&[(Mirror, "alarms"), (Downlink, "to.*>to.*")], "to.plant"),
+        (&[(Downlink, "orders>orders"), (Publish, "orders")], "mqtt"),
+    ];
+    for (configured, topics) in cases {
+        assert!(!warns(configured, topics), "{configured:?}");
+    }
+}
+
+#[test]
+fn a_source_in_another_spelling_warns() {
+    let cases: &[(Configured<'_>, &str)] = &[
         (&[(Rule, "Meters/#"), (Rule, "#")], "meters/7"),
+        (&[(Rule, "/meters/+")], "meters/7/"),
+        (&[(Rule, "hall.power")], "hall/power"),
         (&[(Rule, "plant/alram"), (Rule, "plant/#")], "plant/alarm"),
         (&[(BridgeForward, "alrams/#")], "alarms/fire"),
         (&[(Transform, "readigns>clean")], "readings"),
-        (&[(Publish, "to.plant7")], "to.plant-7"),
+        (&[(Transform, "readigns>clean")], "readigns! readings"),
+        (&[(Publish, "Temp*")], "temperature"),
         (&[(Mirror, "sensr.*"), (Mirror, "mqtt")], "mqtt sensor.7"),
+        (
+            &[(Mirror, "plant.nroth"), (Rule, "+/#>plant.*")],
+            "plant.north",
+        ),
         (&[(Mirror, "plant")], "readings"),
         (&[(Downlink, "ordres>ordres"), (Publish, "orders")], ""),
-        (&[(Downlink, "oders>oders"), (Publish, "orders")], "orders"),
+        (&[(Downlink, "oders>oders"), (Publish, "orders")], "orders!"),
     ];
     for (configured, topics) in cases {
-        assert!(is_mistyped(configured, topics), "{configured:?}");
+        assert!(warns(configured, topics), "{configured:?}");
+    }
+}
+
+#[test]
+fn a_filter_that_has_matched_warns_after_100_messages_in_another_spelling() {
+    // The last match is 100 s before their last message.
+    for (mean_gap_us, message_count, is_recent, warns) in [
+        (0, Some(99), true, false),
+        (0, Some(100), true, true),
+        (0, Some(100), false, false),
+        (1_000_000, None, true, true),
+        (2_000_000, None, true, false),
+    ] {
+        let mut site = site("tele/plug/SENSOR tele/test/sensor");
+        let topic = &mut site.mqtt_topics[0];
+        (topic.mean_gap_us, topic.message_count) = (mean_gap_us, message_count);
+        topic.is_recent = is_recent;
+        let row = first_row(flows(&[(Rule, "tele/+/sensor")]), &site);
+        assert_eq!(row.is_warning(), warns, "{mean_gap_us} {message_count:?}");
     }
 }
 
@@ -210,35 +308,123 @@ fn a_redaction_warns_if_nothing_has_or_will_make_its_input() {
         ("door/#>people", "", false),
         ("door/#>staff", "people", false),
     ] {
-        let mut flows = [flow(Kind::Transform, "staff"), flow(Kind::Rule, rule)];
-        flows[0].is_redaction = true;
-        find_absent_sources(&mut flows, &names(topics), &names(""));
-        assert_eq!(judge(&flows[0]).is_some(), warns, "{rule}, {topics}");
+        let mut all = flows(&[(Transform, "staff"), (Rule, rule)]);
+        all[0].is_redaction = true;
+        assert_eq!(
+            first_row(all, &site(topics)).is_warning(),
+            warns,
+            "{rule}, {topics}"
+        );
     }
 }
 
 #[test]
-fn the_table_has_only_the_names_that_its_reader_may_see() {
-    let mut rule = flow(Kind::Rule, "Secret/#");
-    rule.absence = Some(Absence::Similar("secret/door\u{1b}".to_owned()));
-    let mut downlink = flow(Kind::Downlink, "orders");
-    downlink.refusal = Some(Refusal::of_centre("orders", "read", Some("plant")));
-    let mut mirror = flow(Kind::Mirror, "plant");
-    mirror.absence = Some(Absence::Unrelated("salaries".to_owned()));
-    let mut flows = Flows {
-        all: vec![rule, downlink, mirror],
-        ..Flows::default()
+fn what_a_right_site_can_also_show_is_a_remark() {
+    let cases: &[(Configured<'_>, &str, &str)] = &[
+        (
+            &[(Rule, "plant/+/t")],
+            "plant/a/b/t hall",
+            "takes is plant/a/b/t",
+        ),
+        (
+            &[(Rule, "plant/#"), (Rule, "plant/+/alarm")],
+            "",
+            "plant/#` hides it",
+        ),
+        (
+            &[(Rule, "+/7/#"), (Rule, "plant/+/t")],
+            "plant/7/t",
+            "+/7/#` hides it",
+        ),
+        (
+            &[(Publish, "to.*"), (Publish, "to.hall")],
+            "to.hall",
+            "to.*` hides it",
+        ),
+        (
+            &[(Publish, "to.plant-7")],
+            "to.plant-8",
+            "no topic matches to.plant-7 yet",
+        ),
+        (
+            &[(Downlink, "to.8>to.8")],
+            "to.8",
+            "or transform reads to.8",
+        ),
+    ];
+    for (configured, topics, end) in cases {
+        let row = judged(flows(configured), &site(topics))
+            .rows()
+            .pop()
+            .unwrap();
+        assert!(
+            !row.is_warning() && row.detail.unwrap().ends_with(end),
+            "{end}"
+        );
+    }
+}
+
+#[test]
+fn a_publish_rule_warns_only_of_a_refused_topic_that_has_a_record() {
+    let mut site = site("cmd/pump cmd/boiler cmd/local");
+    for topic in &mut site.mqtt_topics[..2] {
+        (topic.is_command, topic.kafka_topic) = (true, "orders".into());
+    }
+    let row = |pattern, refused: &str, bridge| {
+        let candidates = Unreceived::candidates(pattern, "cmd/#", &site, &[refused.to_owned()]);
+        let mut all = flows(&[(Publish, "cmd/pump"), (BridgeForward, bridge)]);
+        all[0].unreceived = candidates.into_iter().next();
+        let row = first_row(all, &site);
+        let detail = row.detail.as_deref().unwrap_or_default();
+        (
+            row.is_warning(),
+            detail.rsplit(' ').next().unwrap().to_owned(),
+        )
     };
+    assert_eq!(
+        row("orders", "+/boiler", "up/#"),
+        (true, "cmd/boiler".into())
+    );
+    assert_eq!(
+        row("orders", "cmd/local", "up/#"),
+        (false, "cmd/pump".into())
+    );
+    assert_eq!(row("orders", "cmd/local", "cmd/+"), (false, String::new()));
+    assert_eq!(row("idle", "#", "up/#"), (false, "cmd/#".into()));
+}
+
+#[test]
+fn the_last_refused_filters_are_kept_for_a_day_or_until_they_are_granted() {
+    let (mut refused, day) = (RefusedFilters::default(), Duration::from_secs(86_400));
+    for number in (0..20).chain([19; 50]) {
+        refused.handle_subscribe(day, &number.to_string(), false);
+    }
+    refused.handle_subscribe(day, "4", true);
+    let expected = Vec::from_iter((5..20).map(|number| number.to_string()));
+    assert_eq!(refused.recent(day), expected);
+    assert!(refused.recent(2 * day).is_empty());
+}
+
+#[test]
+fn a_move_counts_once_a_message_of_its_filter_is_in_the_new_topic() {
+    let site = site("tele/plug/SENSOR");
+    assert!(site.has_message("tele/+/SENSOR", "mq*"));
+    assert!(!site.has_message("tele/+/sensor", "mqtt") && !site.has_message("tele/#", "readings"));
+}
+
+#[test]
+fn the_table_has_only_the_names_that_its_reader_may_see() {
+    let mut all = flows(&[(Rule, "Secret/#"), (Downlink, "orders"), (Mirror, "plant")]);
+    all[1].refusal = Some(Refusal::of_centre("orders", "read", Some("plant")));
+    let mut site = site("salaries secret/door\u{1b}");
+    site.topics.truncate(1);
+    let mut flows = judged(all, &site);
     let text = table_text(&flows.rows());
     assert!(text.contains("secret/door\\u{1b}") && text.contains("denies access to topic orders"));
-    flows.hides_mqtt_topics = true;
+    flows.hide_topics(&|topic| !matches!(topic, Topic::Mqtt(_)));
     let text = table_text(&flows.rows());
-    assert!(
-        text.contains("Secret/#") && !text.contains("door"),
-        "{text}"
-    );
-    assert!(text.contains("salaries"));
-    flows.hides_kafka_topics = true;
+    assert!(text.contains("Secret/#") && !text.contains("door") && text.contains("salaries"));
+    flows.hide_topics(&|_| false);
     assert!(!table_text(&flows.rows()).contains("salaries"));
     flows.hides_names = true;
     let text = table_text(&flows.rows());

@@ -541,7 +541,7 @@ impl Routes {
         missed
     }
 
-    /// The standing warnings: topics that are held back or leave unredacted, and gaps.
+    /// The standing warnings: topics that are held back, leave unredacted, or have lost a transform.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
         let mut exposures = self.exposures();
@@ -551,20 +551,20 @@ impl Routes {
             detail: exposure.detail(&self.site),
             advice: exposure.advice(&self.site),
         });
-        let gaps = self
-            .baseline
-            .gaps
-            .iter()
-            .take(LINES_MAX)
-            .map(|gap| Warning {
-                name: "routes".to_owned(),
-                detail: gap.to_string(),
-                advice: format!(
-                    "send topic {0} there too, or accept this with `sluice site accept '{0}'`",
-                    gap.topic
-                ),
-            });
+        let gaps = self.baseline.gaps.iter().filter(|gap| gap.moved.is_none());
+        let gaps = gaps.take(LINES_MAX).map(Gap::warning);
         exposed.chain(self.early_warnings()).chain(gaps).collect()
+    }
+
+    /// A warning for each MQTT filter that the rules have moved away from a destination, with that
+    /// filter and its new topic. The settings do not say whether any message has moved.
+    #[must_use]
+    pub fn moves(&self) -> Vec<(Warning, String, String)> {
+        let describe = |gap: &Gap| {
+            let filter = gap.moved.as_ref()?.filter.clone();
+            Some((gap.warning(), filter, gap.topic.clone()))
+        };
+        self.baseline.gaps.iter().filter_map(describe).collect()
     }
 
     /// The baseline once the owner has accepted the gaps of a topic, or all gaps, and a sentence

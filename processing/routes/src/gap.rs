@@ -11,6 +11,7 @@ use mqtt_mapping::mapping::Mapping;
 use serde::{Deserialize, Serialize};
 
 use crate::baseline::Baseline;
+use crate::check::Warning;
 use crate::limits::TIERED_TOPICS_MAX;
 use crate::site::{Destination, Site, is_uploaded, overlaps};
 
@@ -40,6 +41,17 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
+    pub(crate) fn warning(&self) -> Warning {
+        Warning {
+            name: "routes".to_owned(),
+            detail: self.to_string(),
+            advice: format!(
+                "send topic {0} there too, or accept this with `sluice site accept '{0}'`",
+                self.topic
+            ),
+        }
+    }
+
     /// Whether the topic holds or gets such readings, and the destination still lacks them.
     fn is_open(&self, site: &Site) -> bool {
         let is_fed = |moved: &Moved| {

@@ -186,7 +186,9 @@ impl Gateway {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let warnings = self.routes().warnings().into_iter();
+        let routes = self.routes();
+        let moves = routes.moves().into_iter().map(|(warning, ..)| warning);
+        let warnings = routes.warnings().into_iter().chain(moves);
         warnings.map(|warning| warning.detail).collect()
     }
 }

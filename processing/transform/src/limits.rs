@@ -132,8 +132,8 @@ pub const KEY_ENTRY_BYTES: usize = 128;
 /// Records on a shard after which a member that none of them had is reported.
 pub const UNSEEN_MEMBER_RECORDS: u64 = 100;
 
-/// Keys that are remembered for having had a member. They are a sample of a larger site's devices.
-pub(crate) const MEMBER_KEYS_MAX: usize = 256;
+/// Records without a member after which a key that has always had it has lost it.
+pub(crate) const LOST_MEMBER_MISSES: u32 = 1000;
 
 /// Sparkplug nodes and devices that are counted for having sent an unknown alias. Others are not.
 pub const UNRESOLVED_SOURCES_MAX: usize = 100;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::builtin::{Births, Native, Occurrences, Presence};
+use crate::Summary;
+use crate::builtin::{Births, Expected, Native, Occurrences};
 use crate::definition::Definition;
 use crate::failure::{Failure, FailureKind, Unavailable};
 use crate::guest::{Context, Environment, Instance, Slice, Work};
@@ -149,20 +150,19 @@ impl Processor {
         }
     }
 
-    /// The path of each member that a built-in reads, and how often records had it.
-    pub fn member_presence(&mut self) -> Vec<(String, Presence)> {
+    /// What a built-in expects of its records, at which path, and how often they had it.
+    pub fn summarize_fields(&mut self, now: Duration) -> Vec<(Expected, String, Summary)> {
         match &mut self.code {
             Code::Module(_) => Vec::new(),
-            Code::Builtin(native) => native.member_presence(),
+            Code::Builtin(native) => native.summarize_fields(now),
         }
     }
 
-    /// How often the built-in `filter` has found a number to compare.
-    #[must_use]
-    pub fn number_presence(&self) -> Option<Presence> {
-        match &self.code {
-            Code::Module(_) => None,
-            Code::Builtin(native) => native.number_presence(),
+    /// Whether such a field has first occurred, was lost or has returned since the last call.
+    pub fn take_field_change(&mut self) -> bool {
+        match &mut self.code {
+            Code::Module(_) => false,
+            Code::Builtin(native) => std::mem::take(&mut native.has_field_changed),
         }
     }
 

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod members;
 mod numbers;
 mod path;
+pub mod presence;
 pub mod reader;
 
 pub use self::numbers::{Number, for_each_number};

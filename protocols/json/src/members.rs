@@ -93,10 +93,11 @@ impl Members {
         &self.paths
     }
 
-    /// For each member, whether it has occurred since the last call. A rare one always counts.
-    pub fn take_presence(&mut self) -> impl Iterator<Item = bool> + use<> {
-        let present = std::mem::take(&mut self.present) | self.rare;
-        (0..self.paths.len()).map(move |index| present & (1 << index) != 0)
+    /// For each member, whether it has occurred since the last call; `None` for a rare one.
+    pub fn take_presence(&mut self) -> impl Iterator<Item = Option<bool>> + use<> {
+        let (present, rare) = (std::mem::take(&mut self.present), self.rare);
+        let bits = (0..self.paths.len()).map(|index| 1 << index);
+        bits.map(move |bit: Mask| (rare & bit == 0).then_some(present & bit != 0))
     }
 
     /// Counts all as seen: the value is itself what was looked for.

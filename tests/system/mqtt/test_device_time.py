@@ -68,10 +68,8 @@ def test_a_record_has_its_devices_time_or_else_that_of_its_arrival(tmp_path):
             flow(broker, "rule", "plant/#")
         )
         assert warnings(broker) == []
+        # This device has never had a time in each message.
         send(broker, *range(100))
-        [warning] = warnings(broker)
-        assert "the last 100 messages had no usable time in `ts`" in warning["detail"]
-        send(broker, OLD_MS)
         assert warnings(broker) == []
 
 

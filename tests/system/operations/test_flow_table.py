@@ -69,15 +69,14 @@ def test_a_filter_on_a_mixed_topic_is_quiet_until_its_member_disappears(tmp_path
     with Broker(tmp_path, {"shards": shards, "memory": "260M"}) as broker:
         broker.cli("topic", "create", "mixed", "--partitions", 2)
         deploy_builtin(broker, "hot", "filter", "-i mixed -o alarms --var WHERE=celsius>80")
-        for number in range(1, 9):
-            produce(broker, "mixed", ['{"celsius":20}'])
-            # A shard that has never had the member counts no miss.
-            produce(broker, "mixed", ['{"celsius":95}'], partition=1)
-            wait_for_flow(broker, "transform", "hot", passed=number)
-            produce(broker, "mixed", ['{"bar":2}'] * 300, partition=1)
-            wait_for_flow(broker, "transform", "hot", missed=300 * number, state="ok")
-        produce(broker, "mixed", ['{"tempC":95}'] * 3000, partition=1)
-        wait_for_flow(broker, "transform", "hot", state="warning")
+        produce(broker, "mixed", ['{"celsius":95}'] * 100, key=b"oven")
+        for number in range(1, 4):
+            produce(broker, "mixed", ['{"celsius":95}'], partition=1, key=b"relay")
+            produce(broker, "mixed", ['{"bar":2}'] * 1200, partition=1, key=b"relay")
+            wait_for_flow(broker, "transform", "hot", missed=1200 * number, state="ok")
+        produce(broker, "mixed", ['{"tempC":95}'] * 1000, key=b"oven")
+        produce(broker, "mixed", ['{"celsius":95}'], partition=1, key=b"relay")
+        wait_for_flow(broker, "transform", "hot", passed=104, state="warning")
 
 
 def test_commands_from_before_a_restart_do_not_warn_again(tmp_path):

@@ -82,6 +82,12 @@ def produce_readings(broker, payload=READING, count=1, key=b"boiler"):
     produce(broker, NAME, [payload] * count, key=key)
 
 
+def rename_field(send, broker, miss_count):
+    """Only a source that has had the field in 100 records can lose it."""
+    send(broker, READING, 100)
+    send(broker, RENAMED, miss_count)
+
+
 def configure_transform(_, name):
     keys = {"name": "hot", "builtin": "filter", "input.topic": name, "output.topics": ["alarms"]}
     return {}, table("transform", keys | {"var.WHERE": "celsius > 80"})
@@ -150,7 +156,7 @@ KINDS = {
         configure=lambda _, name: ({"mqtt.rules": f"{name}/# -> meters key={{json:id}}"}, ""),
         send=lambda setup: publish_readings(setup.gateway),
         allow=None,
-        lose_field=lambda setup: publish_readings(setup.gateway, RENAMED, 100),
+        lose_field=lambda setup: rename_field(publish_readings, setup.gateway, 100),
         send_denied=publish_without_the_right,
         broker=Site,
     ),
@@ -168,7 +174,7 @@ KINDS = {
         configure=configure_transform,
         send=lambda setup: produce_readings(setup.gateway),
         allow=None,
-        lose_field=lambda setup: produce_readings(setup.gateway, RENAMED, 1000),
+        lose_field=lambda setup: rename_field(produce_readings, setup.gateway, 1000),
     ),
     "Mirror": Kind(
         "mirror",
@@ -338,19 +344,11 @@ def test_a_pattern_does_not_hide_the_denial_of_a_named_topic(tmp_path):
         )
 
 
-def test_devices_that_announce_themselves_are_no_run(tmp_path):
-    settings = {"mqtt.rules": f"{NAME}/# -> meters key={{json:id}} time={{json:time}}"}
-    with Broker(tmp_path, settings) as gateway:
-        for number in range(120):
-            publish(gateway.mqtt_port, [(f"{NAME}/{number}", "online")], retain=True)
-        wait_for_flow(gateway, "rule", NAME, passed=120, state="ok")
-
-
 def test_a_filter_on_a_mixed_topic_is_quiet_while_its_device_is_off(tmp_path):
     _, tables = configure_transform(None, "mqtt")
     with Broker(tmp_path, {}, tables) as gateway:
-        publish_readings(gateway)
+        publish_readings(gateway, count=100)
         publish(gateway.mqtt_port, [("hall/door", '{"open":true}')] * 2000)
-        wait_for_flow(gateway, "transform", "hot", passed=1, waiting=0, state="ok")
+        wait_for_flow(gateway, "transform", "hot", missed=2000, waiting=0, state="ok")
         publish_readings(gateway, RENAMED, 1000)
-        wait_for_flow(gateway, "transform", "hot", missed=1000, state="warning")
+        wait_for_flow(gateway, "transform", "hot", missed=3000, state="warning")

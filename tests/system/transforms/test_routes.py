@@ -180,7 +180,8 @@ def test_readings_that_a_rule_leaves_behind_are_a_warning_until_settled(tmp_path
         publish(gateway.mqtt_port, [("plant/t", b"1")])
         warnings = change("plant/t -> t; plant/u -> u", ["mqtt"])
         assert how == "restart" or "to topic t, but mirror hq does not get it" in warnings[0]
-        publish(gateway.mqtt_port, [("plant/t", b"2")])
+        assert not findings(gateway, "routes")
+        publish(gateway.mqtt_port, [("plant/t", b"2"), ("plant/u", b"3")])
         restart(gateway, gateway.tables)
         assert len(findings(gateway, "routes")) == 2
         change("plant/t -> t; plant/u -> u", ["mqtt", "t"])

@@ -199,9 +199,10 @@ fn source(headers: &HeaderMap) -> Source<'_> {
     }
 }
 
-/// Starts the sampling of the metrics, and serves the shards' requests for the verdict.
+/// Starts the sampling of the metrics and flows, and serves the shards' requests for the verdict.
 pub(super) fn start(admin: &Arc<Admin>) {
     tokio::spawn(history::sample(Arc::clone(admin)));
+    tokio::spawn(crate::flows::marks::keep(Arc::clone(admin)));
     tokio::spawn(verdict::serve_shards(Arc::clone(admin)));
 }
 

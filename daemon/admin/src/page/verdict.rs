@@ -12,7 +12,7 @@ use axum::response::Response;
 use config::Config;
 use futures_util::future::{OptionFuture, join, join_all, join3, join5};
 use health::disk::{Disk, Tier, Volume};
-use health::flows::{Flow, Flows};
+use health::flows::{Flow, Flows, Topic};
 use health::links::Mirror;
 use health::logins::RefusedLogin;
 use health::{Facts, Known, OpenAdmin, Process, Report, ShardFacts, SiteFacts};
@@ -71,12 +71,11 @@ pub(super) fn restrict(facts: &mut Facts, caller: &Caller) -> bool {
         facts.hide_clients();
     }
     let readable = ReadableTopics::of(caller.access());
-    let mut topics = facts.flows.all.iter().filter_map(Flow::similar_mqtt_topic);
-    facts.flows.hides_mqtt_topics |= topics.any(|topic| !readable.contains(topic));
-    let may_describe =
-        |topic| (caller.access()).allows(Operation::Describe, Resource::topic(topic));
-    let mut topics = facts.flows.all.iter().filter_map(Flow::other_kafka_topic);
-    facts.flows.hides_kafka_topics = !topics.all(may_describe);
+    facts.flows.hide_topics(&|topic| match topic {
+        Topic::Mqtt(name) => readable.contains(name),
+        Topic::Kafka(name) => (caller.access()).allows(Operation::Describe, Resource::topic(name)),
+        Topic::Hidden => false,
+    });
     is_allowed
 }
 
@@ -118,15 +117,19 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
     (facts, mirrors)
 }
 
-/// Completes the flows, of which the facts have those of the other nodes.
+/// Completes the flows, of which the facts have those of the other nodes, and the moves of rules.
 async fn add_own_flows(admin: &Admin, facts: &mut Facts) {
     let others = std::mem::take(&mut facts.flows.all);
     if facts.silent_shards.is_empty() {
-        let own = flows::of_node(admin).await;
-        facts.flows.all = match facts.site {
-            Some(_) => flows::of_site(admin, own, others).await,
-            None => own,
-        };
+        let has_moves = facts.shards.iter().any(|shard| !shard.moves.is_empty());
+        let site = flows::site::gather(admin, has_moves).await;
+        facts.confirm_moves(&site);
+        let mut all = flows::with_subscribers(admin, &site).await;
+        if facts.site.is_some() {
+            all.extend(others);
+            all = flows::judge(all, site).await;
+        }
+        facts.flows.all = all;
     }
 }
 

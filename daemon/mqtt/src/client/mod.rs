@@ -49,6 +49,7 @@ pub(crate) struct ClientState {
     pub(crate) connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
     pub(crate) registry: RefCell<Registry<Holder, CallAnswer<()>>>,
     pub(crate) takeovers: RefCell<health::takeovers::Takeovers>,
+    pub(crate) refused_filters: RefCell<health::subscribers::RefusedFilters>,
     pub(crate) options: ConnectionOptions,
     /// Origins whose pages may connect over WebSocket; `None` is any.
     origins: Option<Arc<[String]>>,
@@ -78,6 +79,7 @@ impl ClientState {
             connections: RefCell::default(),
             registry: RefCell::default(),
             takeovers: RefCell::default(),
+            refused_filters: RefCell::default(),
             options: ConnectionOptions {
                 packet_bytes_max,
                 keep_alive_seconds_max: 0,

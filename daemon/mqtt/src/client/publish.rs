@@ -28,7 +28,7 @@ use std::sync::Arc;
 use access::limits::READ_BUFFER_BYTES;
 use mqtt::connection::{Obtained, Wait};
 use mqtt::inbound::PublishToken;
-use mqtt::mapping::{DeviceTime, Publisher, Target};
+use mqtt::mapping::{Publisher, Target};
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
@@ -208,21 +208,6 @@ impl<'a> Intake<'a> {
         Ok(place)
     }
 
-    fn count(&self, message: &MessageView<'_>, target: &Target) {
-        let connection = self.connection;
-        let is_birth = !connection.has_published.replace(true)
-            && (message.retain || connection.will_topic.borrow().is_some());
-        let has_missed = target.has_key_fields == Some(false) || target.time == DeviceTime::Missed;
-        if is_birth && has_missed {
-            // The end of a power cut causes a long run of birth messages without fields.
-            let mut target = target.clone();
-            target.has_key_fields = None;
-            target.time = DeviceTime::Unwanted;
-            return self.base.metrics.count_publish(message.qos, &target);
-        }
-        self.base.metrics.count_publish(message.qos, target);
-    }
-
     fn store(
         &mut self,
         (token, exact_id): (Option<PublishToken>, Option<u16>),
@@ -250,7 +235,7 @@ impl<'a> Intake<'a> {
             }
             admitted = admission.into_admitted();
         }
-        self.count(&message, target);
+        (self.base.metrics).count_publish(message.qos, message.topic, target);
         // Only what outlives its batch, or waits for its intent, is copied.
         let packer = &StoredState::of(shard).packer;
         let copy = || packer.borrow_mut().pack(&message, Some(client_id), now_ms);

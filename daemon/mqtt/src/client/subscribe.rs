@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::connection::{Obtained, Wait};
-use mqtt::filter::is_shared;
+use mqtt::filter::{is_shared, split_shared};
 use mqtt::limits::SESSION_REWRITTEN_SUBSCRIPTIONS_MAX;
 use mqtt::live::CutId;
 use mqtt::message::Qos;
@@ -24,6 +24,7 @@ use mqtt::session::{Session, Subscription};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::task;
+use storage::disk::Clock as _;
 
 use crate::base::limits::{MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES};
 use crate::base::stall::{self, Purpose};
@@ -191,7 +192,7 @@ impl Request {
             refusals::FILTER.reached(format_args!("{rule}: {}", self.describe(filter)));
             return refusal;
         }
-        if !self.connection.may_subscribe(&self.shard, filter) {
+        if !self.is_allowed(filter) {
             return ReasonCode::NotAuthorized;
         }
         let earlier = self.deliveries.subscription(filter);
@@ -219,6 +220,15 @@ impl Request {
             Qos::AtLeastOnce => ReasonCode::GrantedQos1,
             Qos::ExactlyOnce => ReasonCode::GrantedQos2,
         }
+    }
+
+    /// Asks the ACLs, and notes their decision for the verdict.
+    fn is_allowed(&self, filter: &str) -> bool {
+        let is_allowed = self.connection.may_subscribe(&self.shard, filter);
+        let unshared = split_shared(filter).map_or(filter, |(_, unshared)| unshared);
+        let mut refused = ClientState::of(&self.shard).refused_filters.borrow_mut();
+        refused.handle_subscribe(self.shard.clock().now(), unshared, is_allowed);
+        is_allowed
     }
 
     fn describe(&self, filter: &str) -> String {

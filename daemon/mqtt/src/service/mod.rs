@@ -11,6 +11,7 @@ mod rule_upgrade;
 mod session_events;
 mod stall_detector;
 pub mod status;
+pub mod subscribers;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -111,8 +112,8 @@ impl MqttService {
     }
 
     /// Counts a message that a bridge has stored by this rule.
-    pub fn count_bridged(&self, qos: Qos, target: &Target) {
-        self.base.metrics.count_publish(qos, target);
+    pub fn count_bridged(&self, qos: Qos, topic: &str, target: &Target) {
+        self.base.metrics.count_publish(qos, topic, target);
     }
 
     /// Ends all connections.

@@ -13,7 +13,7 @@ use config::Config;
 use health::Finding;
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
-use routes::{Baseline, SPACE, Settings, Site, Subscription, Uplink};
+use routes::{Baseline, SPACE, Settings, Site, Subscription, Uplink, Warning};
 pub use routes::{Destination, Review, Route, Routes, TransformList};
 use runtime::lock::lock;
 use runtime::notify::Notify;
@@ -108,17 +108,18 @@ fn site_with(
     transforms: TransformList,
     catalog: Arc<CatalogSnapshot>,
 ) -> Site {
-    // A partition that this node has not opened may have records.
-    let has_records = |topic: &Topic| {
-        let empty = lock(&shard.process().site.empty_partitions);
-        let mut indexes = (0..).take(topic.partitions.len());
-        indexes.any(|index| !empty.contains(&(topic.topic_id, index)))
-    };
     let cached = shard.site.routes.cached.borrow().clone();
     let recent = cached.as_ref().map(|(_, routes)| routes.baseline());
     Site::new(settings_of(settings), transforms, catalog)
-        .with_records(has_records, recent)
+        .with_records(|topic| has_had_records(shard, topic), recent)
         .on_new_gateway(shard.process().site.is_awaiting_orders())
+}
+
+/// Whether a topic has ever had a record. A partition that this node has not opened may have.
+pub fn has_had_records(shard: &Shard, topic: &Topic) -> bool {
+    let empty = lock(&shard.process().site.empty_partitions);
+    let mut indexes = (0..).take(topic.partitions.len());
+    indexes.any(|index| !empty.contains(&(topic.topic_id, index)))
 }
 
 /// The site as the owner sees it, in which a mirror does not get the topics that it leaves out.
@@ -253,10 +254,20 @@ pub(crate) fn findings(shard: &Shard) -> Vec<Finding> {
         let finding = Finding::warning("routes", Hold::UnreadableRoutes(reason).to_string());
         return vec![finding.advise("install the release that has last run on this site")];
     }
-    Vec::from_iter(
-        warnings
-            .map(|warning| Finding::warning(&warning.name, warning.detail).advise(warning.advice)),
-    )
+    warnings.map(finding).collect()
+}
+
+fn finding(warning: Warning) -> Finding {
+    Finding::warning(&warning.name, warning.detail).advise(warning.advice)
+}
+
+/// See [`Routes::moves`]. Shard 0 reports them for its node.
+pub(crate) fn moves(shard: &Shard) -> Vec<(Finding, String, String)> {
+    if shard.id() != CONTROLLER_SHARD || lacks_destinations(shard) {
+        return Vec::new();
+    }
+    let moves = current(shard).moves().into_iter();
+    Vec::from_iter(moves.map(|(warning, filter, topic)| (finding(warning), filter, topic)))
 }
 
 /// Starts the task that logs new warnings and keeps the stored baseline up to date.

@@ -1,115 +1,149 @@
-//! Decides whether a flow has a problem, and words it.
+//! Judges the refusals and the missing fields of a flow, and words them.
 
-use super::{Absence, Cause, Flow, Flows, Kind, Misses};
-use crate::Finding;
-use crate::limits::{
-    FIELD_MISSES_MIN, LOSS_WARNING_TIME, MEMBER_GAP_FACTOR, MEMBER_MISSES_MIN, REFUSAL_WARNING_TIME,
-};
+use std::collections::BTreeMap;
+
+use super::sources::Sources;
+use super::{Cause, Flow, Kind, Misses, Site};
+use crate::limits::{FIELD_MISSES_MIN, REFUSAL_WARNING_TIME};
 use crate::text::count;
 
-/// Why a flow needs attention.
+/// A warning about a flow or, without advice, a remark.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Note {
+    /// The fact, in lower case.
+    pub(super) clause: String,
+    /// The end of that clause, which a reader needs a right to see.
+    pub(super) topic: Option<Topic>,
+    pub(super) advice: Option<String>,
+    pub(super) is_about_source: bool,
+}
+
+/// A name that is not in the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
-    /// The name of the check that reports it.
-    pub check: String,
-    /// A clause in lower case.
-    pub cause: String,
-    /// What to do.
-    pub advice: String,
+pub enum Topic {
+    /// That of an MQTT topic.
+    Mqtt(String),
+    /// That of a Kafka topic.
+    Kafka(String),
+    /// The reader may not see it.
+    Hidden,
 }
 
-/// The problem of a flow, on one of three kinds of evidence: the other side refuses it; it has had
-/// a run of misses; or it has passed nothing while another name is almost that of its source.
-pub fn judge(flow: &Flow) -> Option<Problem> {
-    if let Some(refusal) = &flow.refusal {
-        return Some(Problem {
-            check: check_name(flow),
-            cause: refusal.cause.clone(),
-            advice: refusal.advice.clone(),
-        });
+impl Note {
+    pub(super) fn new(clause: impl Into<String>, topic: Option<Topic>) -> Self {
+        Self {
+            clause: clause.into(),
+            topic,
+            ..Self::default()
+        }
     }
-    let run = flow.misses.iter().find_map(|misses| of_run(flow, misses));
-    run.or_else(|| of_absence(flow))
-}
 
-fn check_name(flow: &Flow) -> String {
-    match flow.owner.as_str() {
-        "" if flow.kind == Kind::Rule => "mqtt rules".to_owned(),
-        "" if flow.kind == Kind::Events => "mqtt events".to_owned(),
-        "" => format!("{} rules", flow.kind.word()),
-        owner => format!("{} {owner}", flow.kind.word()),
+    /// Makes it a warning.
+    pub(super) fn advise(mut self, advice: impl Into<String>) -> Self {
+        self.advice = Some(advice.into());
+        self
     }
 }
 
-fn of_run(flow: &Flow, misses: &Misses) -> Option<Problem> {
-    let Misses { field, tally, .. } = misses;
-    // A transform may read a topic in which few records have its member.
-    let member_run_min = match tally.hits {
-        0 => FIELD_MISSES_MIN,
-        _ => MEMBER_MISSES_MIN.max(tally.longest_gap.saturating_mul(MEMBER_GAP_FACTOR)),
+/// Gives each flow its notes, the most urgent first.
+pub fn judge(flows: &mut [Flow], site: &Site) {
+    let sources = Sources::new(flows, site);
+    let notes_of = |flow: &Flow| {
+        let refusal = flow.refusal.as_ref();
+        let refusal = refusal.map(|it| Note::new(&it.cause, None).advise(&it.advice));
+        let mut notes = Vec::from_iter(refusal);
+        let missed = flow.misses.iter().filter(|misses| misses.tally.misses > 0);
+        notes.extend(missed.map(|misses| of_misses(flow, misses, site)));
+        notes.extend(of_subscribers(flow, flows, site));
+        notes.extend(sources.judge(flow));
+        notes
     };
-    let (run_min, warning_time, advice) = match misses.cause {
+    let notes = Vec::from_iter(flows.iter().map(notes_of));
+    for (flow, notes) in flows.iter_mut().zip(notes) {
+        flow.notes = notes;
+    }
+}
+
+/// The key of each field's mark in the catalog, and whether the field works; `None` before its
+/// first hit. Layout: docs/formats/catalog.md.
+pub fn field_marks(flows: &[Flow]) -> BTreeMap<String, Option<bool>> {
+    let mut marks = BTreeMap::new();
+    for flow in flows {
+        for misses in &flow.misses {
+            let works = (misses.tally.hits > 0).then_some(misses.tally.lost_source.is_none());
+            marks.extend(field(flow, misses).map(|(key, _)| (key, works)));
+        }
+    }
+    marks
+}
+
+/// The key of a field's mark and the advice for its misses; `None` for other misses.
+fn field(flow: &Flow, misses: &Misses) -> Option<(String, &'static str)> {
+    let (word, advice) = match misses.cause {
         Cause::KeyField => (
-            FIELD_MISSES_MIN,
-            LOSS_WARNING_TIME,
+            "key",
             "compare the path and its letter case with a message in `sluice mqtt topics`, and \
-             correct the rule or the device; until then the MQTT topic is the key"
-                .to_owned(),
+             correct the rule or the device; until then the key has the MQTT topic",
         ),
         Cause::TimeField => (
-            FIELD_MISSES_MIN,
-            LOSS_WARNING_TIME,
+            "time",
             "compare the path with a message in `sluice mqtt topics`, and check that the device's \
-             clock is set and its time has a zone; until then records get the time of arrival"
-                .to_owned(),
+             clock is set; a time without an offset needs zone=; until then records get the time \
+             of arrival",
         ),
         Cause::Member => (
-            member_run_min,
-            LOSS_WARNING_TIME,
-            format!("check its spelling, letter case and path, or write `{field}?` if it is rare"),
+            "member",
+            "compare its path and letter case with a record, and correct the transform or the \
+             device; only if the member is right and seldom sent, write `?` after its name",
         ),
         Cause::Number => (
-            member_run_min,
-            LOSS_WARNING_TIME,
-            "check the path in WHERE, and what the devices send there".to_owned(),
+            "number",
+            "correct the path in WHERE, or what the devices send there",
         ),
-        Cause::CommandKey => (
-            1,
-            REFUSAL_WARNING_TIME,
-            "give each record the device's name as its key, or remove {key} from the rule"
-                .to_owned(),
-        ),
-        // Each client's last state is kept.
-        Cause::Storm => return None,
-        // These need no action, or the checks of refusals and losses report them.
-        Cause::OptionalField | Cause::Expired | Cause::Denied | Cause::Rejected | Cause::Lost => {
-            return None;
-        }
+        // These need no action, or another check reports them.
+        Cause::OptionalField | Cause::CommandKey | Cause::Expired | Cause::Storm => return None,
+        Cause::Denied | Cause::Rejected | Cause::Lost => return None,
     };
-    let is_recent = misses.age_seconds.unwrap_or(0) < warning_time.as_secs();
-    // With several producers, the good commands of one would hide the bad ones of another.
-    let recurs = misses.cause == Cause::CommandKey && tally.misses > tally.longest_gap;
-    let cause = match tally.run >= run_min {
-        true => format!("the last {}", describe_misses(misses, tally.run)),
-        false if recurs => describe_misses(misses, tally.misses),
-        false => return None,
+    let key = [word, &flow.owner, &flow.source, &misses.field].join("\n");
+    Some((key, advice))
+}
+
+fn of_misses(flow: &Flow, misses: &Misses, site: &Site) -> Note {
+    let tally = &misses.tally;
+    let all = describe_misses(misses, tally.misses);
+    let is_recent = misses.age_seconds.unwrap_or(0) < REFUSAL_WARNING_TIME.as_secs();
+    if misses.cause == Cause::CommandKey && is_recent && tally.misses > tally.corrected_misses {
+        let advice = "give each record the device's name as its key, or remove {key} from the rule";
+        return Note::new(all, None).advise(advice);
+    }
+    let Some((mark, advice)) = field(flow, misses) else {
+        return Note::new(all, None);
     };
-    is_recent.then(|| Problem {
-        check: check_name(flow),
-        cause,
-        advice,
-    })
+    if let Some(source) = &tally.lost_source {
+        let last = describe_misses(misses, tally.lost_misses);
+        let clause = format!("the last {last}, unlike all earlier ones of the");
+        let note = match source.is_empty() {
+            true => Note::new(format!("{clause} same device"), None),
+            false => Note::new(format!("{clause} topic"), Some(Topic::Mqtt(source.clone()))),
+        };
+        return note.advise(advice);
+    }
+    match tally.hits == 0 && tally.misses >= FIELD_MISSES_MIN && !site.marks.contains(&mark) {
+        true => Note::new(format!("all {all}"), None).advise(advice),
+        false => Note::new(all, None),
+    }
 }
 
 /// Such as "3 messages lacked the field `id`".
-pub(super) fn describe_misses(misses: &Misses, number: u64) -> String {
+fn describe_misses(misses: &Misses, number: u64) -> String {
     let field = &misses.field;
     let records = count(number, "record");
     let messages = count(number, "message");
     match misses.cause {
         Cause::KeyField => format!("{messages} lacked the key's field `{field}`"),
         Cause::TimeField => format!("{messages} had no usable time in `{field}`"),
-        Cause::OptionalField => format!("{messages} lacked an optional field"),
+        Cause::OptionalField if field.is_empty() => format!("{messages} lacked an optional field"),
+        Cause::OptionalField => format!("{records} lacked `{field}`, the default of FIELD"),
         Cause::Member => format!("{records} lacked the member `{field}`"),
         Cause::Number => format!("{records} had no number where the filter compares one"),
         Cause::CommandKey => format!("{records} had no key that names an MQTT topic"),
@@ -121,108 +155,15 @@ pub(super) fn describe_misses(misses: &Misses, number: u64) -> String {
     }
 }
 
-/// What to say of a source that does not exist.
-pub(super) fn describe_absence(flow: &Flow) -> String {
-    let source = &flow.source;
-    match flow.kind {
-        Kind::Rule | Kind::BridgeForward | Kind::BridgeSubscription => {
-            format!("no message has matched {source}")
-        }
-        Kind::Events => "no client has connected".to_owned(),
-        Kind::Downlink | Kind::Status => format!("no topic of the centre has matched {source}"),
-        Kind::Transform | Kind::Mirror | Kind::Publish => format!("no topic matches {source}"),
+fn of_subscribers(flow: &Flow, flows: &[Flow], site: &Site) -> Option<Note> {
+    let unreceived = flow.unreceived.as_ref()?;
+    let topic = Some(Topic::Mqtt(unreceived.name.clone()));
+    if unreceived.is_refused {
+        let advice = "allow the device to read that topic with `sluice acl create --allow read \
+                      --mqtt`, and let it connect again";
+        return Some(Note::new("the ACLs have refused a subscription to", topic).advise(advice));
     }
-}
-
-fn of_absence(flow: &Flow) -> Option<Problem> {
-    let evidence = match flow.absence.as_ref()? {
-        Absence::Awaited => return None,
-        Absence::Similar(name) if flow.kind == Kind::Downlink => {
-            format!("a publish rule or a transform waits for {name}")
-        }
-        Absence::Similar(name) => format!("the closest name is {name}"),
-        Absence::Unrelated(name) if flow.is_redaction => format!("{name} is not redacted by it"),
-        Absence::Unrelated(name) => format!("{name} is not forwarded"),
-    };
-    let source = &flow.source;
-    let advice = match flow.kind {
-        Kind::Events => return None,
-        Kind::Rule | Kind::BridgeForward | Kind::BridgeSubscription => {
-            "correct the filter, or the topic to which the device publishes".to_owned()
-        }
-        Kind::Downlink | Kind::Status => {
-            "spell both like the topic at the centre, and create it there if it is missing"
-                .to_owned()
-        }
-        Kind::Transform | Kind::Mirror | Kind::Publish if source.contains('*') => {
-            "correct the pattern in the settings, or create a topic that it matches".to_owned()
-        }
-        Kind::Transform | Kind::Mirror | Kind::Publish => {
-            format!("correct the name in the settings, or run `sluice topic create {source}`")
-        }
-    };
-    Some(Problem {
-        check: topics_check_name(flow).unwrap_or_else(|| check_name(flow)),
-        cause: format!("{}, and {evidence}", describe_absence(flow)),
-        advice,
-    })
-}
-
-/// The check for the names of Kafka topics, if the flow's owner has one.
-fn topics_check_name(flow: &Flow) -> Option<String> {
-    let has_check = matches!(flow.kind, Kind::Mirror | Kind::Downlink | Kind::Transform);
-    has_check.then(|| format!("topics {}", flow.owner))
-}
-
-impl Flows {
-    /// [`judge`], with only the names that the reader may see.
-    pub(super) fn visible_problem(&self, flow: &Flow) -> Option<Problem> {
-        let mut problem = judge(flow)?;
-        let hides_mqtt_topic = self.hides_mqtt_topics && flow.similar_mqtt_topic().is_some();
-        let hides_kafka_topic = self.hides_kafka_topics && flow.other_kafka_topic().is_some();
-        if self.hides_names {
-            problem.cause = "it does not work as configured".to_owned();
-            problem.advice = "ask as a user with `describe-configs` on the cluster".to_owned();
-        } else if flow.refusal.is_none() && (hides_mqtt_topic || hides_kafka_topic) {
-            let absence = describe_absence(flow);
-            problem.cause = format!("{absence}, and a topic that you may not see goes unread");
-        }
-        Some(problem)
-    }
-
-    /// The name of the flow at this place of the table, or its number.
-    pub(super) fn visible_name(&self, place: usize, flow: &Flow) -> String {
-        match self.hides_names {
-            true => format!("number {}", place + 1),
-            false => flow.name.clone(),
-        }
-    }
-}
-
-/// The findings of all flows. A refusal is left out if its link's check in `known` already warns,
-/// which then has the same cause or an earlier one.
-pub(crate) fn examine(flows: &Flows, known: &[Finding]) -> Vec<Finding> {
-    let is_reported = |check: &str| {
-        let mut warnings = known.iter().filter(|finding| finding.needs_attention());
-        warnings.any(|finding| finding.name == check)
-    };
-    let mut findings = Vec::new();
-    for (place, flow) in flows.all.iter().enumerate() {
-        let Some(problem) = flows.visible_problem(flow) else {
-            findings.extend(awaited_topic(flow).filter(|_| !flows.hides_names));
-            continue;
-        };
-        if flow.refusal.is_none() || !is_reported(&problem.check) {
-            let name = flows.visible_name(place, flow);
-            let detail = format!("{} {name}: {}", flow.kind.word(), problem.cause);
-            findings.push(Finding::warning(&problem.check, detail).advise(problem.advice));
-        }
-    }
-    findings
-}
-
-fn awaited_topic(flow: &Flow) -> Option<Finding> {
-    let check = topics_check_name(flow)?;
-    let is_awaited = flow.absence.is_some() && flow.source != "*";
-    is_awaited.then(|| Finding::ok(&check, format!("{} yet", describe_absence(flow))))
+    let mut bridges = flows.iter().filter(|flow| flow.kind == Kind::BridgeForward);
+    let is_forwarded = bridges.any(|bridge| (site.overlaps)(&bridge.source, &unreceived.name));
+    (!is_forwarded).then(|| Note::new("no subscription or bridge matches", topic))
 }

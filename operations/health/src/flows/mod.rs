@@ -4,13 +4,16 @@
 //! [`Flow`]s, on every shard and also before they have done anything. Then:
 //!
 //! 1. [`sum`] adds the reports of the shards, and of the nodes.
-//! 2. A [`Tracker`] adds what needs the past, so that counting a record reads no clock.
-//! 3. [`find_absent_sources`] compares the names in the configuration with those that exist.
-//! 4. [`judge()`] decides whether a flow has a problem. An idle flow has none.
+//! 2. A [`Tracker`] adds the ages, so that counting a record reads no clock.
+//! 3. [`judge()`] gives each flow its [`Note`]s, from its counts and the facts of the [`Site`].
+//!
+//! A false warning costs more than a missing one. What a right site can also show is only a remark.
+//! The rules are in docs/internals/behaviour/diagnostics.md#flows.
 //!
 //! Nodes exchange [`Flow`]s as JSON, so a field that is added needs a default.
 
 mod judge;
+mod site;
 mod sources;
 mod spelling;
 mod table;
@@ -20,10 +23,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::judge::examine;
-pub use self::judge::{Problem, judge};
-pub use self::sources::{Name, Names, find_absent_sources, needs_mqtt_topics};
-pub use self::table::{Row, table_text};
+pub use self::judge::{Note, Topic, field_marks, judge};
+pub use self::site::{KafkaTopic, MqttTopic, Site};
+pub(crate) use self::table::examine;
+pub use self::table::{Flows, Row, table_text};
 pub use self::tracker::Tracker;
 use crate::centre_refusals::Denial;
 
@@ -83,7 +86,7 @@ pub struct Flow {
     pub name: String,
     /// The topic, pattern or MQTT filter that it reads.
     pub source: String,
-    /// The local topics that it is configured to write to.
+    /// The local topics that it writes to, with `*` for what depends on the record.
     pub targets: Vec<String>,
     /// It removes private members on ingest or on a mirror. With a wrong source, they leave.
     #[serde(default)]
@@ -100,8 +103,11 @@ pub struct Flow {
     pub refusal: Option<Refusal>,
     /// Why its records wait, if the check of a link or a transform judges that.
     pub delay: Option<String>,
-    /// Nothing has the name of its source.
-    pub absence: Option<Absence>,
+    /// What a publish rule sends to no subscription. Only the MQTT home knows it.
+    pub unreceived: Option<crate::subscribers::Unreceived>,
+    /// Its warnings and remarks, from [`judge()`].
+    #[serde(skip)]
+    pub notes: Vec<Note>,
 }
 
 /// Why a record did not pass as configured.
@@ -112,7 +118,7 @@ pub enum Cause {
     KeyField,
     /// The field of the record's time is missing, or holds no time that can be true.
     TimeField,
-    /// It lacks a field that is not expected of it: that of a header, or any in a will or a birth.
+    /// It lacks the field of a header, any field as a will, or a member that no setting names.
     OptionalField,
     /// The value lacks a member that a built-in transform reads.
     Member,
@@ -146,16 +152,20 @@ pub struct Misses {
 }
 
 /// Counts the records that have something, and those that lack it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     /// Records that had it.
     pub hits: u64,
     /// Records that lacked it.
     pub misses: u64,
-    /// Misses since the last hit. In a sum it is a lower bound.
-    pub run: u64,
-    /// The longest run that a hit has ended.
-    pub longest_gap: u64,
+    /// An MQTT topic that has lost the field; empty for a source without a name, such as a key.
+    pub lost_source: Option<String>,
+    /// The misses of that source.
+    #[serde(rename = "run")]
+    pub lost_misses: u64,
+    /// The first commands without a key, once a good one has followed.
+    #[serde(rename = "longest_gap")]
+    pub corrected_misses: u64,
 }
 
 /// What the other side refuses.
@@ -167,62 +177,15 @@ pub struct Refusal {
     pub advice: String,
 }
 
-/// What is known of a source that does not exist.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Absence {
-    /// Nothing suggests a mistake, so it may come later.
-    Awaited,
-    /// This name is almost the same, and nothing takes its records.
-    Similar(String),
-    /// Its mirror or redaction reads nothing at all, although this topic exists.
-    Unrelated(String),
-}
-
-/// The flows of a node or a site.
-#[derive(Debug, Default)]
-pub struct Flows {
-    /// In the order of the table.
-    pub all: Vec<Flow>,
-    /// The reader may not see the settings, and so not the names of flows.
-    pub hides_names: bool,
-    /// The reader may not see the MQTT topics that clients have used.
-    pub hides_mqtt_topics: bool,
-    /// The reader may not describe a Kafka topic that a finding would name.
-    pub hides_kafka_topics: bool,
-}
-
-impl Misses {
-    fn has_hits(&self) -> bool {
-        self.tally.hits > 0
-    }
-}
-
 impl Tally {
-    /// Counts a record.
-    #[inline]
-    pub fn count(&mut self, is_hit: bool) {
-        if is_hit {
-            self.hits += 1;
-            self.longest_gap = self.longest_gap.max(self.run);
-            self.run = 0;
-        } else {
-            self.misses += 1;
-            self.run += 1;
-        }
-    }
-
-    /// Adds the records of another shard or node. Which of the two had the last hit is unknown.
     fn add(&mut self, other: Self) {
-        self.run = match (self.hits > 0, other.hits > 0) {
-            (true, true) => self.run.min(other.run),
-            (true, false) => self.run,
-            (false, true) => other.run,
-            (false, false) => self.run.saturating_add(other.run),
-        };
         self.hits = self.hits.saturating_add(other.hits);
         self.misses = self.misses.saturating_add(other.misses);
-        self.longest_gap = self.longest_gap.max(other.longest_gap);
+        self.corrected_misses = self.corrected_misses.saturating_add(other.corrected_misses);
+        if self.lost_source.is_none() {
+            self.lost_source = other.lost_source;
+            self.lost_misses = other.lost_misses;
+        }
     }
 }
 
@@ -256,7 +219,8 @@ impl Flow {
             misses: Vec::new(),
             refusal: None,
             delay: None,
-            absence: None,
+            unreceived: None,
+            notes: Vec::new(),
         }
     }
 
@@ -286,33 +250,10 @@ impl Flow {
         self.waiting = Some(self.waiting.unwrap_or(0).saturating_add(count));
     }
 
-    /// The MQTT topic of a client that its finding would name.
-    pub fn similar_mqtt_topic(&self) -> Option<&str> {
-        match (self.kind, &self.absence) {
-            (Kind::Rule | Kind::BridgeForward, Some(Absence::Similar(topic))) => Some(topic),
-            _ => None,
-        }
-    }
-
-    /// The Kafka topic that its finding would name, although the settings do not.
-    pub fn other_kafka_topic(&self) -> Option<&str> {
-        let reads_topic = matches!(self.kind, Kind::Transform | Kind::Mirror | Kind::Publish);
-        match self.absence.as_ref().filter(|_| reads_topic)? {
-            Absence::Similar(topic) | Absence::Unrelated(topic) => Some(topic),
-            Absence::Awaited => None,
-        }
-    }
-
     fn add_misses(&mut self, added: Misses) {
         let is_same =
             |known: &&mut Misses| known.cause == added.cause && known.field == added.field;
         match self.misses.iter_mut().find(is_same) {
-            // A partition that has never had a member holds the records of other devices.
-            Some(known) if known.cause == Cause::Member && known.has_hits() != added.has_hits() => {
-                if added.has_hits() {
-                    *known = added;
-                }
-            }
             Some(known) => {
                 known.tally.add(added.tally);
                 known.age_seconds = youngest(known.age_seconds, added.age_seconds);
@@ -332,7 +273,7 @@ impl Flow {
         }
         self.refusal = self.refusal.take().or(other.refusal);
         self.delay = self.delay.take().or(other.delay);
-        self.absence = self.absence.take().or(other.absence);
+        self.unreceived = self.unreceived.take().or(other.unreceived);
     }
 }
 

@@ -1,161 +1,193 @@
-//! Finds the flows whose source does not exist, and the names that they may have meant.
+//! Compares the source of each flow with the topics that exist.
 
-use std::collections::BTreeMap;
+use super::spelling::{is_same, is_same_as_filter, is_same_as_pattern};
+use super::{Flow, Kind, MqttTopic, Note, Site, Topic};
+use crate::limits::MISSPELT_MESSAGES_MIN;
 
-use super::spelling::{is_similar, is_similar_to_filter, is_similar_to_pattern};
-use super::{Absence, Flow, Kind};
-
-/// A topic that exists.
-#[derive(Clone, Debug)]
-pub struct Name {
-    /// Its name.
-    pub text: String,
-    /// A flow may have meant it. That is false for the broker's own topics, and for an MQTT topic
-    /// without a recent message.
-    pub is_candidate: bool,
+pub(super) struct Sources<'a> {
+    flows: &'a [Flow],
+    site: &'a Site,
+    /// The recent MQTT topics that no rule takes, the latest first.
+    unrouted: Vec<&'a MqttTopic>,
+    /// Those that no bridge forwards.
+    unforwarded: Vec<&'a MqttTopic>,
 }
 
-/// The Kafka topics or the MQTT topics of the site.
-#[derive(Clone, Debug)]
-pub struct Names {
-    /// All of them.
-    pub all: Vec<Name>,
-    /// Whether a pattern or a filter matches a name.
-    pub matches: fn(&str, &str) -> bool,
-}
-
-/// The MQTT topics that no flow of a kind and owner takes, once a flow has needed them.
-type Untaken = BTreeMap<(Kind, String), Vec<String>>;
-
-impl Names {
-    fn has_match(&self, source: &str) -> bool {
-        let mut names = self.all.iter();
-        names.any(|name| (self.matches)(source, &name.text))
-    }
-
-    fn candidates(&self) -> impl Iterator<Item = &str> {
-        let candidates = self.all.iter().filter(|name| name.is_candidate);
-        candidates.map(|name| name.text.as_str())
-    }
-}
-
-/// Whether [`find_absent_sources`] would read the MQTT topics.
-pub fn needs_mqtt_topics(flows: &[Flow]) -> bool {
-    let has_filter = |flow: &Flow| matches!(flow.kind, Kind::Rule | Kind::BridgeForward);
-    let mut idle = flows.iter().filter(|flow| flow.passed == 0);
-    idle.any(|flow| has_filter(flow) && flow.source != "#")
-}
-
-/// Sets the absence of each flow that has passed nothing.
-pub fn find_absent_sources(flows: &mut [Flow], topics: &Names, mqtt_topics: &Names) {
-    let mut untaken = Untaken::new();
-    let find = |flow: &Flow| match flow.kind {
-        _ if flow.passed > 0 => None,
-        Kind::Rule | Kind::BridgeForward => of_filter(flow, flows, mqtt_topics, &mut untaken),
-        Kind::Transform | Kind::Mirror | Kind::Publish => of_topic(flow, flows, topics),
-        Kind::Downlink => of_downlink(flow, flows, topics),
-        // The names at the other side are not known here.
-        Kind::Status | Kind::BridgeSubscription => None,
-        // It reads no topic.
-        Kind::Events => None,
+/// A filter that covers another also gets what a misspelt one misses, so it does not count.
+fn untaken<'a>(kind: Kind, flows: &[Flow], site: &'a Site) -> Vec<&'a MqttTopic> {
+    let filters = flows.iter().filter(|flow| flow.kind == kind);
+    let filters = filters.map(|flow| flow.source.as_str());
+    let is_broad = |filter: &str| {
+        let mut others = filters.clone().filter(|other| *other != filter);
+        filter == "#" || others.any(|other| (site.covers)(filter, other))
     };
-    let absences = Vec::from_iter(flows.iter().map(find));
-    for (flow, absence) in flows.iter_mut().zip(absences) {
-        flow.absence = absence;
+    let specific = Vec::from_iter(filters.clone().filter(|filter| !is_broad(filter)));
+    let is_taken = |name: &str| specific.iter().any(|filter| (site.overlaps)(filter, name));
+    let recent = site.mqtt_topics.iter().filter(|topic| topic.is_recent);
+    Vec::from_iter(recent.filter(|topic| !topic.is_command && !is_taken(&topic.name)))
+}
+
+impl<'a> Sources<'a> {
+    pub(super) fn new(flows: &'a [Flow], site: &'a Site) -> Self {
+        Self {
+            flows,
+            site,
+            unrouted: untaken(Kind::Rule, flows, site),
+            unforwarded: untaken(Kind::BridgeForward, flows, site),
+        }
     }
-}
 
-/// The flows of the same kind and owner, including this one.
-fn siblings<'a>(flow: &'a Flow, flows: &'a [Flow]) -> impl Iterator<Item = &'a Flow> {
-    let is_sibling = |other: &&Flow| other.kind == flow.kind && other.owner == flow.owner;
-    flows.iter().filter(is_sibling)
-}
-
-/// Whether a flow is configured to write what this source matches, which will then appear.
-fn is_written(source: &str, flows: &[Flow], topics: &Names) -> bool {
-    let mut targets = flows.iter().flat_map(|flow| &flow.targets);
-    targets.any(|target| (topics.matches)(source, target))
-}
-
-fn of_filter(flow: &Flow, flows: &[Flow], names: &Names, untaken: &mut Untaken) -> Option<Absence> {
-    if names.has_match(&flow.source) {
-        return None;
+    pub(super) fn judge(&self, flow: &Flow) -> Option<Note> {
+        let mut note = match flow.kind {
+            Kind::Rule | Kind::BridgeForward if flow.source == "#" => None,
+            Kind::Rule => (self.of_order(flow)).or_else(|| self.of_filter(flow, &self.unrouted)),
+            Kind::BridgeForward => self.of_filter(flow, &self.unforwarded),
+            Kind::Publish => self.of_order(flow).or_else(|| self.of_topic(flow)),
+            Kind::Transform | Kind::Mirror => self.of_topic(flow),
+            Kind::Downlink => self.of_downlink(flow),
+            // They read no topic of this site.
+            Kind::Events | Kind::Status | Kind::BridgeSubscription => None,
+        }?;
+        note.is_about_source = true;
+        Some(note)
     }
-    let find_untaken = || {
-        // A broader filter also gets the messages that a mistyped one misses.
-        let is_broader = |other: &&Flow| {
-            let mut narrower = siblings(flow, flows).filter(|third| third.source != other.source);
-            other.source == "#"
-                || narrower.any(|third| (names.matches)(&other.source, &third.source))
+
+    fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &'a Flow> + use<'a> {
+        self.flows.iter().filter(move |flow| flow.kind == kind)
+    }
+
+    fn targets(&self) -> impl Iterator<Item = &'a String> + use<'a> {
+        self.flows.iter().flat_map(|flow| &flow.targets)
+    }
+
+    /// Whether the settings name a topic of this source as a target, which will then appear.
+    fn is_written(&self, source: &str) -> bool {
+        (self.targets()).any(|target| (self.site.matches)(source, target))
+    }
+
+    fn last_match(&self, flow: &Flow) -> Option<&'a MqttTopic> {
+        let mut topics = self.site.mqtt_topics.iter();
+        topics.find(|topic| (self.site.overlaps)(&flow.source, &topic.name))
+    }
+
+    /// The first rule that matches takes the record.
+    fn of_order(&self, flow: &Flow) -> Option<Note> {
+        let (site, source) = (self.site, &flow.source);
+        let missed = (flow.passed == 0).then(|| self.last_match(flow)).flatten();
+        let hides = |rule: &&Flow| match flow.kind == Kind::Rule {
+            true if (site.covers)(&rule.source, source) => true,
+            true => missed.is_some_and(|topic| (site.overlaps)(&rule.source, &topic.name)),
+            false => (site.matches)(&rule.source, source),
         };
-        let takers = Vec::from_iter(siblings(flow, flows).filter(|other| !is_broader(other)));
-        let is_taken = |name| {
-            takers
-                .iter()
-                .any(|other| (names.matches)(&other.source, name))
+        let mut earlier = (self.of_kind(flow.kind)).take_while(|rule| rule.name != flow.name);
+        let name = &earlier.find(hides)?.name;
+        Some(Note::new(
+            format!("the earlier rule `{name}` hides it"),
+            None,
+        ))
+    }
+
+    fn of_filter(&self, flow: &Flow, untaken: &[&MqttTopic]) -> Option<Note> {
+        let filter = &flow.source;
+        let named = |topic: &MqttTopic| Some(Topic::Mqtt(topic.name.clone()));
+        let matched_ms = self.last_match(flow).map(|topic| topic.time_ms);
+        let later = untaken
+            .iter()
+            .take_while(|it| Some(it.time_ms) > matched_ms);
+        let misspelt = Vec::from_iter(later.filter(|it| is_same_as_filter(filter, &it.name)));
+        let clause = if let Some(time_ms) = matched_ms {
+            let counts = misspelt.iter().map(|topic| topic.count_after(time_ms));
+            let is_abandoned = counts.fold(0, u64::saturating_add) >= MISSPELT_MESSAGES_MIN;
+            is_abandoned.then(|| format!("messages no longer match {filter}"))?
+        } else {
+            // The table of topics may not have its messages yet.
+            (flow.passed == 0).then(|| format!("no message has matched {filter}"))?
         };
-        let candidates = names.candidates().filter(|name| !is_taken(name));
-        candidates.map(str::to_owned).collect()
-    };
-    let key = (flow.kind, flow.owner.clone());
-    let mut candidates = untaken.entry(key).or_insert_with(find_untaken).iter();
-    let similar = candidates.find(|name| is_similar_to_filter(&flow.source, name))?;
-    Some(Absence::Similar(similar.clone()))
-}
+        Some(match (misspelt.first(), untaken.first()) {
+            (Some(topic), _) => {
+                let advice = "correct the filter, or the topic to which the device publishes; if \
+                              both are right, add a filter for that topic";
+                Note::new(format!("{clause}, and the closest name is"), named(topic)).advise(advice)
+            }
+            (None, Some(topic)) => Note::new(
+                format!("{clause} yet; the latest topic that no specific filter takes is"),
+                named(topic),
+            ),
+            (None, None) => Note::new(format!("{clause} yet"), None),
+        })
+    }
 
-fn of_topic(flow: &Flow, flows: &[Flow], topics: &Names) -> Option<Absence> {
-    if topics.has_match(&flow.source) {
-        return None;
+    fn of_topic(&self, flow: &Flow) -> Option<Note> {
+        let (site, source) = (self.site, &flow.source);
+        if site.has_records(source) {
+            return None;
+        }
+        let named = |name: &str| Some(Topic::Kafka(name.to_owned()));
+        let topics = site.topics.iter().filter(|topic| !topic.is_internal);
+        let mut readable = (topics.map(|topic| &*topic.name)).filter(|it| !self.is_loop(flow, it));
+        let is_misspelt = |name: &&str| {
+            is_same_as_pattern(source, name)
+                && !(self.of_kind(flow.kind)).any(|other| (site.matches)(&other.source, name))
+        };
+        if !self.is_written(source)
+            && let Some(name) = readable.clone().find(is_misspelt)
+        {
+            let clause = format!("{source} has had no record, and the closest name is");
+            let advice = "correct one of the two names: this one, or the other where it is written";
+            return Some(Note::new(clause, named(name)).advise(advice));
+        }
+        let may_have_source = |other: &Flow| {
+            let fits_template = |target: &String| (site.matches)(target, &other.source);
+            site.has_topic(&other.source)
+                || self.is_written(&other.source)
+                || self.targets().any(fits_template)
+        };
+        let mut siblings = (self.of_kind(flow.kind)).filter(|other| other.owner == flow.owner);
+        if (flow.kind == Kind::Mirror || flow.is_redaction)
+            && !siblings.any(may_have_source)
+            && let Some(name) = readable.next()
+        {
+            let verb = if flow.is_redaction {
+                "redact"
+            } else {
+                "forward"
+            };
+            let clause = format!("no topic matches {source}, and it does not {verb} topic");
+            let advice = "correct the name in the settings, or where the records are written";
+            return Some(Note::new(clause, named(name)).advise(advice));
+        }
+        (!site.has_topic(source)).then(|| Note::new(format!("no topic matches {source} yet"), None))
     }
-    if is_written(&flow.source, flows, topics) {
-        return Some(Absence::Awaited);
-    }
-    let may_be_meant = |name: &&str| may_read(flow, name, flows, topics);
-    let mut similar =
-        (topics.candidates()).filter(|name| is_similar_to_pattern(&flow.source, name));
-    if let Some(name) = similar.find(may_be_meant) {
-        return Some(Absence::Similar(name.to_owned()));
-    }
-    let has_source =
-        |other: &Flow| topics.has_match(&other.source) || is_written(&other.source, flows, topics);
-    if (flow.kind == Kind::Mirror || flow.is_redaction)
-        && !siblings(flow, flows).any(has_source)
-        && let Some(name) = topics.candidates().find(may_be_meant)
-    {
-        return Some(Absence::Unrelated(name.to_owned()));
-    }
-    Some(Absence::Awaited)
-}
 
-/// Whether a flow could read a topic, and none of its siblings does. No transform reads its own
-/// output, and no mirror what a downlink writes.
-fn may_read(flow: &Flow, topic: &str, flows: &[Flow], topics: &Names) -> bool {
-    let matches = |pattern: &String| (topics.matches)(pattern, topic);
-    let is_copied =
-        |other: &Flow| other.kind == Kind::Downlink && other.targets.iter().any(matches);
-    let is_loop = match flow.kind == Kind::Mirror {
-        true => flows.iter().any(is_copied),
-        false => flow.targets.iter().any(matches),
-    };
-    !is_loop && !siblings(flow, flows).any(|other| matches(&other.source))
-}
-
-/// The centre's other topics are not known here. But a local reader may wait for almost the name
-/// that the downlink would give its copy, and then one of the two is wrong.
-fn of_downlink(flow: &Flow, flows: &[Flow], topics: &Names) -> Option<Absence> {
-    let copy = flow.targets.first()?;
-    if topics.has_match(copy) {
-        return None;
+    /// No transform reads its own output, and no mirror what a downlink writes.
+    fn is_loop(&self, flow: &Flow, topic: &str) -> bool {
+        let writes = |flow: &Flow| flow.targets.iter().any(|it| (self.site.matches)(it, topic));
+        writes(flow) || flow.kind == Kind::Mirror && self.of_kind(Kind::Downlink).any(writes)
     }
-    let is_reader = |other: &&Flow| matches!(other.kind, Kind::Publish | Kind::Transform);
-    let waits_in_vain = |reader: &&Flow| {
-        is_similar(copy, &reader.source)
-            && reader.passed == 0
-            && !is_written(&reader.source, flows, topics)
-            && !(topics.matches)(copy, &reader.source)
-    };
-    Some(match flows.iter().filter(is_reader).find(waits_in_vain) {
-        Some(reader) => Absence::Similar(reader.source.clone()),
-        None => Absence::Awaited,
-    })
+
+    /// The centre's other topics are not known here. But a local reader may wait for the name of
+    /// the copy in another spelling, and then one of the two is wrong.
+    fn of_downlink(&self, flow: &Flow) -> Option<Note> {
+        let (site, copy) = (self.site, flow.targets.first()?);
+        let readers = self
+            .of_kind(Kind::Publish)
+            .chain(self.of_kind(Kind::Transform));
+        let mut sources = readers.map(|reader| reader.source.as_str());
+        let reads_copy =
+            |source: &str| (site.matches)(source, copy) || (site.matches)(copy, source);
+        if site.has_topic(copy) {
+            let clause = format!("no publish rule or transform reads {copy}");
+            return (!sources.any(reads_copy)).then(|| Note::new(clause, None));
+        }
+        let waits_in_vain = |source: &&str| {
+            is_same(copy, source)
+                && !(reads_copy(source) || site.has_records(source) || self.is_written(source))
+        };
+        let clause = format!("no topic of the centre has matched {}", flow.source);
+        let Some(source) = sources.find(waits_in_vain) else {
+            return Some(Note::new(format!("{clause} yet"), None));
+        };
+        let clause = format!("{clause}, and a publish rule or a transform waits for {source}");
+        Some(Note::new(clause, None).advise("spell both like the topic at the centre"))
+    }
 }

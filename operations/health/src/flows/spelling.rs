@@ -1,41 +1,36 @@
-//! Whether two names differ as by a typing error.
+//! Whether two names are the same in another spelling.
 //!
-//! Names that differ on purpose must not count: `line-1` and `line-2`, `tankA` and `tankB`, `north`
-//! and `south`, `NBIRTH` and `DBIRTH`.
+//! Each flow is compared with many topics, so nothing here allocates.
 
-/// Characters by which two names may differ in all, apart from letter case and punctuation.
-const EDITS_MAX: usize = 2;
+/// Letters that the longer of two words needs if they differ.
+const EDITED_LETTERS_MIN: usize = 4;
 
-/// Whether they differ at most in letter case, punctuation, and a character or two of long words.
-/// Each idle flow is compared with each topic, so most pairs must cost no allocation.
-pub(super) fn is_similar(first: &str, second: &str) -> bool {
-    // Each edit causes at most two of them.
-    if unpaired_letters(first, second) > 2 * EDITS_MAX || !numbers(first).eq(numbers(second)) {
-        return false;
-    }
-    if letters(first).eq(letters(second)) {
-        return letters(first).next().is_some();
-    }
-    let pairs = words(first).zip(words(second));
-    let edits: Option<usize> = pairs.map(|(left, right)| typing_edits(left, right)).sum();
-    edits.is_some_and(|edits| edits <= EDITS_MAX) && words(first).count() == words(second).count()
+/// Whether they differ only in letter case, punctuation, and one typing error in each word.
+pub(super) fn is_same(first: &str, second: &str) -> bool {
+    let has_same_words = || {
+        let mut pairs = words(first).zip(words(second));
+        pairs.all(|(left, right)| is_same_word(left, right))
+            && words(first).count() == words(second).count()
+    };
+    (letters(first).eq(letters(second)) || has_same_words()) && numbers(first).eq(numbers(second))
 }
 
 /// The same for a topic and a pattern, which may end with `*`.
-pub(super) fn is_similar_to_pattern(pattern: &str, topic: &str) -> bool {
+pub(super) fn is_same_as_pattern(pattern: &str, topic: &str) -> bool {
     let Some(prefix) = pattern.strip_suffix('*') else {
-        return is_similar(pattern, topic);
+        return is_same(pattern, topic);
     };
-    let may_end_in_word = prefix.ends_with(char::is_alphanumeric);
-    let lengths = prefix.len().saturating_sub(EDITS_MAX + 1)..=prefix.len() + EDITS_MAX;
-    let mut cuts = lengths.filter_map(|length| topic.split_at_checked(length));
-    cuts.any(|(start, rest)| {
-        (may_end_in_word || !rest.starts_with(char::is_alphanumeric)) && is_similar(prefix, start)
-    })
+    let word_ends = topic.match_indices(|character: char| !character.is_alphanumeric());
+    let starts = word_ends.filter_map(|(end, _)| topic.get(..end));
+    (topic.get(..prefix.len())).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+        || starts.chain([topic]).any(|start| is_same(prefix, start))
 }
 
-/// The same for an MQTT topic and a filter, level by level. A stray `/` is a typing error too.
-pub(super) fn is_similar_to_filter(filter: &str, topic: &str) -> bool {
+/// The same for an MQTT topic and a filter. Empty levels do not count.
+pub(super) fn is_same_as_filter(filter: &str, topic: &str) -> bool {
+    if !filter.contains(['+', '#']) {
+        return is_same(filter, topic);
+    }
     // Wildcards leave these topics out on purpose.
     if topic.starts_with('$') && !filter.starts_with('$') {
         return false;
@@ -45,7 +40,7 @@ pub(super) fn is_similar_to_filter(filter: &str, topic: &str) -> bool {
         if wanted == "#" {
             return true;
         }
-        let fits = |level: &str| wanted == "+" || wanted == level || is_similar(wanted, level);
+        let fits = |level: &str| wanted == "+" || wanted == level || is_same(wanted, level);
         if !levels.next().is_some_and(fits) {
             return false;
         }
@@ -53,45 +48,16 @@ pub(super) fn is_similar_to_filter(filter: &str, topic: &str) -> bool {
     levels.next().is_none()
 }
 
-/// The edits between two words, unless they are too many for a typing error.
-fn typing_edits(first: &str, second: &str) -> Option<usize> {
-    let Some(difference) = first_difference(first, second) else {
-        return Some(0);
-    };
-    let first_length = letters(first).count();
-    let second_length = letters(second).count();
-    let edits_max = match first_length.max(second_length) {
-        // As in `TANKA` and `TANKB`, or `state` and `stats`.
-        length if first_length == second_length && difference + 1 == length => return None,
-        8.. if difference > 0 => 2,
-        4.. if difference > 0 => 1,
-        6.. if first_length != second_length => 1,
-        _ => return None,
-    };
-    let edits = strsim::osa_distance(&first.to_lowercase(), &second.to_lowercase());
-    (edits <= edits_max).then_some(edits)
-}
-
-/// The index of the first letter in which two words differ, apart from its case.
-fn first_difference(first: &str, second: &str) -> Option<usize> {
+/// Whether they differ at most by two swapped neighbours, or by one letter more or less.
+fn is_same_word(first: &str, second: &str) -> bool {
     let pairs = letters(first).zip(letters(second));
-    let common_length = pairs.take_while(|(left, right)| left == right).count();
-    let has_more = |word| letters(word).nth(common_length).is_some();
-    (has_more(first) || has_more(second)).then_some(common_length)
-}
-
-/// The ASCII letters that one name has more often than the other, in any case and order.
-fn unpaired_letters(first: &str, second: &str) -> usize {
-    let mut surpluses = [0_isize; 26];
-    for (name, step) in [(first, 1), (second, -1)] {
-        for byte in name.bytes() {
-            let place = byte.to_ascii_lowercase().wrapping_sub(b'a');
-            if let Some(surplus) = surpluses.get_mut(usize::from(place)) {
-                *surplus += step;
-            }
-        }
-    }
-    surpluses.into_iter().map(isize::unsigned_abs).sum()
+    let common_count = pairs.take_while(|(left, right)| left == right).count();
+    let left = |skipped: usize| letters(first).skip(common_count + skipped);
+    let right = |skipped: usize| letters(second).skip(common_count + skipped);
+    let is_swap = || left(0).next() == right(1).next() && left(1).next() == right(0).next();
+    let is_edit = left(1).eq(right(0)) || left(0).eq(right(1)) || is_swap() && left(2).eq(right(2));
+    let is_long = |word| letters(word).count() >= EDITED_LETTERS_MIN;
+    is_edit && (left(0).eq(right(0)) || is_long(first) || is_long(second))
 }
 
 fn numbers(name: &str) -> impl Iterator<Item = &str> {
@@ -119,74 +85,4 @@ fn words(mut name: &str) -> impl Iterator<Item = &str> {
         name = rest;
         (!word.is_empty()).then_some(word)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{is_similar_to_filter, is_similar_to_pattern};
-
-    #[test]
-    fn names_that_differ_on_purpose_are_not_similar() {
-        for (pattern, topic) in [
-            ("line-2", "line-1"),
-            ("line-a", "line-b"),
-            ("line-2*", "line-1.power"),
-            ("line-1", "line-10"),
-            ("tankA", "tankB"),
-            ("TANKA", "TANKB"),
-            ("state", "stats"),
-            ("plant-north", "plant-south"),
-            ("northern", "southern"),
-            ("temperatureMin", "temperatureMax"),
-            ("alarms", "debug"),
-            ("state", "status"),
-            ("input", "output"),
-            ("readings", "readings.clean"),
-            ("plant.*", "planning"),
-            ("to.plant-7", "from.plant-7"),
-            ("*", "readings"),
-        ] {
-            assert!(!is_similar_to_pattern(pattern, topic), "{pattern} {topic}");
-        }
-        for (filter, topic) in [
-            ("spBv1.0/+/DBIRTH/#", "spBv1.0/plant/NBIRTH/edge"),
-            ("plant/+/set", "plant/boiler/get"),
-            ("plant/+/alarm", "plant/boiler/temperature"),
-            ("plant/+/alarm", "plant/boiler/alarm/count"),
-            ("plant/+/alarm", "plant/boiler"),
-            ("hall-2/#", "hall-1/power"),
-            ("#", "$SYS/broker/uptime"),
-        ] {
-            assert!(!is_similar_to_filter(filter, topic), "{filter} {topic}");
-        }
-    }
-
-    #[test]
-    fn typing_errors_are_similar() {
-        for (pattern, topic) in [
-            ("alrams", "alarms"),
-            ("alarm", "alarms"),
-            ("alarns", "alarms"),
-            ("mqtt", "mqt"),
-            ("Sensor-Data", "sensor_data"),
-            ("sensorData", "sensor.data"),
-            ("sensr.*", "sensor.7"),
-            ("Sensor*", "sensors"),
-            ("to.plant7", "to.plant-7"),
-            ("tempratur", "temperature"),
-            ("eadings", "readings"),
-        ] {
-            assert!(is_similar_to_pattern(pattern, topic), "{pattern} {topic}");
-        }
-        for (filter, topic) in [
-            ("Meters/#", "meters/7/power"),
-            ("meter/+/power", "meters/7/power"),
-            ("meters/+/pwoer", "meters/7/power"),
-            ("/meters/#", "meters/7"),
-            ("meters/+", "meters/7/"),
-            ("zähler/#", "Zähler/7"),
-        ] {
-            assert!(is_similar_to_filter(filter, topic), "{filter} {topic}");
-        }
-    }
 }

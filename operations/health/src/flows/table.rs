@@ -1,15 +1,24 @@
-//! The table of flows, for `sluice status --flows`, the page and the metrics.
+//! The table of flows, for `sluice status --flows`, the page and the metrics, and their findings.
 
 use serde::{Deserialize, Serialize};
 
-use super::judge::{describe_absence, describe_misses};
-use super::{Flow, Flows};
+use super::{Flow, Kind, Note, Topic};
+use crate::Finding;
 use crate::text::{duration, printable};
 
 /// A longer name shifts only the rest of its own line.
 const COLUMN_WIDTH_MAX: usize = 48;
 
 const WARNING: &str = "warning";
+
+/// The flows of a node or a site.
+#[derive(Debug, Default)]
+pub struct Flows {
+    /// In the order of the table.
+    pub all: Vec<Flow>,
+    /// The reader may not see the settings, and so not the names of flows.
+    pub hides_names: bool,
+}
 
 /// One flow, as a reader may see it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +37,7 @@ pub struct Row {
     pub missed: u64,
     /// `ok`, `idle`, `delayed` or `warning`.
     pub state: String,
-    /// The cause of that state, or of the missed records.
+    /// The cause of that state, or the remarks.
     pub detail: Option<String>,
 }
 
@@ -71,12 +80,30 @@ impl Flows {
         flows.map(|(place, flow)| self.row(place, flow)).collect()
     }
 
+    /// Removes the topics that the reader may not see from the notes.
+    pub fn hide_topics(&mut self, is_visible: &dyn Fn(&Topic) -> bool) {
+        let notes = self.all.iter_mut().flat_map(|flow| &mut flow.notes);
+        let topics = notes.filter_map(|note| note.topic.as_mut());
+        for topic in topics.filter(|topic| !is_visible(topic)) {
+            *topic = Topic::Hidden;
+        }
+    }
+
+    /// The name of the flow at this place of the table, or its number.
+    fn visible_name(&self, place: usize, flow: &Flow) -> String {
+        match self.hides_names {
+            true => format!("number {}", place + 1),
+            false => flow.name.clone(),
+        }
+    }
+
     fn row(&self, place: usize, flow: &Flow) -> Row {
-        let (state, detail) = match (self.visible_problem(flow), &flow.delay) {
-            (Some(problem), _) => (WARNING, Some(problem.cause)),
-            (None, Some(delay)) => ("delayed", Some(delay.clone())),
-            (None, None) if flow.passed > 0 => ("ok", remark(flow)),
-            (None, None) => ("idle", remark(flow)),
+        let remarks = Vec::from_iter(flow.notes.iter().map(text)).join("; ");
+        let (state, detail) = match (first_warning(flow), &flow.delay) {
+            (Some((note, _)), _) => (WARNING, text(note)),
+            (None, Some(delay)) => ("delayed", delay.clone()),
+            (None, None) if flow.passed > 0 => ("ok", remarks),
+            (None, None) => ("idle", remarks),
         };
         let missed = flow.misses.iter().map(|misses| misses.tally.misses);
         Row {
@@ -87,21 +114,61 @@ impl Flows {
             waiting: flow.waiting,
             missed: missed.fold(0, u64::saturating_add),
             state: state.to_owned(),
-            detail: detail.filter(|_| !self.hides_names),
+            detail: Some(detail).filter(|detail| !detail.is_empty() && !self.hides_names),
         }
     }
 }
 
-/// What there is to say of a flow without a problem.
-fn remark(flow: &Flow) -> Option<String> {
-    let mut clauses = Vec::new();
-    if flow.absence.is_some() {
-        clauses.push(format!("{} yet", describe_absence(flow)));
+fn first_warning(flow: &Flow) -> Option<(&Note, &str)> {
+    (flow.notes.iter()).find_map(|note| Some((note, note.advice.as_deref()?)))
+}
+
+fn text(note: &Note) -> String {
+    match &note.topic {
+        Some(Topic::Mqtt(name) | Topic::Kafka(name)) => format!("{} {name}", note.clause),
+        Some(Topic::Hidden) => format!("{} (a name that you may not see)", note.clause),
+        None => note.clause.clone(),
     }
-    for misses in flow.misses.iter().filter(|misses| misses.tally.misses > 0) {
-        clauses.push(describe_misses(misses, misses.tally.misses));
+}
+
+fn is_topics_check(flow: &Flow, note: &Note) -> bool {
+    note.is_about_source && matches!(flow.kind, Kind::Mirror | Kind::Downlink | Kind::Transform)
+}
+
+fn check_name(flow: &Flow, note: &Note) -> String {
+    match flow.owner.as_str() {
+        "" if flow.kind == Kind::Rule => "mqtt rules".to_owned(),
+        "" if flow.kind == Kind::Events => "mqtt events".to_owned(),
+        "" => format!("{} rules", flow.kind.word()),
+        owner if is_topics_check(flow, note) => format!("topics {owner}"),
+        owner => format!("{} {owner}", flow.kind.word()),
     }
-    (!clauses.is_empty()).then(|| clauses.join("; "))
+}
+
+/// The findings of all flows. A refusal is left out if its link's check in `known` already warns,
+/// which then has the same cause or an earlier one.
+pub(crate) fn examine(flows: &Flows, known: &[Finding]) -> Vec<Finding> {
+    let finding = |(place, flow): (usize, &Flow)| {
+        let Some((note, advice)) = first_warning(flow) else {
+            let note = flow.notes.iter().find(|note| is_topics_check(flow, note))?;
+            let is_shown = flow.source != "*" && !flows.hides_names;
+            return is_shown.then(|| Finding::ok(&check_name(flow, note), text(note)));
+        };
+        let check = check_name(flow, note);
+        let is_reported = |known: &Finding| known.needs_attention() && known.name == check;
+        let (cause, advice) = match flows.hides_names {
+            _ if flow.refusal.is_some() && known.iter().any(is_reported) => return None,
+            true => (
+                "it does not work as configured".to_owned(),
+                "ask as a user with `describe-configs` on the cluster",
+            ),
+            false => (text(note), advice),
+        };
+        let name = flows.visible_name(place, flow);
+        let detail = format!("{} {name}: {cause}", flow.kind.word());
+        Some(Finding::warning(&check, detail).advise(advice))
+    };
+    flows.all.iter().enumerate().filter_map(finding).collect()
 }
 
 /// The rows in aligned columns under their titles, for a terminal.

@@ -6,7 +6,7 @@ use json_fields::members::Members;
 use json_fields::reader::{Parsed, Reader, number_of, text_of, trimmed};
 
 use super::variables::{Policy, Variables};
-use super::{Decision, Presence, Refusal};
+use super::{Decision, Refusal};
 
 const EXAMPLE: &str = "'temperature > 80'";
 
@@ -79,8 +79,9 @@ pub(super) struct Filter {
     operand: Operand,
     missing: Policy,
     not_json: Policy,
-    /// Whether each value was comparable with a number or has passed; `null` does not count.
-    pub(super) numbers: Presence,
+    /// Whether the last value was comparable with a number or has passed. `None` if it had nothing
+    /// but `null` to compare, or the operand is no number.
+    pub(super) has_number: Option<bool>,
 }
 
 impl Filter {
@@ -90,7 +91,7 @@ impl Filter {
             member,
             test,
             operand,
-            numbers: Presence::default(),
+            has_number: None,
             missing: variables.optional("MISSING", "drop", Policy::parse)?,
             not_json: variables.optional("NOT_JSON", "reject", Policy::parse)?,
         })
@@ -98,12 +99,13 @@ impl Filter {
 
     pub(super) fn decide(&mut self, value: &[u8], scratch: &mut Vec<u8>) -> Decision {
         let (mut is_present, mut holds) = (false, false);
+        self.has_number = None;
         let is_whole = matches!(&self.operand, Operand::Text(own) if own.starts_with('['));
         let mut compare_one = |found: &[u8]| {
             let order = self.operand.order_of(text_of(found, scratch));
             holds |= (self.test)(order);
             if found != b"null" && matches!(self.operand, Operand::Number(..)) {
-                self.numbers.count(holds || order.is_some());
+                self.has_number = self.has_number.max(Some(holds || order.is_some()));
             }
         };
         let mut compare = |found: &[u8]| {

@@ -16,9 +16,11 @@ mod variables;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use json_fields::limits::JSON_DEPTH_MAX;
 use json_fields::members::Members;
+use json_fields::presence::Summary;
 use json_fields::reader::JsonError;
 use kafka_lite::partitioner::murmur2;
 use kafka_lite::record_batch::Record;
@@ -27,8 +29,8 @@ use serde::{Deserialize, Serialize};
 use self::filter::Filter;
 use self::key_table::KeyTable;
 pub use self::occurrences::Occurrences;
-use self::presence::MemberPresence;
-pub use self::presence::Presence;
+pub use self::presence::Expected;
+use self::presence::Field;
 use self::redact::Rewrite;
 pub use self::redactor::{Redaction, Redactor};
 pub use self::sparkplug::Births;
@@ -259,8 +261,10 @@ pub(crate) struct Native {
     pub(crate) builtin: Builtin,
     rule: Rule,
     records_count: u64,
-    /// One for each member of the rule.
-    members: Vec<MemberPresence>,
+    /// One for each member of the rule, and then one for the number that a filter compares.
+    fields: Vec<Field>,
+    /// A field has occurred for the first time, or its loss has begun or ended.
+    pub(crate) has_field_changed: bool,
     has_reported_members: bool,
     has_reported_overflow: bool,
 }
@@ -276,11 +280,21 @@ impl Native {
         let name = builtin.name();
         let invalid = |reason: String| format!("built-in {name}: {}", one_line(reason.as_bytes()));
         let mut rule = rule.map_err(invalid)?;
-        let member_count = rule.members().map_or(0, |members| members.paths().len());
+        let is_named = builtin != Builtin::Deadband || definition.variables.contains_key("FIELD");
+        let expected = match is_named {
+            true => Expected::Member,
+            false => Expected::DefaultMember,
+        };
+        let paths = rule.members().map(|it| it.paths()).unwrap_or_default();
+        let mut fields = Vec::from_iter(paths.iter().map(|path| Field::new(expected, path)));
+        if builtin == Builtin::Filter {
+            fields.push(Field::new(Expected::Number, &paths.concat()));
+        }
         Ok(Self {
             builtin,
             rule,
-            members: vec![MemberPresence::default(); member_count],
+            fields,
+            has_field_changed: false,
             records_count: 0,
             has_reported_members: false,
             has_reported_overflow: false,
@@ -314,29 +328,31 @@ impl Native {
         let has_value = record.value.is_some_and(|value| !value.is_empty());
         // Such a record counts as rejected.
         let is_not_json = matches!(decision, Decision::Reject(Refusal::NotJson));
-        if has_value
-            && !is_not_json
-            && let Some(members) = self.rule.members()
-        {
-            let key_hash = murmur2(record.key.unwrap_or_default());
-            for (presence, is_present) in self.members.iter_mut().zip(members.take_presence()) {
-                presence.count(key_hash, is_present);
-            }
+        if has_value && !is_not_json && !self.fields.is_empty() {
+            self.count_fields(record.key.unwrap_or_default());
         }
         decision
     }
 
-    pub(crate) fn member_presence(&mut self) -> Vec<(String, Presence)> {
-        let paths = self.rule.members().map(|members| members.paths().to_vec());
-        let counts = self.members.iter().map(|member| member.counts);
-        paths.into_iter().flatten().zip(counts).collect()
+    fn count_fields(&mut self, key: &[u8]) {
+        let key_hash = murmur2(key);
+        let members = self.rule.members().map(Members::take_presence);
+        let has_number = match &self.rule {
+            Rule::Filter(filter) => filter.has_number,
+            Rule::Redact(_) | Rule::Keep(_) | Rule::Deadband(_) => None,
+            Rule::Downsample(_) | Rule::Sparkplug(_) => None,
+        };
+        let hits = members.into_iter().flatten().chain([has_number]);
+        for (field, is_hit) in self.fields.iter_mut().zip(hits) {
+            if let Some(is_hit) = is_hit {
+                // A key is part of the record, so the source gets no name.
+                self.has_field_changed |= field.presence.count(key_hash, "", is_hit);
+            }
+        }
     }
 
-    pub(crate) fn number_presence(&self) -> Option<Presence> {
-        let Rule::Filter(filter) = &self.rule else {
-            return None;
-        };
-        Some(filter.numbers)
+    pub(crate) fn summarize_fields(&mut self, now: Duration) -> Vec<(Expected, String, Summary)> {
+        Vec::from_iter(self.fields.iter_mut().map(|field| field.summarize(now)))
     }
 
     /// Forgets the records that it has passed.
@@ -362,9 +378,13 @@ impl Native {
 
     pub(crate) fn occurrences(&mut self) -> Occurrences {
         let unseen = |members: &mut Members| members.unseen().map(str::to_owned).collect();
+        let number = self
+            .fields
+            .iter()
+            .find(|it| it.expected == Expected::Number);
         Occurrences {
             records_count: self.records_count,
-            is_comparable: self.number_presence().and_then(Presence::has_occurred),
+            is_comparable: number.and_then(|field| field.presence.has_occurred()),
             unresolved_count: self.births().map_or(0, |births| births.unresolved_count()),
             unseen: self.rule.members().map_or_else(Vec::new, unseen),
         }

@@ -96,8 +96,6 @@ pub(crate) struct MqttConnection {
     needed_bytes: Cell<usize>,
     packet_memory: RefCell<Option<Box<PacketMemory>>>,
     pub(crate) waiting: RefCell<WaitState>,
-    /// One of its messages has been stored.
-    pub(crate) has_published: Cell<bool>,
     /// It is listed in [`responses::Responses`].
     has_deferred_responses: Cell<bool>,
     is_busy: Cell<bool>,
@@ -134,7 +132,6 @@ impl MqttConnection {
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),
             waiting: RefCell::default(),
-            has_published: Cell::new(false),
             has_deferred_responses: Cell::new(false),
             is_busy: Cell::new(false),
             again: Cell::new(false),

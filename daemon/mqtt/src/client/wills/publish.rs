@@ -165,8 +165,9 @@ impl Publication for RoutedWill<'_> {
         let client_id = Arc::clone(self.client_id);
         let place = self.place;
         let qos = self.will.message.qos;
+        let topic = self.will.message.topic.clone();
         let mut target = self.target.clone();
-        // A power cut causes a long run of wills without fields.
+        // A will is no reading, so the fields of the key are not expected.
         target.has_key_fields = None;
         let retained = self.retained.take();
         let completed = async move {
@@ -174,7 +175,9 @@ impl Publication for RoutedWill<'_> {
                 Ok(appended) => appended.base_offset,
                 Err(fault) => return failed(&shard, &client_id, place, &fault),
             };
-            BaseState::of(&shard).metrics.count_publish(qos, &target);
+            BaseState::of(&shard)
+                .metrics
+                .count_publish(qos, &topic, &target);
             let messages = Vec::from_iter(retained.map(|message| (offset, message)));
             match retained::retain(&shard, place, messages).await {
                 Ok(()) => Appended::At(offset),

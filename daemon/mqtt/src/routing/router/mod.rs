@@ -154,6 +154,11 @@ impl Router {
         self.core.borrow().visit_subscribers(topic, visit);
     }
 
+    /// See [`mqtt::routing::Router::is_subscribed`].
+    pub(crate) fn is_subscribed(&self, name: &str) -> bool {
+        self.core.borrow().is_subscribed(name)
+    }
+
     /// See [`mqtt::routing::Interests::visit`].
     pub(crate) fn visit_other_shards(&self, topic: &str, visit: &mut dyn FnMut(ShardId)) {
         self.dispatchers.interests.borrow().visit(topic, visit);

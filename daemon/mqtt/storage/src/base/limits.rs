@@ -391,3 +391,6 @@ pub const MQTT_TIME_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a subscriber checks whether its withheld desired values are available.
 pub const MQTT_DESIRED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Messages after which a topic has lost the field of its key or time, if it always had it.
+pub(crate) const MQTT_LOST_FIELD_MISSES: u32 = 100;

@@ -2,12 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 
-use health::flows::Tally;
+use kafka_lite::partitioner::murmur2;
 use mqtt::framing::{FrameStatus, poll_frame};
-use mqtt::mapping::{DeviceTime, Mapping, Rule, Target};
+use mqtt::mapping::{DeviceTime, Mapping, Presence, Rule, Target};
 use mqtt::message::Qos;
 use mqtt::sys::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
+
+use crate::base::limits::MQTT_LOST_FIELD_MISSES;
 
 /// The values that other modules keep.
 pub struct Gauges {
@@ -44,24 +46,44 @@ pub struct MqttMetrics {
 }
 
 /// What one rule has done.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RuleCounts {
     pub(crate) messages: u64,
-    pub(crate) key_fields: Tally,
-    pub(crate) times: Tally,
+    pub(crate) key_fields: Presence,
+    pub(crate) times: Presence,
     /// Messages that lacked a field which was not expected of them.
     pub(crate) optional_misses: u64,
     /// Messages that the ACLs denied.
     pub(crate) denied: u64,
 }
 
+impl Default for RuleCounts {
+    fn default() -> Self {
+        Self {
+            messages: 0,
+            key_fields: Presence::new(MQTT_LOST_FIELD_MISSES),
+            times: Presence::new(MQTT_LOST_FIELD_MISSES),
+            optional_misses: 0,
+            denied: 0,
+        }
+    }
+}
+
 impl RuleCounts {
-    fn count_fields(&mut self, target: &Target) {
+    fn count_fields(&mut self, topic: &str, target: &Target) {
+        let hash = murmur2(topic.as_bytes());
+        let mut has_changed = false;
         if let Some(has_fields) = target.has_key_fields {
-            self.key_fields.count(has_fields);
+            has_changed |= self.key_fields.count(hash, topic, has_fields);
+        }
+        if target.time != DeviceTime::Unwanted {
+            has_changed |= (self.times).count(hash, topic, target.time != DeviceTime::Missed);
         }
         if target.lacks_field && target.has_key_fields != Some(false) {
             self.optional_misses += 1;
+        }
+        if has_changed {
+            node::health::FIELDS_CHANGED.notify_one();
         }
     }
 }
@@ -127,22 +149,19 @@ impl MqttMetrics {
         add(&self.closed);
     }
 
-    /// A message of this quality goes where this rule says.
+    /// A message of this quality and MQTT topic goes where this rule says.
     #[inline]
-    pub fn count_publish(&self, qos: Qos, target: &Target) {
+    pub fn count_publish(&self, qos: Qos, topic: &str, target: &Target) {
         if let Some(counter) = self.publishes.get(usize::from(qos.level())) {
             add(counter);
         }
         self.update_rule(target, |counts| {
             counts.messages += 1;
-            if target.time != DeviceTime::Unwanted {
-                counts.times.count(target.time != DeviceTime::Missed);
+            if target.reads_payload || target.reads_time {
+                counts.count_fields(topic, target);
             }
-            if target.reads_payload {
-                counts.count_fields(target);
-                if target.lacks_field {
-                    add(&self.missing_fields);
-                }
+            if target.lacks_field {
+                add(&self.missing_fields);
             }
         });
     }
@@ -161,10 +180,12 @@ impl MqttMetrics {
         }
     }
 
-    /// The counts of the rule at this place. The catch-all follows the last.
-    pub(crate) fn of_rule(&self, place: usize) -> RuleCounts {
-        let counts = self.rules.borrow().get(place).map(|(_, counts)| *counts);
-        counts.unwrap_or_default()
+    /// Visits the counts of the rule at this place. The catch-all follows the last.
+    pub(crate) fn with_rule(&self, place: usize, visit: impl FnOnce(&mut RuleCounts)) {
+        match self.rules.borrow_mut().get_mut(place) {
+            Some((_, counts)) => visit(counts),
+            None => visit(&mut RuleCounts::default()),
+        }
     }
 
     /// A message was sent to a subscriber.

@@ -5,12 +5,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use health::flows::{Cause, Flow, Kind, Tally};
 use mqtt::history::Publication;
-use mqtt::mapping::{CATCH_ALL_TOPIC, OutgoingRule, Publisher, Rule};
+use mqtt::mapping::{CATCH_ALL_TOPIC, OutgoingRule, Presence, Publisher, Rule};
 use mqtt::session::PartitionName;
 use node::shard::Shard;
+use storage::disk::Clock as _;
 
 use crate::base::BaseState;
 use crate::base::metrics::RuleCounts;
@@ -22,7 +24,10 @@ pub struct PublishCounts(RefCell<BTreeMap<String, PublishRuleCounts>>);
 
 #[derive(Clone, Copy, Default)]
 struct PublishRuleCounts {
-    keys: Tally,
+    named_count: u64,
+    unnamed_count: u64,
+    /// The first unnamed records, once a named one has followed.
+    corrected_count: u64,
     expired_count: u64,
 }
 
@@ -38,7 +43,13 @@ fn update(shard: &Shard, topic: &str, change: impl FnOnce(&mut PublishRuleCounts
 pub fn count_publications(shard: &Shard, topic: &str, publications: &[Publication]) {
     update(shard, topic, |counts| {
         for publication in publications {
-            counts.keys.count(*publication == Publication::Named);
+            let is_named = *publication == Publication::Named;
+            counts.named_count += u64::from(is_named);
+            counts.unnamed_count += u64::from(!is_named);
+            // If the mistake recurs, the good commands of one producer must not hide another's.
+            if is_named && counts.corrected_count == 0 {
+                counts.corrected_count = counts.unnamed_count;
+            }
         }
     });
 }
@@ -62,14 +73,15 @@ pub fn report(shard: &Shard, flows: &mut Vec<Flow>) {
     let history = rules::history(shard);
     let incoming = history.rules().incoming.rules();
     let metrics = &BaseState::of(shard).metrics;
+    let now = shard.clock().now();
     for (place, rule) in incoming.iter().enumerate() {
-        flows.push(of_rule(rule, metrics.of_rule(place)));
+        metrics.with_rule(place, |counts| flows.push(of_rule(rule, counts, now)));
     }
     let settings = shard.settings();
     if settings.serves_mqtt() || !settings.mqtt_bridges.is_empty() {
         let description = format!("catch-all -> {CATCH_ALL_TOPIC}");
         let mut flow = Flow::new(Kind::Rule, "", "#", &description);
-        add_rule_counts(&mut flow, metrics.of_rule(incoming.len()));
+        metrics.with_rule(incoming.len(), |counts| add_rule_counts(&mut flow, counts));
         flows.push(flow);
     }
     // The counts of removed rules end here.
@@ -83,21 +95,33 @@ pub fn report(shard: &Shard, flows: &mut Vec<Flow>) {
     }
 }
 
-fn of_rule(rule: &Rule, counts: RuleCounts) -> Flow {
+fn of_rule(rule: &Rule, counts: &mut RuleCounts, now: Duration) -> Flow {
     let mut flow = Flow::new(Kind::Rule, "", rule.filter(), &rule.route());
-    flow.targets.extend(rule.fixed_topic());
+    flow.targets.extend(rule.topic_pattern(rule.filter()));
     add_rule_counts(&mut flow, counts);
     let paths = Vec::from_iter(rule.key_paths());
     if !paths.is_empty() {
-        flow.add_tally(Cause::KeyField, &paths.join("` or `"), counts.key_fields);
+        let tally = tally(&mut counts.key_fields, now);
+        flow.add_tally(Cause::KeyField, &paths.join("` or `"), tally);
     }
     if let Some(path) = rule.time_path() {
-        flow.add_tally(Cause::TimeField, path, counts.times);
+        flow.add_tally(Cause::TimeField, path, tally(&mut counts.times, now));
     }
     flow
 }
 
-fn add_rule_counts(flow: &mut Flow, counts: RuleCounts) {
+fn tally(presence: &mut Presence, now: Duration) -> Tally {
+    let summary = presence.summarize(now);
+    Tally {
+        hits: summary.hit_count,
+        misses: summary.miss_count,
+        lost_source: summary.lost_source,
+        lost_misses: summary.lost_miss_count,
+        corrected_misses: 0,
+    }
+}
+
+fn add_rule_counts(flow: &mut Flow, counts: &RuleCounts) {
     flow.passed = counts.messages;
     flow.add_missed(Cause::OptionalField, counts.optional_misses);
     flow.add_missed(Cause::Denied, counts.denied);
@@ -105,8 +129,13 @@ fn add_rule_counts(flow: &mut Flow, counts: RuleCounts) {
 
 fn of_publish_rule(rule: &OutgoingRule, counts: PublishRuleCounts) -> Flow {
     let mut flow = Flow::new(Kind::Publish, "", &rule.pattern(), &rule.route());
-    flow.passed = counts.keys.hits;
-    flow.add_tally(Cause::CommandKey, "", counts.keys);
+    flow.passed = counts.named_count;
+    let keys = Tally {
+        misses: counts.unnamed_count,
+        corrected_misses: counts.corrected_count,
+        ..Tally::default()
+    };
+    flow.add_tally(Cause::CommandKey, "", keys);
     flow.add_missed(Cause::Expired, counts.expired_count);
     flow
 }

@@ -337,6 +337,19 @@ impl OutgoingRule {
         self.parts.iter().map(text).collect()
     }
 
+    /// A filter that matches the names that may come out of any of its Kafka topics.
+    #[must_use]
+    pub fn widest_filter(&self) -> String {
+        let filter = self.filter(&self.pattern());
+        match filter.split_once('*').filter(|_| self.is_prefix) {
+            Some((start, _)) => match start.rsplit_once('/') {
+                Some((levels, _)) => format!("{levels}/#"),
+                None => "#".to_owned(),
+            },
+            None => filter,
+        }
+    }
+
     /// A filter that matches all names that may come out. A key may hold further levels.
     pub(crate) fn filter(&self, kafka_topic: &str) -> String {
         if !self.parts.contains(&Part::Key) {

@@ -289,7 +289,8 @@ impl Rule {
     }
 
     /// The Kafka topic of the messages that `filter` matches, with `*` for what they differ in.
-    pub(super) fn topic_pattern(&self, filter: &str) -> Option<String> {
+    #[must_use]
+    pub fn topic_pattern(&self, filter: &str) -> Option<String> {
         let common = intersection(&self.filter, filter)?;
         let filling = Filling {
             topic: &common,

@@ -1,31 +1,23 @@
 //! Gathers the flows for [`health::flows`], and reports them as metrics.
 
-use std::rc::Rc;
+pub(crate) mod marks;
+pub(crate) mod site;
+
 use std::sync::{LazyLock, Mutex};
 
 use bridge_service::BridgeStatus;
 use futures_util::future::{join, join_all};
-use health::flows::{self, Cause, Flow, Flows, Kind, Name, Names, Refusal, Tracker};
-use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
-use mirror::DEAD_LETTER_SUFFIX;
-use mqtt::activity::{Activity, Topic};
-use mqtt_server::activity;
+use health::flows::{self, Cause, Flow, Flows, Kind, Refusal, Site, Tracker};
 use node::readers::{self, ReaderKind};
-use node::shard::Shard;
 use runtime::lock::lock;
 use runtime::metrics::{self, Collector, Family, Sample};
 use tokio::task::spawn_blocking;
 
 use crate::Admin;
 use crate::access::Caller;
-use crate::limits::{MQTT_TOPICS_PER_TURN, SIMILAR_TOPIC_AGE_MS_MAX};
-use crate::mqtt_topics::is_command_topic;
 use crate::page::uptime;
 
-static NODE_TRACKER: LazyLock<Mutex<Tracker>> = LazyLock::new(Mutex::default);
-
-/// Follows the runs of misses across nodes, as the other does across shards.
-static SITE_TRACKER: LazyLock<Mutex<Tracker>> = LazyLock::new(Mutex::default);
+static TRACKER: LazyLock<Mutex<Tracker>> = LazyLock::new(Mutex::default);
 
 /// Takes a sample of the flows of this node. It is empty if a shard does not respond.
 pub(crate) async fn of_node(admin: &Admin) -> Vec<Flow> {
@@ -50,18 +42,26 @@ pub(crate) async fn of_node(admin: &Admin) -> Vec<Flow> {
         reports.extend(of_forwarding(bridge, &lags));
     }
     let mut sums = flows::sum(reports);
-    lock(&NODE_TRACKER).handle_sample(now, &mut sums);
+    lock(&TRACKER).handle_sample(now, &mut sums);
     sums
 }
 
-/// The flows of the site, from those of this node and of the others.
-pub(crate) async fn of_site(admin: &Admin, mut own: Vec<Flow>, others: Vec<Flow>) -> Vec<Flow> {
-    if !others.is_empty() {
-        own.extend(others);
-        own = flows::sum(own);
-        lock(&SITE_TRACKER).handle_sample(uptime(admin), &mut own);
-    }
-    with_absences(admin, own).await
+/// The flows of this node, with what the publish rules send to no subscription.
+pub(crate) async fn with_subscribers(admin: &Admin, site: &Site) -> Vec<Flow> {
+    let mut own = of_node(admin).await;
+    site::find_unreceived(admin, site, &mut own).await;
+    own
+}
+
+/// Adds up and judges the flows of some nodes.
+pub(crate) async fn judge(reports: Vec<Flow>, site: Site) -> Vec<Flow> {
+    // Its time grows with flows times topics, and must not delay the other admin requests.
+    let judged = spawn_blocking(move || {
+        let mut sums = flows::sum(reports);
+        flows::judge(&mut sums, &site);
+        sums
+    });
+    judged.await.unwrap_or_default()
 }
 
 /// Why a bridge moves nothing now.
@@ -108,77 +108,13 @@ fn of_forwarding(bridge: &BridgeStatus, lags: &readers::Report) -> Vec<Flow> {
     flows
 }
 
-async fn with_absences(admin: &Admin, mut all: Vec<Flow>) -> Vec<Flow> {
-    let Ok(topics) = admin.control.ask(0, |shard| topic_names(shard)).await else {
-        return all;
-    };
-    let topics = Names {
-        all: topics,
-        matches: mirror::topic_names::matches,
-    };
-    let mut mqtt_topics = Names {
-        all: Vec::new(),
-        matches: mqtt::filter::matches,
-    };
-    if flows::needs_mqtt_topics(&all) {
-        let listed = admin.control.ask_async(activity::SHARD, mqtt_topic_names);
-        mqtt_topics.all = listed.await.unwrap_or_default();
-    }
-    // Its time grows with flows times topics, and must not delay the other admin requests.
-    let search = spawn_blocking(move || {
-        flows::find_absent_sources(&mut all, &topics, &mqtt_topics);
-        all
-    });
-    search.await.unwrap_or_default()
-}
-
-fn topic_names(shard: &Shard) -> Vec<Name> {
-    let mut names = Vec::new();
-    for topic in shard.catalog().topics_by_name() {
-        let name = &*topic.name;
-        let is_own = is_internal(name) || name == SCHEMAS_TOPIC;
-        if !is_internal(name) || name == AUDIT_TOPIC {
-            names.push(Name {
-                text: name.to_owned(),
-                is_candidate: !is_own && !name.ends_with(DEAD_LETTER_SUFFIX),
-            });
-        }
-    }
-    names
-}
-
-async fn mqtt_topic_names(shard: Rc<Shard>) -> Vec<Name> {
-    let describe = |(name, topic): (&str, &Topic)| {
-        let age_ms = activity::age_ms(&shard, topic.time_ms);
-        let is_recent = age_ms.is_some_and(|age_ms| age_ms < SIMILAR_TOPIC_AGE_MS_MAX);
-        Name {
-            text: name.to_owned(),
-            is_candidate: is_recent && !is_command_topic(&shard, name, topic),
-        }
-    };
-    let mut names: Vec<Name> = Vec::new();
-    loop {
-        let after = names.last().map_or("", |name| &name.text);
-        let next_slice = |tables: &Activity| {
-            let topics = tables.topics_after(after).take(MQTT_TOPICS_PER_TURN);
-            Vec::from_iter(topics.map(describe))
-        };
-        let slice = activity::inspect_topics(&shard, next_slice).await;
-        if slice.is_empty() {
-            return names;
-        }
-        names.extend(slice);
-        shard.yield_if_due().await;
-    }
-}
-
 /// The metrics of this node's part of each flow.
 pub(crate) async fn samples(admin: &Admin, caller: &Caller) -> Vec<Sample> {
-    let own = of_node(admin).await;
+    let site = site::gather(admin, false).await;
+    let own = with_subscribers(admin, &site).await;
     let flows = Flows {
-        all: of_site(admin, own, Vec::new()).await,
+        all: judge(own, site).await,
         hides_names: !caller.may_see_settings(),
-        ..Flows::default()
     };
     let mut collector = Collector::new(None);
     for row in flows.rows() {

@@ -1,0 +1,30 @@
+//! What a shard knows about the receivers of the publish rules, for the verdict.
+
+use std::rc::Rc;
+
+use health::subscribers::Unreceived;
+use node::shard::Shard;
+use storage::disk::Clock as _;
+
+use crate::base::role;
+use crate::client::ClientState;
+use crate::routing::RoutingState;
+
+/// The filters that the ACLs have refused lately; `None` if another node has the subscriptions.
+pub fn refused_filters(shard: &Shard) -> Option<Vec<String>> {
+    let refused = ClientState::of(shard).refused_filters.borrow();
+    role::is_here(shard).then(|| refused.recent(shard.clock().now()))
+}
+
+/// Those of the candidates that no connection, group or offline session of this shard matches.
+pub async fn unreceived(shard: Rc<Shard>, candidates: Vec<Unreceived>) -> Vec<Unreceived> {
+    let mut remaining = Vec::new();
+    for candidate in candidates {
+        shard.yield_if_due().await;
+        let router = &RoutingState::of(&shard).router;
+        if !router.is_subscribed(&candidate.name) {
+            remaining.push(candidate);
+        }
+    }
+    remaining
+}
