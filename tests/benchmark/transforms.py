@@ -13,10 +13,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from support import Broker, wait_until
+from support import Broker, binary, wait_until
 from support.kafka import LATEST, Connection, batch
 from support.producers import produce, records_of
-from support.transforms import BUILDS, ROOT, cargo, deploy, deploy_builtin
+from support.transforms import BUILDS, ROOT, TARGET, cargo, deploy, deploy_builtin, go
 
 RECORD_BYTES = 200
 BATCH_RECORDS = 2000
@@ -25,9 +25,22 @@ PADDING = RECORD_BYTES - len(json.dumps(FIELDS | {"note": ""}))
 VALUE = json.dumps(FIELDS | {"note": "x" * PADDING})
 BUILTIN = "builtin"
 PRODUCERS = 4
+EVENT_BATCH_RECORDS = 500
+FLOW = {"src_ip": "10.0.17.23", "src_port": 49152, "dest_ip": "192.0.2.80", "dest_port": 443}
+ALERT = {"action": "allowed", "signature_id": 2013028, "severity": 2, "category": "Policy"}
+COUNTERS = {"packets_sent": 12, "packets_received": 9, "bytes_sent": 1830, "bytes_received": 6211}
+# About 1 kB in 50 members, like the alert of an intrusion detector.
+EVENT = json.dumps(
+    {"time": "2026-03-14T09:26:53.589793Z", "type": "alert", "protocol": "TCP", **FLOW}
+    | {"alert": ALERT | {"signature": "Outbound request with an unusual user agent"}}
+    | {"flows": [FLOW | COUNTERS] * 3, "tags": ["perimeter", "http", "outbound", "reviewed"]}
+    | {"http": {"host": "updates.example.com", "url": "/v2/manifest?device=boiler-17"}}
+    | {"user": {"name": "Ada", "email": "ada@example.com", "ssn": "078-05-1120"}},
+    separators=(",", ":"),
+)
 
 
-def deploy_guest(broker: Broker, name: str, guest: str, flags: str) -> None:
+def deploy_guest(broker: Broker, name: str, guest: str | Path, flags: str) -> None:
     """Deploys a module, or the built-in redaction."""
     if guest == BUILTIN:
         deploy_builtin(broker, name, "redact", f"--var FIELDS=ssn {flags}")
@@ -35,14 +48,16 @@ def deploy_guest(broker: Broker, name: str, guest: str, flags: str) -> None:
         deploy(broker, name, guest, flags)
 
 
-def records_per_second(broker: Broker, guest: str, records: int) -> float:
+def records_per_second(
+    broker: Broker, guest: str | Path, records: int, backlog: str = "backlog", flags: str = ""
+) -> float:
     """From `resume` until the last output of a backlog is committed."""
-    name = f"{guest}-{time.monotonic_ns()}"
+    name = f"{Path(guest).stem}-{time.monotonic_ns()}"
     broker.cli("topic", "create", f"{name}-gate")
     # Deployed on an empty topic first, so that it can be paused before it gets the backlog.
-    deploy_guest(broker, name, guest, f"-i {name}-gate -o {name}")
+    deploy_guest(broker, name, guest, f"{flags} -i {name}-gate -o {name}")
     broker.cli("transform", "pause", name)
-    deploy_guest(broker, name, guest, f"-i backlog -o {name} --from-offset start")
+    deploy_guest(broker, name, guest, f"{flags} -i {backlog} -o {name} --from-offset start")
     with Connection(broker.bootstrap) as connection:
         started = time.perf_counter()
         broker.admin("POST", f"/transforms/{name}/resume")
@@ -140,6 +155,29 @@ def module_cells(broker: Broker, records: int, requests: int) -> dict[str, Calla
     }
 
 
+def template_cells(broker: Broker, work: Path, batches: int) -> dict[str, Callable[[], float]]:
+    """Builds the projects of `sluice transform init`, and stores a backlog of events."""
+    for language in ("rust", "go"):
+        command = [binary(), "transform", "init", f"{language}-template", "--lang", language]
+        subprocess.run(command, cwd=work, check=True, capture_output=True)
+    rust_file, go_file = BUILDS / TARGET / "release/rust-template.wasm", work / "go-template.wasm"
+    cargo(work / "rust-template", "build", "--quiet", "--release", "--target", TARGET)
+    go(work / "go-template", "mod", "tidy")
+    go(work / "go-template", "build", "-o", go_file, GOOS="wasip1", GOARCH="wasm")
+    broker.cli("topic", "create", "events")
+    for _ in range(batches):
+        produce(broker, "events", [EVENT] * EVENT_BATCH_RECORDS)
+
+    def measure(file: Path) -> float:
+        records = batches * EVENT_BATCH_RECORDS
+        return records_per_second(broker, file, records, "events", "--memory 16Mi")
+
+    return {
+        f"Rust template on JSON of {len(EVENT):,} B, records/s": lambda: measure(rust_file),
+        f"Go template on JSON of {len(EVENT):,} B, records/s": lambda: measure(go_file),
+    }
+
+
 def main() -> None:
     """Runs all cells."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -148,16 +186,20 @@ def main() -> None:
     parser.add_argument("--requests", type=int, default=3000, help="for each latency")
     parser.add_argument("--work", type=Path, help="directory for the broker's data")
     parser.add_argument("--builtin-only", action="store_true", help="build and run no module")
+    parser.add_argument("--event-batches", type=int, default=40, help="of 500, for the templates")
+    parser.add_argument("--templates-only", action="store_true", help="run only the templates")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=options.work) as work, Broker(Path(work)) as broker:
-        broker.cli("topic", "create", "backlog")
-        full = batch(records_of([VALUE] * BATCH_RECORDS))
-        with Connection(broker.bootstrap) as connection:
+        cells: dict[str, Callable[[], float]] = {}
+        if not options.templates_only:
+            broker.cli("topic", "create", "backlog")
             for _ in range(options.batches):
-                connection.produce("backlog", 0, full)
-        cells = builtin_cells(broker, options.batches)
-        if not options.builtin_only:
+                produce(broker, "backlog", [VALUE] * BATCH_RECORDS)
+            cells |= builtin_cells(broker, options.batches)
+        if not options.builtin_only and not options.templates_only:
             cells |= module_cells(broker, options.batches * BATCH_RECORDS, options.requests)
+        if not options.builtin_only:
+            cells |= template_cells(broker, Path(work), options.event_batches)
         print("| Figure | Median | Least | Most |\n|---|---|---|---|")
         for title, measure in cells.items():
             values = [measure() for _ in range(options.rounds)]
