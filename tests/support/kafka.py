@@ -92,7 +92,12 @@ class Connection(Wire):
         return records
 
     def fetch(self, topic: str, partition: int, offset: int) -> bytes:
-        """The batches from an offset on, as they are stored."""
+        """The batches from an offset on, as they are stored, but for those without records."""
+        # At a last batch without records, a fetch would wait for its whole time.
+        at_once = self._fetch(topic, partition, offset, 0)
+        return at_once or self._fetch(topic, partition, offset, TIMEOUT_MS // 2)
+
+    def _fetch(self, topic: str, partition: int, offset: int, wait_ms: int) -> bytes:
         wanted = {
             "partition": partition,
             "fetch_offset": offset,
@@ -102,7 +107,7 @@ class Connection(Wire):
             "Fetch",
             11,
             replica_id=-1,
-            max_wait_ms=TIMEOUT_MS // 2,
+            max_wait_ms=wait_ms,
             min_bytes=1,
             max_bytes=FETCH_BYTES,
             topics=[{"topic": topic, "partitions": [wanted]}],

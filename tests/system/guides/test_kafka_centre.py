@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from support.consumers import consumer_commands
 from support.guide import ROOT, blocks, guides
 from support.guide_site import (
     arrives,
@@ -196,27 +197,6 @@ def test_python_and_sql_make_the_same_table(site, centre):
     centre.follow("read-at-the-centre", "Undo it")
 
 
-def consumer_commands(count):
-    """Each prints a line for a record, which ends with its header `_o` and its value."""
-    require("python-plain", "python-old", "kafkajs", "go-consumers")
-    address, topic = "127.0.0.1:9092", "plant-7.mqtt"
-    cache, script = TESTS / ".cache", TESTS / "clients/python/consume.py"
-    programs = [f"{shutil.which('node')} {TESTS}/clients/javascript/consume.mjs"]
-    for client in ("confluent", "kafka_python", "aiokafka", "faststream"):
-        programs.append(f"{cache}/venv-plain/bin/python {script} {client}")
-    for client in ("confluent", "kafka_python"):
-        programs.append(f"{cache}/venv-old/bin/python {script} {client}")
-    for client in ("franz-go", "kafka-go", "sarama"):
-        programs.append(f"{cache}/go/consume {client}")
-    return [
-        *(f"{program} {address} {topic} {count}" for program in programs),
-        rf"kcat -C -b {address} -t {topic} -c {count} -f '%h %s\n'",
-        f"java -cp '{cache}/kafka/libs/*' org.apache.kafka.tools.consumer.ConsoleConsumer"
-        f" --bootstrap-server {address} --topic {topic} --from-beginning --max-messages {count}"
-        " --formatter-property print.headers=true",
-    ]
-
-
 def test_every_client_reads_a_new_site_without_extra_packages(site, centre):
     # With QoS 2 in a persistent session, records have a binary header on the gateway.
     site.run("""
@@ -227,7 +207,7 @@ def test_every_client_reads_a_new_site_without_extra_packages(site, centre):
     arrives(centre, *values)
     expected = [(str(offset), value) for offset, value in enumerate(values)]
     failures = {}
-    for command in consumer_commands(len(values)):
+    for command in consumer_commands("127.0.0.1:9092", "plant-7.mqtt", len(values)):
         result = centre.attempt(f"timeout 100 {command}")
         if re.findall(r"plant-7/mqtt/[\w-]{32}/0/(\d+)\s(.*)", result.stdout) != expected:
             failures[command] = result.stdout[-300:] + result.stderr[-1000:]

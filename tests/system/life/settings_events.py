@@ -1,11 +1,13 @@
 """Each site setting changes and changes back, while sensors write and nodes are killed."""
 
 import contextlib
+import hashlib
 import json
 import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import NamedTuple
 
 from life import destinations
@@ -72,6 +74,8 @@ def variants(files):
     inline = {"output.topics": None, "builtin": "filter", "var.FIELDS": None}
     inline |= {"var.WHERE": "absent > 0", "var.MISSING": "pass", "var.NOT_JSON": "pass"}
     as_module = {"builtin": None, "file": f"{files}/identity.wasm", "timeout.ms": 5000}
+    contents = Path(as_module["file"]).read_bytes() if files else b""
+    stored = as_module | {"name": "s", "sha256": hashlib.sha256(contents).hexdigest()}
     return {
         "mirror tuning": Variant(OF_MIRROR, tuning),
         "downlink": Variant(OF_MIRROR, prefixed("downlink", downlink)),
@@ -99,6 +103,7 @@ def variants(files):
         "on ingest": Variant(OF_TRANSFORM, inline | {"on": "ingest", "input.topic": ALARMS}, True),
         "on mirror": Variant(OF_TRANSFORM, inline | {"on": "mirror", "mirror": MIRROR}, True),
         "module": Variant(OF_TRANSFORM, inline | as_module | {"name": "m", "on": "ingest"}, True),
+        "stored module": Variant(OF_TRANSFORM, inline | stored | {"on": "ingest"}, True),
         "rules": Variant(None, {"mqtt.rules": f"plant/{ALARMS}/# -> {ALARMS}"}),
         "publish rules": Variant(
             None, {"mqtt.publish.rules": "meters -> plant/meters qos=1; history -> plant/history"}

@@ -12,6 +12,7 @@ from support import free_port, run_sluice, wait_until
 from support.bundled_site import BundledSite, admit, password_flags, set_password
 from support.command import binary
 from support.old_releases import old_binary
+from support.ordered_modules import declaration, provide, running_hash, variant
 from support.orders import Operator, make_key, rejected
 from support.rules import findings
 from support.secure import MOSQUITTO_HASHES, Site, table
@@ -455,3 +456,13 @@ def test_a_stolen_node_that_is_still_connected_is_shut_out(operator):
         wait_until(lambda: all(lost_counts()), "the end of the witness's links")
         site.forwards()
         assert lost_counts() == [1, 1]
+
+
+def test_a_card_runs_the_module_of_its_bundle_and_a_renewal_leaves_it_out(operator):
+    site = new_site(operator)
+    # It is larger than a renewal may be.
+    wanted = provide(site.directory, variant(1, 1 << 20))
+    site.edit("settings.toml", '"1s"\n', '"1s"\n' + declaration(on="ingest"))
+    with site:
+        wait_until(lambda: running_hash(site.gateways[0]) == wanted, "the module")
+        assert site.renew() == {"proven"}

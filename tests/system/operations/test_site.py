@@ -219,3 +219,26 @@ def test_a_new_site_reports_to_the_fleet_and_bounds_its_disk_unless_told_otherwi
     plan = '{"format":1,"name":"plant-7","gateways":["a"],"witness":null,"cluster":false}'
     (site / "site.json").write_text(plan)
     assert limits() == []
+
+
+def test_a_bundle_carries_the_modules_that_its_settings_name(site, root):
+    run_sluice("site", "init", site, "--nodes", "gw1")
+    contents, installed = b"\0asm\1\0\0\0\xff", "/etc/sluice/site-files/filters/a.wasm"
+    settings = (
+        f'[[transform]]\nname = "a"\nfile = "{installed}"\non = "ingest"\ninput.topic = "t"\n'
+    )
+    (site / "settings.toml").write_text(settings)
+    join = ["join", site / "gw1.tar", "--root", root]
+    assert f"the bundles lack {installed}" in run_sluice("site", "init", site).stderr
+    assert f"this machine lacks {installed}" in run_sluice("site", *join).stderr
+
+    (site / "site-files/filters").mkdir(parents=True)
+    (site / "site-files/filters/a.wasm").write_bytes(contents)
+    (site / "site-files/unnamed.password").write_text("secret")
+    assert "lack" not in run_sluice("site", "init", site).stderr
+    whole = (site / "gw1.tar").read_bytes()
+    (site / "gw1.tar").write_bytes(whole.replace(contents, contents[:-1] + b"x"))
+    assert_refused(join, "incomplete", root)
+    (site / "gw1.tar").write_bytes(whole)
+    assert "lack" not in run_sluice("site", *join).stderr
+    assert tree(root / "etc/sluice/site-files") == {root / installed[1:]: contents}
