@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use access::limits::{CATCH_UP_GRACE, NOT_CAUGHT_UP};
-use access::ticket::{self, ConnectionTicket};
+use access::ticket::{self, ConnectionTicket, Transport};
 use access::{Listener, admission, entrance, loopback};
 use kafka_server::connection;
 use mqtt_server::Framing;
@@ -38,7 +38,7 @@ pub(crate) fn start(
     protocol: Protocol,
     listener: Arc<Listener>,
 ) -> io::Result<()> {
-    ticket::register_limits(shard.process(), protocol);
+    ticket::register_limits(protocol);
     let other_loopback = loopback::bind_other(socket.local_addr()?);
     for socket in std::iter::once(socket).chain(other_loopback) {
         socket.set_nonblocking(runtime::net::uses_epoll())?;
@@ -142,7 +142,12 @@ async fn place(
             shard.process().least_connected_shard(protocol)
         }
     };
-    let ticket = match admission::issue_ticket(shard, address, protocol, target).await {
+    let transport = match listener.config.has_tls() {
+        true => Transport::Tls,
+        false => Transport::Plain,
+    };
+    let ticket = match admission::issue_ticket(shard, address, (protocol, transport), target).await
+    {
         Ok(ticket) => ticket,
         Err((limit, value)) => {
             limit.reached(format_args!("client {address}, limit {value}"));

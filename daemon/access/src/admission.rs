@@ -20,7 +20,7 @@ use super::limits::{
     LOGIN_QUEUE, LOGIN_QUEUE_TIMEOUT, LOGIN_WAIT, LOGIN_WAIT_REPORTED, LOGINS_MAX,
     LOGINS_PER_ORIGIN_MAX, LOGINS_PER_SHARD_MIN, PLACES_MIN,
 };
-use super::ticket::{ConnectionTicket, MAX_CONNECTIONS_PER_IP, OPEN_FILES};
+use super::ticket::{ConnectionTicket, MAX_CONNECTIONS_PER_IP, OPEN_FILES, Transport};
 use super::{AccessService, Session};
 
 static KAFKA: LazyLock<SharedPlaces> = LazyLock::new(SharedPlaces::default);
@@ -53,6 +53,11 @@ pub(super) fn descriptor_count() -> u64 {
     u64::try_from(KAFKA.count() + MQTT.count() + HTTP.count()).unwrap_or(u64::MAX)
 }
 
+/// The MQTT connections that have not logged in, on listeners that need it.
+pub(super) fn anonymous_mqtt_count() -> u64 {
+    MQTT.count() as u64
+}
+
 fn places(protocol: Protocol) -> &'static SharedPlaces {
     match protocol {
         Protocol::Kafka => &KAFKA,
@@ -63,12 +68,7 @@ fn places(protocol: Protocol) -> &'static SharedPlaces {
 
 fn capacity(shard: &Shard, protocol: Protocol) -> usize {
     let process = shard.process();
-    let connections_max = match protocol {
-        Protocol::Kafka => process.connections_max,
-        Protocol::Mqtt | Protocol::MqttWebSocket => process.mqtt_connections_max,
-        Protocol::Http | Protocol::Schemas => process.http_connections_max,
-    };
-    let places = (connections_max >> 1).min(process.open_files >> 3);
+    let places = (process.connection_scale(protocol) >> 1).min(process.open_files >> 3);
     usize::try_from(places.max(PLACES_MIN)).unwrap_or(usize::MAX)
 }
 
@@ -85,16 +85,18 @@ fn evict(shard: &Rc<Shard>, (id, owner): Evicted) {
 pub async fn issue_ticket(
     shard: &Rc<Shard>,
     address: IpAddr,
-    protocol: Protocol,
+    way @ (protocol, _): (Protocol, Transport),
     target: ShardId,
 ) -> Result<ConnectionTicket, (&'static Limit, u64)> {
-    let issue = || ConnectionTicket::issue(shard.process(), address, protocol, target);
+    let issue = || ConnectionTicket::issue(shard.process(), address, way, target);
     let mut issued = issue();
     let own = places(protocol);
+    let has_own_limit = shard.process().connections_max(protocol).is_some();
     let evicted = match &issued {
         Ok(_) => None,
         Err((limit, _)) if limit.name == MAX_CONNECTIONS_PER_IP.name => None,
-        Err((limit, _)) if limit.name == OPEN_FILES.name => {
+        // All protocols share the descriptors and the pool.
+        Err((limit, _)) if limit.name == OPEN_FILES.name || !has_own_limit => {
             // Of equal counts the last one is taken.
             let all = [&*KAFKA, &*MQTT, &*HTTP, own];
             let fullest = all.into_iter().max_by_key(|places| places.count());

@@ -35,9 +35,6 @@ pub(crate) const HASHES_MAX: usize = 2;
 /// client opens several at once. Above it, one is evicted.
 pub(crate) const PLACES_MIN: u64 = 16;
 
-/// HTTP connections that are allowed even if MQTT clients have taken the budget that both share.
-pub(crate) const HTTP_CONNECTIONS_MIN: u64 = 16;
-
 /// Pause while a new connection waits for an evicted one to end.
 pub(crate) const EVICTION_WAIT: Duration = Duration::from_millis(1);
 

@@ -5,12 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use config::plan::{HTTP_CONNECTION_BYTES, MQTT_CONNECTION_BYTES};
 use node::limit_events::Limit;
+use node::memory::{Charge, Kind, prices};
 use node::shard::{Process, Protocol, Shard, ShardId};
 use runtime::lock::lock;
-
-use super::limits::HTTP_CONNECTIONS_MIN;
 
 static MAX_CONNECTIONS: Limit = Limit::new(
     "max_connections",
@@ -47,44 +45,74 @@ pub struct ConnectionTicket {
     /// The shard that serves it.
     pub shard: ShardId,
     counted_address: Option<IpAddr>,
+    memory: Charge,
+}
+
+/// How a client reaches the broker, which decides its price.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// TCP.
+    Plain,
+    /// TLS, or a tunnel between two nodes.
+    Tls,
+    /// The owner's socket, which has a reserve of its own.
+    LocalSocket,
 }
 
 /// Shows the limits of a protocol's listener in the metrics before one is reached.
-pub fn register_limits(process: &Process, protocol: Protocol) {
-    let limits = [
-        total_limit(process, protocol).0,
-        &MAX_CONNECTIONS_PER_IP,
-        &OPEN_FILES,
-    ];
+pub fn register_limits(protocol: Protocol) {
+    let limits = [total_limit(protocol), &MAX_CONNECTIONS_PER_IP, &OPEN_FILES];
     limits.into_iter().for_each(Limit::register);
 }
 
-/// The limit on all connections of a protocol, with its value.
-pub(super) fn total_limit(process: &Process, protocol: Protocol) -> (&'static Limit, u64) {
-    // MQTT and HTTP connections share one budget, which is counted in MQTT connections.
-    const HTTP_WEIGHT: u64 = HTTP_CONNECTION_BYTES.div_ceil(MQTT_CONNECTION_BYTES);
-    let config = &process.config;
-    let shared = (process.transform_share.get()).rest_of(process.mqtt_connections_max);
+/// The limit on all connections of a protocol, whether it is configured or the pool's.
+const fn total_limit(protocol: Protocol) -> &'static Limit {
     match protocol {
-        Protocol::Kafka => (&MAX_CONNECTIONS, process.connections_max),
+        Protocol::Kafka => &MAX_CONNECTIONS,
+        Protocol::Mqtt | Protocol::MqttWebSocket => &MQTT_CONNECTIONS_MAX,
+        Protocol::Http | Protocol::Schemas => &HTTP_CONNECTIONS_MAX,
+    }
+}
+
+/// The account of a connection, and its price.
+fn price(protocol: Protocol, transport: Transport) -> (Kind, u64) {
+    let (kind, bytes) = match protocol {
+        Protocol::Kafka if transport == Transport::LocalSocket => {
+            (Kind::Administration, prices::KAFKA_CONNECTION_BYTES)
+        }
+        Protocol::Kafka => (Kind::KafkaConnections, prices::KAFKA_CONNECTION_BYTES),
         Protocol::Mqtt | Protocol::MqttWebSocket => {
-            let left =
-                shared.saturating_sub(process.connection_count(Protocol::Http) * HTTP_WEIGHT);
-            (
-                &MQTT_CONNECTIONS_MAX,
-                config.mqtt_connections_max.unwrap_or(left),
-            )
+            (Kind::MqttClients, prices::MQTT_CONNECTION_BYTES)
         }
         Protocol::Http | Protocol::Schemas => {
-            let left = shared.saturating_sub(process.connection_count(Protocol::Mqtt));
-            let left = left.div_euclid(HTTP_WEIGHT).max(HTTP_CONNECTIONS_MIN);
-            let limit = match config.http_connections_max.or(config.mqtt_connections_max) {
-                Some(_) => process.http_connections_max,
-                None => process.http_connections_max.min(left),
-            };
-            (&HTTP_CONNECTIONS_MAX, limit)
+            (Kind::HttpConnections, prices::HTTP_CONNECTION_BYTES)
         }
-    }
+    };
+    let tls_bytes = u64::from(transport == Transport::Tls) * prices::TLS_BYTES;
+    (kind, bytes + prices::SOCKET_BYTES + tls_bytes)
+}
+
+/// The configured limit of a protocol, or else how many of its connections an empty pool holds.
+pub fn connections_alone(process: &Process, protocol: Protocol) -> u64 {
+    let empty = config::pool::Ledger::new(process.memory.pool.ledger().pool_bytes());
+    let (kind, bytes) = price(protocol, Transport::Plain);
+    let fitting = empty.free_bytes(kind).div_euclid(bytes);
+    process.connections_max(protocol).unwrap_or(fitting)
+}
+
+/// The connections of a protocol that its users share.
+pub(super) fn shared_count(process: &Process, protocol: Protocol) -> u64 {
+    let (kind, bytes) = price(protocol, Transport::Plain);
+    let more = process.memory.pool.free_bytes(kind).div_euclid(bytes);
+    let fitting = process.connection_count(protocol) + more;
+    // Those that were connected must not meet a lower limit when they return to a full site.
+    let count = fitting.max(process.connection_scale(protocol));
+    process.connections_max(protocol).unwrap_or(count)
+}
+
+/// About what the MQTT connections take that have not logged in.
+pub fn anonymous_mqtt_bytes() -> u64 {
+    super::admission::anonymous_mqtt_count() * price(Protocol::Mqtt, Transport::Tls).1
 }
 
 impl ConnectionTicket {
@@ -92,9 +120,9 @@ impl ConnectionTicket {
     pub async fn for_relayed(
         shard: &Rc<Shard>,
         address: IpAddr,
-        protocol: Protocol,
+        way: (Protocol, Transport),
     ) -> Option<Self> {
-        let issued = super::admission::issue_ticket(shard, address, protocol, shard.id()).await;
+        let issued = super::admission::issue_ticket(shard, address, way, shard.id()).await;
         let reported = issued.inspect_err(|(limit, value)| {
             limit.reached(format_args!("relayed client {address}, limit {value}"));
             shard.metrics().count_connection_refused();
@@ -109,13 +137,19 @@ impl ConnectionTicket {
     pub fn issue(
         process: &Arc<Process>,
         address: IpAddr,
-        protocol: Protocol,
+        (protocol, transport): (Protocol, Transport),
         shard: ShardId,
     ) -> Result<Self, (&'static Limit, u64)> {
-        let (limit, total_max) = total_limit(process, protocol);
-        if process.connection_count(protocol) >= total_max {
-            return Err((limit, total_max));
+        let (limit, count) = (total_limit(protocol), process.connection_count(protocol));
+        if let Some(count_max) = process
+            .connections_max(protocol)
+            .filter(|max| count >= *max)
+        {
+            return Err((limit, count_max));
         }
+        let (kind, bytes) = price(protocol, transport);
+        let memory = process.memory.pool.try_reserve(kind, bytes);
+        let memory = memory.ok_or((limit, count))?;
         // The other half of the descriptors is for the logs.
         let [kafka, mqtt, http] = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http]
             .map(|one| process.connection_count(one));
@@ -145,12 +179,19 @@ impl ConnectionTicket {
             protocol,
             shard,
             counted_address,
+            memory,
         })
     }
 }
 
 impl Drop for ConnectionTicket {
     fn drop(&mut self) {
+        if matches!(self.protocol, Protocol::Mqtt | Protocol::MqttWebSocket) {
+            // Its own price is left out, or else each refused login would raise the figure.
+            let anonymous_bytes = anonymous_mqtt_bytes() + self.memory.bytes();
+            let pool = &self.process.memory.pool;
+            pool.ledger().remember_clients(anonymous_bytes);
+        }
         let counts = self.process.connections_of(self.protocol);
         if let Some(count) = counts.get(usize::from(self.shard)) {
             count.fetch_sub(1, Ordering::Relaxed);

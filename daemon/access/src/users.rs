@@ -7,7 +7,7 @@ use node::shard::{Process, Protocol};
 use security::user::default_share;
 
 use super::lock;
-use super::ticket::total_limit;
+use super::ticket::shared_count;
 
 static KAFKA: Mutex<Counts> = Mutex::new(Counts::NONE);
 static MQTT: Mutex<Counts> = Mutex::new(Counts::NONE);
@@ -52,7 +52,7 @@ impl UserTicket {
 
     /// The connections of its user, and how many it may have.
     pub(super) fn count_and_limit(&self, process: &Process) -> (u64, u64) {
-        let total_max = total_limit(process, self.protocol).1;
+        let total_max = shared_count(process, self.protocol);
         let total_max = total_max.min(process.open_files >> 1);
         let counts = lock(counts(self.protocol));
         let count = counts.by_user.get(&self.user).copied().unwrap_or(0);

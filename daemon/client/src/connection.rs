@@ -84,7 +84,14 @@ impl Connection {
             }
         };
         let is_local = login.is_anonymous() && local_socket::is_same_machine(&socket);
-        let connection = Self::greet(socket, address, login)?;
+        let connection = match Self::greet(socket, address, login) {
+            // A broker whose memory is full closes the connection, but has a reserve for its owner.
+            Err(error) if is_local => {
+                let paths = local_socket::of_kafka_port(address.port);
+                return Self::open_first_local(&paths, address).or(Err(error));
+            }
+            greeted => greeted?,
+        };
         let Some(announcement) = connection.client.local_socket() else {
             return Ok(connection);
         };
@@ -96,7 +103,7 @@ impl Connection {
         Ok(proven.unwrap_or(connection))
     }
 
-    /// Connects to a broker whose `kafka.listen` is off.
+    /// Connects through the first of these sockets that works.
     fn open_first_local(paths: &[PathBuf], address: &Address) -> Result<Self, ClientError> {
         let mut result = Err(unreachable_at(
             address,

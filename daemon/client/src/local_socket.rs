@@ -52,6 +52,18 @@ pub(crate) fn of_configuration() -> Option<Vec<PathBuf>> {
     Some(local_socket::existing(&config.data_dir))
 }
 
+/// The sockets of the configured broker, if its `kafka.listen` has this port.
+pub(crate) fn of_kafka_port(port: u16) -> Vec<PathBuf> {
+    let has_port = |config: &&Config| {
+        config
+            .kafka_listen
+            .as_ref()
+            .is_some_and(|at| at.port == port)
+    };
+    let config = local_config().filter(has_port);
+    config.map_or_else(Vec::new, |config| local_socket::existing(&config.data_dir))
+}
+
 /// The socket of the broker at the local admin port, if its `kafka.listen` is off. That finds a
 /// broker that was started with flags or with another file.
 pub(crate) fn of_admin_port() -> Option<PathBuf> {

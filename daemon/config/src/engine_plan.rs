@@ -100,7 +100,7 @@ pub fn engine_sizes(facts: &EngineFacts) -> Options {
         open_files: open_files(facts).min(base.open_files),
         // One for each partition is part of what a partition takes.
         producers_maximum: memory_length(
-            plan.producers_bytes.div_euclid(PRODUCER_BYTES) + plan.partitions_max(),
+            plan.producers_bytes.div_euclid(PRODUCER_BYTES) + plan.partition_scale(),
         ),
         ..base
     }
@@ -175,8 +175,8 @@ mod tests {
             assert_eq!(options.cache_bytes, plan.batch_cache_bytes);
             assert_eq!(options.index_cache_bytes, plan.indexes_bytes);
             let producers = options.producers_maximum as u64;
-            assert!(producers > plan.partitions_max(), "{producers}");
-            assert!((producers - plan.partitions_max()) * 220 <= plan.producers_bytes);
+            assert!(producers > plan.partition_scale(), "{producers}");
+            assert!((producers - plan.partition_scale()) * 220 <= plan.producers_bytes);
             assert!(options.bulk_bytes as u64 <= plan.requests_bytes);
         }
     }

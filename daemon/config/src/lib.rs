@@ -40,6 +40,7 @@ pub mod own_data;
 pub mod password_stores;
 pub mod passwords;
 pub mod plan;
+pub mod pool;
 pub mod profile;
 pub mod proxy;
 pub mod redactor;
@@ -72,7 +73,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bridge::limits::BRIDGE_HELD_BYTES_MAX;
 use kafka_lite::topic_config::ConfigMap;
 
 /// A host name or address, and a port.
@@ -353,18 +353,6 @@ impl Config {
     /// Whether the node writes an audit trail of its own accord.
     pub fn has_audit_trail(&self) -> bool {
         self.has_authentication() || self.fleet.is_enabled()
-    }
-
-    /// Bytes that the bridges hold on the control thread: what is not acknowledged, and what is
-    /// read ahead of it. One that forwards also has its queue, the last read and the echoes, and
-    /// a large message at each end of the queue.
-    pub fn mqtt_bridge_bytes(&self) -> u64 {
-        let of = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let packet = u64::from(self.mqtt_packet_max_bytes);
-        let bridges = self.mqtt_bridges.iter();
-        let forwarding = bridges.filter(|one| one.forward.is_enabled()).count();
-        of(self.mqtt_bridges.len()) * (of(BRIDGE_HELD_BYTES_MAX) + packet)
-            + of(forwarding) * ((3 << 20) + 2 * packet)
     }
 
     /// Whether MQTT clients without a user name are let in.

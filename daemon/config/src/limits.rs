@@ -16,7 +16,7 @@ pub const MEMORY_BYTES_MIN: u64 = 48 * 1024 * 1024;
 /// of it are computed without overflow.
 pub const MEMORY_BYTES_MAX: u64 = 1 << 46;
 
-/// Elements that all arrays of one request may have, for each partition that the node has room for:
+/// Elements that all arrays of one request may have, for each partition of a large site:
 /// every topic with its partition, or with seven configs. An element of a few bytes takes up to 450
 /// until it is answered. Beyond it: the connection is closed, and the log says so.
 pub const REQUEST_ELEMENTS_PER_PARTITION: u64 = 8;

@@ -1,11 +1,11 @@
-//! How the memory limit of the process is split.
+//! The budgets of a shard's traffic, and the size of the pool.
 //!
 //! What it is        one table of named parts. The fixed part is for code, stacks, rings, the
 //!                   allocator's own waste and the control thread; the rest belongs to the shards
-//!                   in equal parts, each split by the shares below.
-//! Invariants        1. fixed part and shares together never exceed the limit. What is derived from
-//!                      a share (kept buffers, first batches, long lists and polls, active indexes)
-//!                      lies on top: see `pressure`.
+//!                   in equal parts, of which each budget is a share. What stays has no share: it
+//!                   reserves from the [pool](crate::pool).
+//! Invariants        1. the budgets overlap the pool, and shrink when the process comes near its
+//!                      limit: see `pressure`. Those that cannot shrink lie outside the pool.
 //!                   2. with 130 MB on one shard every budget is large enough for one request of
 //!                      the default size.
 
@@ -22,6 +22,9 @@ const FIXED_PROCESS_BYTES: u64 = 20 * 1024 * 1024;
 /// Bytes for each shard's thread, ring, journal buffers and helper threads.
 const FIXED_SHARD_BYTES: u64 = 6 * 1024 * 1024;
 
+/// The part of [`FIXED_PROCESS_BYTES`] that a full pool leaves. The kernel can reclaim the rest.
+const OUTSIDE_POOL_BYTES: u64 = 6 * 1024 * 1024;
+
 /// Least bytes for the budgets of a shard. Fewer: the start is refused.
 const SHARD_BUDGETS_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
@@ -31,36 +34,13 @@ const RESPONSES_PERCENT: u64 = 9; // fetches return less
 const APPEND_BUFFERS_PERCENT: u64 = 12; // buffers are written back early, produce waits
 const BATCH_CACHE_PERCENT: u64 = 2; // the oldest is evicted
 const INDEXES_PERCENT: u64 = 2; // closed segments' indexes are read from disk
-const PARTITIONS_PERCENT: u64 = 30; // topic creation is refused
 const CONNECTIONS_PERCENT: u64 = 3; // further connections keep a small read buffer
 const GROUPS_PERCENT: u64 = 2; // joining is refused
 const TRANSACTIONAL_IDS_PERCENT: u64 = 1; // idle ids are evicted, then new ones refused
 const FETCH_SESSIONS_PERCENT: u64 = 2; // fetches name all their partitions each time
 const PRODUCERS_PERCENT: u64 = 1; // the least recently used producer id is forgotten
-const MQTT_PERCENT: u64 = 17; // new MQTT connections are refused
+const MQTT_PERCENT: u64 = 17; // messages for subscribers wait in the log
 const COMPACTION_PERCENT: u64 = 2; // the key map slides over the log in more rounds
-
-const _: () = assert!(
-    REQUESTS_PERCENT
-        + RESPONSES_PERCENT
-        + APPEND_BUFFERS_PERCENT
-        + BATCH_CACHE_PERCENT
-        + INDEXES_PERCENT
-        + PARTITIONS_PERCENT
-        + CONNECTIONS_PERCENT
-        + GROUPS_PERCENT
-        + TRANSACTIONAL_IDS_PERCENT
-        + FETCH_SESSIONS_PERCENT
-        + PRODUCERS_PERCENT
-        + MQTT_PERCENT
-        + COMPACTION_PERCENT
-        == 100
-);
-
-/// What idle Kafka connections may take, in per cent of the process's limit, whatever the number of
-/// shards and mirrors. It is not taken from the shares: it fits below the resident memory at which
-/// backpressure starts even with all partitions and MQTT clients, and requests then wait earlier.
-const IDLE_CONNECTIONS_PERCENT: u64 = 14;
 
 /// What mirrors get of a shard's part before the others share the rest, in per cent. Only where the
 /// configuration has a mirror: others pay nothing for it.
@@ -70,12 +50,6 @@ const MIRROR_PERCENT: u64 = 23;
 const MIRROR_KEPT_PERCENT: u64 = 25; // lanes read no further until the centre acknowledges
 const MIRROR_READS_PERCENT: u64 = 15; // reads of the source wait for one another
 const MIRROR_RESPONSES_PERCENT: u64 = 36; // sockets to the centre are not read
-const MIRROR_LANES_PERCENT: u64 = 24; // see `mirror_lanes_max`
-
-const _: () = assert!(
-    MIRROR_KEPT_PERCENT + MIRROR_READS_PERCENT + MIRROR_RESPONSES_PERCENT + MIRROR_LANES_PERCENT
-        == 100
-);
 
 /// What the links to other nodes get of a shard's part before the others share the rest, in per
 /// cent. Only in a cluster.
@@ -92,10 +66,22 @@ const _: () = assert!(PEER_RECEIVE_PERCENT + PEER_SEND_PERCENT + PEER_CALLS_PERC
 /// with `[tier]`. Objects are smaller and readers take turns when it is short.
 const TIER_PERCENT: u64 = 7;
 
-/// Where a shard has more memory than a gateway, partitions get this much and
-/// [`MORE_PARTITIONS_PERCENT`] of the shard's part; the rest of their share goes to the cache.
-const PARTITIONS_BYTES: u64 = 64 * 1024 * 1024;
-const MORE_PARTITIONS_PERCENT: u64 = 10;
+/// Where a shard has more memory than a gateway, its cache also gets this many per cent, less
+/// [`MORE_CACHE_START_BYTES`].
+const MORE_CACHE_PERCENT: u64 = 20;
+const MORE_CACHE_START_BYTES: u64 = 64 * 1024 * 1024;
+
+/// Bytes of a shard's part for each partition of [`ShardPlan::partition_scale`].
+const BYTES_PER_PARTITION: u64 = 10 * 1024;
+
+/// The size of the pool in a process of `process_bytes`.
+pub fn pool_bytes(process_bytes: u64, shards: u16) -> u64 {
+    let plan = ShardPlan::new(process_bytes, shards, false);
+    let more_cache_bytes =
+        plan.batch_cache_bytes - percent_of(plan.shard_bytes, BATCH_CACHE_PERCENT);
+    let shard_bytes = FIXED_SHARD_BYTES + plan.append_buffers_bytes + more_cache_bytes;
+    process_bytes.saturating_sub(OUTSIDE_POOL_BYTES + u64::from(shards) * shard_bytes)
+}
 
 /// Bytes of each budget of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,12 +100,8 @@ pub struct ShardPlan {
     pub batch_cache_bytes: u64,
     /// Offset and time indexes.
     pub indexes_bytes: u64,
-    /// State of partitions that are open.
-    pub partitions_bytes: u64,
     /// Large read buffers of Kafka connections.
     pub connections_bytes: u64,
-    /// Kafka connections themselves; see `IDLE_CONNECTIONS_PERCENT`.
-    idle_connections_bytes: u64,
     /// Groups and their members.
     pub groups_bytes: u64,
     /// Transactional ids and their partitions.
@@ -128,7 +110,7 @@ pub struct ShardPlan {
     pub fetch_sessions_bytes: u64,
     /// Producer ids.
     pub producers_bytes: u64,
-    /// MQTT connections and their sessions.
+    /// What waits for MQTT subscribers; several budgets are fractions of it.
     pub mqtt_bytes: u64,
     /// The key map of compaction.
     pub compaction_bytes: u64,
@@ -182,23 +164,16 @@ impl ShardPlan {
         let tier_bytes = u64::from(has_tier) * percent_of(shard_bytes, TIER_PERCENT);
         let shared_bytes = shard_bytes - mirror_bytes - peers_bytes - tier_bytes;
         let share = |percent: u64| percent_of(shared_bytes, percent);
-        let partitions_share = share(PARTITIONS_PERCENT);
-        let partitions_bytes =
-            partitions_share.min(PARTITIONS_BYTES + share(MORE_PARTITIONS_PERCENT));
+        let more_cache_bytes = share(MORE_CACHE_PERCENT).saturating_sub(MORE_CACHE_START_BYTES);
         Self {
             shard_bytes,
             requests_bytes: share(REQUESTS_PERCENT),
             waiting_appends_bytes: share(REQUESTS_PERCENT) * shards.min(2),
             responses_bytes: share(RESPONSES_PERCENT),
             append_buffers_bytes: share(APPEND_BUFFERS_PERCENT),
-            batch_cache_bytes: share(BATCH_CACHE_PERCENT) + partitions_share - partitions_bytes,
+            batch_cache_bytes: share(BATCH_CACHE_PERCENT) + more_cache_bytes,
             indexes_bytes: share(INDEXES_PERCENT),
-            partitions_bytes,
             connections_bytes: share(CONNECTIONS_PERCENT),
-            idle_connections_bytes: percent_of(
-                process_bytes.div_euclid(shards),
-                IDLE_CONNECTIONS_PERCENT,
-            ),
             groups_bytes: share(GROUPS_PERCENT),
             transactional_ids_bytes: share(TRANSACTIONAL_IDS_PERCENT),
             fetch_sessions_bytes: share(FETCH_SESSIONS_PERCENT),
@@ -243,7 +218,7 @@ impl ShardPlan {
         usize::try_from(self.requests_bytes >> 1).unwrap_or(usize::MAX)
     }
 
-    /// What mirrors take while there are any. If the plan has no part for them, they borrow it.
+    /// What mirrors take while there are any, even if the plan has no part for them.
     pub fn mirrors_need_bytes(&self) -> u64 {
         percent_of(self.shard_bytes, MIRROR_PERCENT)
     }
@@ -263,13 +238,6 @@ impl ShardPlan {
         percent_of(self.mirrors_need_bytes(), MIRROR_RESPONSES_PERCENT)
     }
 
-    /// Lanes of all mirrors: one for each partition that fits beside them. Those beyond the
-    /// mirrors' part, at [`LANE_BYTES`] each, come on top of the budgets.
-    pub fn mirror_lanes_max(&self) -> u64 {
-        let planned = percent_of(self.mirrors_need_bytes(), MIRROR_LANES_PERCENT);
-        planned.div_euclid(LANE_BYTES).max(self.partitions_max())
-    }
-
     /// Bytes of replicated batches that the shard has received and not yet stored.
     pub fn peer_receive_bytes(&self) -> u64 {
         percent_of(self.peers_bytes, PEER_RECEIVE_PERCENT)
@@ -285,23 +253,15 @@ impl ShardPlan {
         percent_of(self.peers_bytes, PEER_CALLS_PERCENT)
     }
 
-    /// Connections that fit their budget: [`CONNECTION_BYTES`] each.
-    pub fn connections_max(&self) -> u64 {
-        self.idle_connections_bytes.div_euclid(CONNECTION_BYTES)
-    }
-
-    /// Partitions that fit their budget: [`PARTITION_BYTES`] each, or [`REPLICA_BYTES`].
-    pub fn partitions_max(&self) -> u64 {
-        let each = match self.peers_bytes {
-            0 => PARTITION_BYTES,
-            _ => REPLICA_BYTES,
-        };
-        self.partitions_bytes.div_euclid(each)
+    /// The partitions of a large site, about 10,000 at 130 MB. It sizes the tables and requests that
+    /// grow with partitions, and limits no partitions itself.
+    pub fn partition_scale(&self) -> u64 {
+        self.shard_bytes.div_euclid(BYTES_PER_PARTITION)
     }
 
     /// Elements that all arrays of one request may have together, on a node of `shards` shards.
     pub fn request_elements_max(&self, shards: u16) -> usize {
-        let elements = self.partitions_max() * u64::from(shards) * REQUEST_ELEMENTS_PER_PARTITION;
+        let elements = self.partition_scale() * u64::from(shards) * REQUEST_ELEMENTS_PER_PARTITION;
         usize::try_from(elements).unwrap_or(usize::MAX)
     }
 
@@ -320,7 +280,8 @@ impl ShardPlan {
             ("append_buffers", self.append_buffers_bytes),
             ("batch_cache", self.batch_cache_bytes),
             ("indexes", self.indexes_bytes),
-            ("partitions", self.partitions_bytes),
+            // They have no share of their own.
+            ("partitions", self.shard_bytes),
             ("connections", self.connections_bytes),
             ("groups", self.groups_bytes),
             ("transactional_ids", self.transactional_ids_bytes),
@@ -332,71 +293,25 @@ impl ShardPlan {
             ("tier", self.tier_bytes),
         ]
     }
-
-    /// MQTT connections that fit their budget: [`MQTT_CONNECTION_BYTES`] each.
-    pub fn mqtt_connections_max(&self) -> u64 {
-        self.mqtt_bytes.div_euclid(MQTT_CONNECTION_BYTES)
-    }
-
-    /// HTTP connections that fit three quarters of MQTT's budget: [`HTTP_CONNECTION_BYTES`] each.
-    pub fn http_connections_max(&self) -> u64 {
-        percent_of(self.mqtt_bytes, 75).div_euclid(HTTP_CONNECTION_BYTES)
-    }
 }
-
-/// Memory of one Kafka connection in bytes while nothing is in flight, with the small read buffer.
-pub const CONNECTION_BYTES: u64 = 8 * 1024;
-
-/// Memory of one HTTP connection in bytes: its buffers, its task and a small body.
-pub const HTTP_CONNECTION_BYTES: u64 = 32 * 1024;
 
 /// Memory of one partition of a fetch session in bytes.
 pub const FETCH_SESSION_PARTITION_BYTES: u64 = 200;
 
-/// Memory of one partition in bytes: 1,930 were measured for one without records (its Raft group,
-/// log, places in tables, catalog), the rest is for its active segment and the copy of its state
-/// that a checkpoint makes.
-pub const PARTITION_BYTES: u64 = 3 * 1024;
-
-/// Memory of one partition in a cluster, in bytes: a leader also tracks its followers, and every
-/// node knows the leader. Followers count the same, since one node may have to lead everything.
-pub const REPLICA_BYTES: u64 = 4 * 1024;
-
-/// Memory of one lane of a mirror in bytes while nothing is in flight: its state, the watch on its
-/// partition, and its progress and marks in the table of the state topic.
-pub const LANE_BYTES: u64 = 3 * 1024;
-
 fn percent_of(bytes: u64, percent: u64) -> u64 {
     (bytes * percent).div_euclid(100)
 }
-
-/// Memory of one MQTT connection in bytes while nothing is in flight. Measured with 4,500 of them:
-/// 2,060 after CONNECT, 2,690 after a publish, 2,510 with a subscription, 3,250 with a subscription
-/// and a session that outlives the connection.
-pub const MQTT_CONNECTION_BYTES: u64 = 3_300;
-
-/// Memory of a partition that is read for an MQTT subscriber and has nothing new, in bytes.
-/// Measured with 20,000 of them: 2,000 on one shard, 2,800 on two.
-pub const MQTT_SOURCE_BYTES: u64 = 2_500;
 
 #[cfg(test)]
 mod tests {
     use crate::plan::ShardPlan;
 
     #[test]
-    fn a_gateway_has_room_for_a_default_frame_and_two_thousand_connections() {
+    fn a_gateway_has_budgets_for_a_default_frame_and_ten_thousand_partitions() {
         let plan = ShardPlan::new(130 * 1000 * 1000, 1, false);
         assert!(plan.requests_bytes >= 2 * 8 * 1024 * 1024, "{plan:?}");
         assert!(plan.responses_bytes >= 8 * 1024 * 1024, "{plan:?}");
-        assert!(
-            plan.connections_max() >= 2_000,
-            "{}",
-            plan.connections_max()
-        );
-        let mqtt = plan.mqtt_connections_max();
-        assert!(mqtt >= 5_000, "{mqtt}");
-        let partitions = plan.partitions_max();
-        assert!(partitions >= 10_000, "{partitions}");
+        assert!(plan.request_elements_max(1) >= 80_000, "{plan:?}");
         // One consumer of all of them has a session.
         assert!(plan.fetch_session_partitions_max() >= 10_000, "{plan:?}");
     }
@@ -406,9 +321,6 @@ mod tests {
         let plan = ShardPlan::new(130 * 1000 * 1000, 1, true);
         assert!(plan.mirror_bytes <= 24_000_000, "{plan:?}");
         assert!(plan.mirror_kept_bytes() >= 5 << 20, "{plan:?}");
-        assert!(plan.mirror_lanes_max() >= 7_700, "{plan:?}");
-        assert!(plan.connections_max() >= 2_000, "{plan:?}");
-        assert!(plan.partitions_max() >= 7_500, "{plan:?}");
         // One answer of the largest size that the mirror takes.
         assert!(plan.mirror_responses_bytes() >= 8 << 20);
         let none = ShardPlan::new(130 * 1000 * 1000, 1, false);
@@ -424,7 +336,6 @@ mod tests {
         assert!((12_000_000..13_000_000).contains(&plan.peers_bytes));
         assert!(plan.requests_bytes < alone.requests_bytes);
         assert!(plan.peer_calls_bytes() >= 2 << 20, "{plan:?}");
-        assert!(plan.partitions_max() >= 6_000, "{plan:?}");
         let smallest = ShardPlan::split(crate::limits::MEMORY_BYTES_MIN, 1, false, true);
         assert!(smallest.request_bytes_max() >= 8 << 20, "{smallest:?}");
     }
@@ -450,7 +361,6 @@ mod tests {
                 + plan.append_buffers_bytes
                 + plan.batch_cache_bytes
                 + plan.indexes_bytes
-                + plan.partitions_bytes
                 + plan.connections_bytes
                 + plan.groups_bytes
                 + plan.transactional_ids_bytes

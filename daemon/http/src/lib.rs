@@ -57,7 +57,10 @@ impl HttpService {
     /// A service without clients.
     pub fn new(shard: &Shard) -> Rc<Self> {
         let upload_bytes = shard.budgets().requests.limit_bytes() >> 1;
-        let connections_max = shard.budgets().plan.http_connections_max();
+        let connections_max = shard
+            .process()
+            .connection_scale(node::shard::Protocol::Http);
+        let connections_max = connections_max.div_euclid(shard.shard_count().into());
         let streams_max = (connections_max >> 1).max(limits::EVENT_STREAMS_MIN);
         Rc::new(Self {
             connections: RefCell::default(),

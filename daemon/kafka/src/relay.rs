@@ -20,7 +20,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use access::ticket::ConnectionTicket;
+use access::ticket::{ConnectionTicket, Transport};
 use access::{Client, Listener, Session};
 use bytes::Bytes;
 use config::HostPort;
@@ -125,7 +125,8 @@ async fn connect_owner(
     socket: UnixStream,
     node_id: Option<i32>,
 ) -> io::Result<()> {
-    let ticket = ConnectionTicket::for_relayed(&shard, CLIENT_ADDRESS.ip(), Protocol::Kafka).await;
+    let way = (Protocol::Kafka, Transport::LocalSocket);
+    let ticket = ConnectionTicket::for_relayed(&shard, CLIENT_ADDRESS.ip(), way).await;
     let _ticket = ticket.ok_or(io::ErrorKind::QuotaExceeded)?;
     socket.set_nonblocking(runtime::net::uses_epoll())?;
     // A connection only reads, writes and shuts down, which all stream sockets do alike.
@@ -209,8 +210,8 @@ async fn accept_all(shard: Rc<Shard>, listener: TcpListener, node_id: i32) {
 }
 
 async fn relay(shard: Rc<Shard>, socket: TcpStream, peer: SocketAddr, node_id: i32) {
-    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka).await
-    else {
+    let way = (Protocol::Kafka, Transport::Tls);
+    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), way).await else {
         return;
     };
     let _slower: io::Result<()> = socket.set_nodelay(true);
@@ -262,8 +263,8 @@ async fn serve_relayed(shard: Rc<Shard>, client: RelayedClient, mut tunnel: Tunn
     let Ok(peer) = client.address.parse::<SocketAddr>() else {
         return;
     };
-    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), Protocol::Kafka).await
-    else {
+    let way = (Protocol::Kafka, Transport::Tls);
+    let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), way).await else {
         return;
     };
     let config = shard.config();

@@ -97,6 +97,7 @@ fn node_facts(shard: &Shard, readers: crate::readers::Report) -> ShardFacts {
         .map(|one| (one.reader.clone(), one.lag.waited_seconds))
         .collect();
     if shard.id() == 0 {
+        facts.pool = Some(crate::memory::facts(shard));
         facts.losses = crate::losses::report(shard).losses;
         facts.missing_listeners = crate::shared_settings::missing_listeners(shard);
     }

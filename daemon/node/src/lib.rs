@@ -20,6 +20,7 @@ mod intake;
 pub mod leader_call;
 pub mod leader_read;
 pub mod losses;
+pub mod memory;
 pub mod mqtt_partitions;
 pub mod offline;
 pub mod partition;

@@ -24,7 +24,6 @@ pub struct MemoryBudget {
     name: &'static str,
     limit_bytes: u64,
     used_bytes: Cell<u64>,
-    lent_bytes: Cell<u64>,
     is_tight: Cell<bool>,
     tight_floor_bytes: Cell<u64>,
     high_water_bytes: Cell<u64>,
@@ -58,7 +57,6 @@ impl MemoryBudget {
             name,
             limit_bytes,
             used_bytes: Cell::new(0),
-            lent_bytes: Cell::new(0),
             is_tight: Cell::new(false),
             tight_floor_bytes: Cell::new(0),
             high_water_bytes: Cell::new(0),
@@ -141,18 +139,6 @@ impl MemoryBudget {
         self.grant_waiting();
     }
 
-    /// Gives a part of the budget to another use. As with a tight budget, a reservation that is
-    /// admitted may exceed the rest, so that no size waits for ever.
-    pub fn set_lent_bytes(&self, bytes: u64) {
-        self.lent_bytes.set(bytes.min(self.limit_bytes));
-        self.grant_waiting();
-    }
-
-    /// The limit without the part that is lent.
-    pub fn own_bytes(&self) -> u64 {
-        self.limit_bytes - self.lent_bytes.get()
-    }
-
     /// Whether it is tight now.
     pub fn is_tight(&self) -> bool {
         self.is_tight.get()
@@ -163,8 +149,8 @@ impl MemoryBudget {
         match self.is_tight() {
             true => (self.limit_bytes >> 2)
                 .max(self.tight_floor_bytes.get())
-                .min(self.own_bytes()),
-            false => self.own_bytes(),
+                .min(self.limit_bytes),
+            false => self.limit_bytes,
         }
     }
 
@@ -372,17 +358,6 @@ mod tests {
         assert!(budget.try_reserve(1).is_some());
         budget.set_tight(true, 10);
         assert!(budget.try_reserve(1).is_none());
-    }
-
-    #[test]
-    fn what_is_lent_admits_nobody_until_it_is_returned() {
-        let budget = MemoryBudget::new("test", 100);
-        budget.set_lent_bytes(60);
-        let _larger_than_the_rest = budget.try_reserve(50).unwrap();
-        let mut waiting = budget.reserve(1);
-        assert!(poll(&mut waiting).is_pending());
-        budget.set_lent_bytes(0);
-        assert!(poll(&mut waiting).is_ready());
     }
 
     #[test]

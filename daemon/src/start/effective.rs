@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use admin::process_info::set_effective;
 use config::value::format_size;
-use node::shard::Process;
+use node::shard::{Process, Protocol};
 
 use super::prepare::Prepared;
 
@@ -50,9 +50,13 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
         set_effective("storage.bytes.max", format_size(bytes));
     }
     set_effective("shards", sizes.shards);
-    set_effective("max.connections", process.connections_max);
-    set_effective("mqtt.connections.max", process.mqtt_connections_max);
-    set_effective("http.connections.max", process.http_connections_max);
+    for (key, protocol) in [
+        ("max.connections", Protocol::Kafka),
+        ("mqtt.connections.max", Protocol::Mqtt),
+        ("http.connections.max", Protocol::Http),
+    ] {
+        set_effective(key, access::ticket::connections_alone(process, protocol));
+    }
     set_effective("mqtt.anonymous", config.allows_anonymous_mqtt());
     set_effective(
         "storage.flash",

@@ -16,7 +16,8 @@ use cluster::control::{
     Candidate, Claim, ConversionStep, JoinRequest, NextStep, Rejection, RejectionAction, Visit,
     VisitResponse, conversion_step, next_step, preferred_node_id,
 };
-use config::plan::ShardPlan;
+use config::plan::pool_bytes;
+use config::pool::{Ledger, prices};
 use config::{Config, HostPort, machine_name};
 use kafka_lite::catalog::NodeRegistration;
 use node::peers::Endpoint;
@@ -122,8 +123,8 @@ fn join_request(
     kafka: SocketAddr,
     incarnation: Uuid,
 ) -> JoinRequest {
-    let plan = ShardPlan::of(config, sizes.shards_memory_bytes, sizes.shards);
-    let replicas_max = plan.partitions_max().saturating_mul(sizes.shards.into());
+    let pool = Ledger::new(pool_bytes(sizes.memory_bytes, sizes.shards));
+    let replicas_max = (pool.unclaimed_bytes()).div_euclid(prices::new_partition_bytes(config));
     let (kafka, rpc) = (advertised(config, kafka), endpoint.advertised());
     let named = config.cluster.as_ref().and_then(|cluster| cluster.node_id);
     JoinRequest {

@@ -42,7 +42,6 @@ use admin::Admin;
 use bridge_service::Bridges;
 use cli::command::complain;
 use config::load::Flags;
-use config::plan::ShardPlan;
 use config::{Config, HostPort, machine_name};
 use node::shard::control::Control;
 use node::shard::{Message, Process, Protocol, ShardId};
@@ -270,8 +269,6 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         ..
     } = prepared;
     let (mailboxes, ends) = make_mailboxes(sizes.shards)?;
-    let plan = ShardPlan::of(config, sizes.shards_memory_bytes, sizes.shards);
-    let of_all = |fitting: u64| fitting.saturating_mul(u64::from(sizes.shards));
     let advertised = advertised(config, *kafka_address);
     let listen = kafka_listen(config, *kafka_address);
     let mut config = config.clone();
@@ -281,7 +278,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
     let tables = prepared.listeners.tables.iter();
     config.tell_listeners(tables.map(|bound| bound.addresses()));
     let process = Process {
-        memory_bytes: sizes.shards_memory_bytes,
+        memory_bytes: sizes.memory_bytes,
         disk_bytes: prepared.disk_bytes,
         is_on_flash: config
             .storage_flash
@@ -301,16 +298,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
         mqtt_connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
         http_connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
-        http_connections_max: config
-            .http_connections_max
-            .unwrap_or_else(|| of_all(plan.http_connections_max())),
-        connections_max: config
-            .max_connections
-            .unwrap_or_else(|| of_all(plan.connections_max())),
-        mqtt_connections_max: config
-            .mqtt_connections_max
-            .unwrap_or_else(|| of_all(plan.mqtt_connections_max())),
-        transform_share: node::shard::share::CurrentShare::default(),
+        memory: node::memory::NodeMemory::new(sizes.memory_bytes, sizes.shards),
         mqtt_topics_full: AtomicBool::default(),
         applied_catalog_version: 0.into(),
         address_counts: Mutex::default(),
@@ -352,7 +340,7 @@ fn start_shards(
             receiver,
             bell,
             place: *place,
-            process_memory_bytes: sizes.shards_memory_bytes,
+            process_memory_bytes: sizes.memory_bytes,
             data_directory: prepared.data.root().to_owned(),
             abilities: prepared.abilities,
             started,

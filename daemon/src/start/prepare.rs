@@ -44,8 +44,6 @@ use crate::log;
 /// Sizes that follow from configuration and machine.
 pub(super) struct Sizes {
     pub(super) memory_bytes: u64,
-    /// What the bridges leave to the shards.
-    pub(super) shards_memory_bytes: u64,
     pub(super) shards: u16,
     pub(super) open_files: u64,
 }
@@ -357,7 +355,6 @@ fn choose_sizes(config: &Config) -> Sizes {
     }
     Sizes {
         memory_bytes,
-        shards_memory_bytes: memory_bytes.saturating_sub(config.mqtt_bridge_bytes()),
         shards,
         open_files,
     }

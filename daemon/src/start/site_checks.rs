@@ -79,9 +79,8 @@ fn check_on_disk(
     let (current, next) = (process.settings(), process.resolve_site(proposed)?);
     let locate = |error| proposed.site_text.locate(error);
     next.check_site()?;
-    let memory_bytes = process.memory_bytes + process.config.mqtt_bridge_bytes();
     let shards = u16::try_from(process.mailboxes.len()).unwrap_or(u16::MAX);
-    check_memory(&next, memory_bytes, shards).map_err(|fault| {
+    check_memory(&next, process.memory_bytes, shards).map_err(|fault| {
         let (key, reason) = (fault.key, fault.reason);
         format!("the mirrors and bridges do not fit into `memory` with this `{key}`: {reason}")
     })?;

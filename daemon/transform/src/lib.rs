@@ -284,13 +284,16 @@ impl TransformService {
         Some(Box::pin(std::future::ready(Err(reason))))
     }
 
-    /// Adjusts the share of `memory` to the transforms that there are.
+    /// Charges the pool for the transforms that there are. The home shard does so for all.
     fn take_memory(&self, shard: &Rc<Shard>) {
-        let all = self.all();
-        let sizes = all
-            .iter()
-            .map(|one| (one.definition(), one.code_bytes.get()));
-        shard.set_transform_bytes(memory::needed_bytes(shard, sizes));
+        if shard.id() != modules::HOME_SHARD || shard.config().is_witness {
+            return;
+        }
+        let (all, settings) = (self.all(), shard.settings());
+        let size = |running: &Running| memory::module_bytes(&settings, &running.deployment);
+        let sizes = Vec::from_iter(all.iter().map(|it| (it.definition(), size(it))));
+        let bytes = memory::needed_bytes(shard, &sizes);
+        shard.set_table_bytes(node::memory::Kind::Transforms, bytes);
     }
 
     /// Follows the catalog and the settings, if they have changed.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::transform::{check_memory, check_mirror, start_once};
+use config::transform::{check_mirror, start_once};
 use node::controller;
 use node::shard::Shard;
 use runtime::task;
@@ -75,18 +75,14 @@ pub async fn deploy(
     let replaced = all.get(&name);
     replaced.map_or(Ok(()), refuse_declared)?;
     let others = all.values().filter(|other| other.definition.name != name);
-    let sizes = others.map(|other| (&other.definition, other.module_bytes));
-    let sizes = sizes.chain([(&definition, bytes.len())]);
-    let compiled = sizes
-        .clone()
-        .map(|(one, bytes)| (one, Module::compiled_bytes(bytes)));
-    let share_bytes = memory::needed_bytes(shard, compiled);
+    let settings = shard.settings();
+    let sizes = others.map(|other| (&other.definition, memory::module_bytes(&settings, other)));
+    let sizes = Vec::from_iter(sizes.chain([(&definition, bytes.len())]));
     definition
         .check()
         .and_then(|()| definition.check_among(all.values().map(|one| &one.definition)))
         .and_then(|()| check_mirror(&shard.settings(), &definition))
-        .and_then(|()| check_memory(&compiler.pool, sizes))
-        .and_then(|()| shard.check_share(&shard.settings(), share_bytes))
+        .and_then(|()| memory::check(shard, &settings, &sizes))
         .map_err(Refusal::Invalid)?;
 
     let warnings = routes::check(shard, &name, Some(&definition)).map_err(Refusal::Invalid)?;
@@ -182,31 +178,12 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
             ));
         }
     }
-    let sizes = all.values().map(
-        |Deployment {
-             definition,
-             module_bytes,
-             ..
-         }| {
-            let declared = next
-                .transforms
-                .iter()
-                .find(|one| one.definition == *definition);
-            (
-                definition,
-                declared.map_or(*module_bytes, |one| one.file_bytes),
-            )
-        },
-    );
-    if next.transforms != current.transforms {
-        let pool = config::transform::pool_of(shard.process().memory_bytes);
-        check_memory(&pool, sizes.clone())?;
+    let size = |deployment| memory::module_bytes(next, deployment);
+    let sizes = Vec::from_iter(all.values().map(|it| (&it.definition, size(it))));
+    match next.transforms == current.transforms {
+        true => shard.check_pool(next, memory::needed_bytes(shard, &sizes))?,
+        false => memory::check(shard, next, &sizes)?,
     }
-    let compiled = sizes.map(|(one, bytes)| match one.builtin {
-        Some(_) => (one, 0),
-        None => (one, Module::compiled_bytes(bytes)),
-    });
-    shard.check_share(next, memory::needed_bytes(shard, compiled))?;
     Ok(warnings)
 }
 

@@ -103,7 +103,7 @@ static MEMORY_LIMIT: Family = Family {
 };
 static MEMORY_SHARE: Family = Family {
     name: "sluice_transform_memory_share_bytes",
-    help: "Memory that the deployed transforms take from the other budgets.",
+    help: "Memory that the transforms have reserved from the pool.",
     kind: Kind::Gauge,
 };
 
@@ -119,7 +119,8 @@ pub(super) fn register(shard: &Rc<Shard>) {
             let number = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
             collector.number(&MEMORY_USED, &[], number(pool.used_bytes()));
             collector.number(&MEMORY_LIMIT, &[], number(pool.limit_bytes()));
-            collector.number(&MEMORY_SHARE, &[], shard.transform_bytes());
+            let reserved_bytes = shard.table_bytes(node::memory::Kind::Transforms);
+            collector.number(&MEMORY_SHARE, &[], reserved_bytes);
         }
     });
 }

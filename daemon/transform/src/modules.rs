@@ -106,21 +106,21 @@ impl Compiler {
     }
 }
 
-/// A processor for a deployment, on any shard, and the memory of its code.
+/// A processor for a deployment, on any shard.
 pub(super) async fn processor(
     shard: &Rc<Shard>,
     deployment: &Deployment,
     contents: ModuleHash,
-) -> Result<(Processor, usize), String> {
+) -> Result<Processor, String> {
     let definition = &deployment.definition;
     if definition.builtin.is_none() {
         let module = get(shard, deployment, contents).await?;
-        return Ok((new_processor(&module, definition), module.charged_bytes()));
+        return Ok(new_processor(&module, definition));
     }
     let pool = shard.call(HOME_SHARD, |home: &Rc<Shard>| {
         compiler(home).map(|compiler| Arc::clone(&compiler.pool))
     });
-    Ok((Processor::builtin(definition, &pool.await?)?, 0))
+    Processor::builtin(definition, &pool.await?)
 }
 
 async fn get(

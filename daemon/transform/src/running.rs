@@ -12,7 +12,7 @@ use storage::disk::Clock;
 use tracing::warn;
 use transform::mirror_cache::MirrorCache;
 use transform::{
-    Definition, Deployment, Module, Pass, PassError, Place, Processor, Progress, Turn, Unavailable,
+    Definition, Deployment, Pass, PassError, Place, Processor, Progress, Turn, Unavailable,
 };
 
 use super::limits::{BACKOFF, UNCOMMITTED_BYTES};
@@ -49,8 +49,6 @@ pub(super) struct Running {
     pub(super) log_id: u64,
     /// `None` until the module is loaded.
     processor: RefCell<Option<Processor>>,
-    /// What the compiled module takes. For a declared one it is 0 until that is loaded.
-    pub(super) code_bytes: Cell<usize>,
     must_forget: Cell<bool>,
     /// On ingest: the transaction that the module's state depends on.
     pub(super) undecided: Cell<Option<Rc<Undecided>>>,
@@ -83,7 +81,6 @@ impl Running {
             && !shard.config().is_witness;
         let running = Rc::new(Self {
             awaits_claim: Cell::new(awaits_claim),
-            code_bytes: Cell::new(Module::compiled_bytes(deployment.module_bytes)),
             deployment,
             contents,
             log_id: uuid::Uuid::new_v4().as_u64_pair().1,
@@ -110,8 +107,7 @@ impl Running {
         let mut backoff = Backoff::new();
         while !self.is_retired.get() {
             match modules::processor(&shard, &self.deployment, self.contents).await {
-                Ok((processor, code_bytes)) => {
-                    self.code_bytes.set(code_bytes);
+                Ok(processor) => {
                     self.processor.replace(Some(processor));
                     self.fault.take();
                     return shard.service::<TransformService>().changed.notify();

@@ -38,7 +38,7 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
     findings.extend(if_known("free space", &facts.volume, |one| {
         [disk::examine(one)]
     }));
-    findings.push(node::memory(facts));
+    findings.push(crate::memory::examine(facts));
     findings.extend(listeners::absent(facts));
     findings.extend(listeners::missing(facts));
     findings.extend(certificates::examine(&facts.process));

@@ -107,6 +107,8 @@ pub struct ShardFacts {
     pub losses: Vec<storage::losses::Row>,
     /// Requests are throttled for lack of memory.
     pub is_memory_tight: bool,
+    /// The node's pool of memory; only on shard 0.
+    pub pool: Option<crate::memory::Pool>,
     /// A time service or the centre shows the true time, and nothing contradicts it.
     pub is_time_confirmed: bool,
     /// Why it does not trust the clock.

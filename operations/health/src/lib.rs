@@ -29,6 +29,7 @@ pub mod links;
 mod listeners;
 pub mod logins;
 mod losses;
+pub mod memory;
 pub mod mqtt;
 pub mod node;
 mod outlook;

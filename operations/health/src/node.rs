@@ -1,4 +1,4 @@
-//! The checks of one machine: its readiness, storage, memory and clock.
+//! The checks of one machine: its readiness, storage and clock.
 
 use crate::facts::ShardFacts;
 use crate::text::{count, duration, size};
@@ -115,20 +115,6 @@ pub(crate) fn storage(facts: &Facts) -> Finding {
         );
         Finding::ok("storage", detail)
     }
-}
-
-pub(crate) fn memory(facts: &Facts) -> Finding {
-    let mut detail = format!("{} resident", size(facts.process.resident_bytes));
-    if let Some(limit) = facts.setting("memory") {
-        let shards = facts.shards.len() + facts.silent_shards.len();
-        let (shards, driver) = (count(shards as u64, "shard"), facts.process.driver);
-        detail = format!("{detail} of {limit}; {shards} on {driver}");
-    }
-    if facts.shards.iter().any(|one| one.is_memory_tight) {
-        let detail = format!("memory is short, so requests are throttled: {detail}");
-        return Finding::warning("memory", detail).advise("raise `memory`");
-    }
-    Finding::ok("memory", detail)
 }
 
 /// What a start finds wrong. It names only places, because a cause may quote a password.

@@ -85,6 +85,7 @@ fn every_fault_is_reported() {
         },
         |_, shard, _| shard.refusal = Some(String::new()),
         |_, shard, _| shard.is_memory_tight = true,
+        |_, shard, _| shard.pool.get_or_insert_default().bytes = 1 << 20,
         |_, shard, _| shard.storage.halted_partitions = 1,
         |_, shard, _| shard.storage.unavailable_partitions = 1,
         |_, shard, _| shard.storage.skipped_batches = 1,

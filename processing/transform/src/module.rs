@@ -123,12 +123,6 @@ impl fmt::Debug for Module {
 }
 
 impl Module {
-    /// What it is charged, without its instances.
-    #[must_use]
-    pub fn charged_bytes(&self) -> usize {
-        self.charge.bytes()
-    }
-
     /// Validates and compiles a file. That takes long for a large one: do not call it on a shard.
     /// The module and its instances are charged to `pool`.
     ///

@@ -26,7 +26,7 @@ pub const SHARDS_PER_PARTITION_MAX: usize = 8;
 
 /// Memory in bytes of one topic in the retained index, beside its name: tree node, allocator
 /// header, offset, timestamp and expiry.
-pub const RETAINED_ENTRY_BYTES: usize = 64;
+pub const RETAINED_ENTRY_BYTES: usize = 96;
 
 /// Largest retained payload in bytes that is cached in memory. Larger ones are read from the log.
 pub const RETAINED_CACHED_PAYLOAD_BYTES_MAX: usize = 1024;
@@ -47,15 +47,18 @@ pub const WILL_RETRY_MS: (u64, u64) = (100, 5_000);
 /// messages. A single node drops it at the first failure.
 pub(crate) const WILL_PATIENCE_MS: u64 = 8_000;
 
-/// Persistent sessions of one shard. More are refused in CONNACK.
-pub const SESSIONS_MAX: usize = 10_000;
+/// Persistent sessions of one shard from which a new one replaces an abandoned one, even though
+/// there is memory for both.
+pub const SESSIONS_KEPT: usize = 10_000;
+
+/// Memory in bytes of a persistent session, beside its client identifier, subscriptions and cursors.
+pub const SESSION_BYTES: usize = 900;
 
 /// Time offline, in ms, after which a session gives way to a new one on a full shard: 7 days.
 pub const SESSION_ABANDONED_MS: i64 = 7 * 86_400_000;
 
-/// Memory in bytes for the persistent sessions of one shard: about 100 per subscription and 32 per
-/// partition that they read. Beyond it their new subscriptions are refused in SUBACK. One session
-/// that takes all of it still fits a record of 8 MiB.
+/// Memory in bytes for one persistent session: about 100 per subscription and 32 per partition that
+/// it reads. Beyond it, its new subscriptions are refused in SUBACK. It fits a record of 8 MiB.
 pub const SESSION_BYTES_MAX: usize = 6 * 1024 * 1024;
 
 /// Memory in bytes of a session's lists above which moved cursors are stored without the rest.
@@ -150,14 +153,11 @@ pub const SEND_WINDOW_QUEUE_MS: u64 = 100;
 /// Telegraf holds 800 messages for 10 seconds, and acknowledges them in about 30 ms.
 pub const SEND_WINDOW_BATCH_DIVISOR: u64 = 8;
 
-/// The unit in which the kernel counts the memory of a socket. Each client has one for itself.
-pub const SOCKET_PAGE_BYTES: usize = 4 * 1024;
-
 /// The kernel's memory for one write, beside its bytes.
 pub const SOCKET_WRITE_OVERHEAD_BYTES: usize = 1024;
 
-/// Bytes that each client may have in its socket, from one write.
-pub const SOCKET_OWN_BYTES: usize = SOCKET_PAGE_BYTES - SOCKET_WRITE_OVERHEAD_BYTES;
+/// Bytes of one write that fit the first page of a socket, whatever the kernel's page size is.
+pub const SOCKET_OWN_BYTES: usize = 4096 - SOCKET_WRITE_OVERHEAD_BYTES;
 
 /// Bytes in a socket that TCP has not sent yet. More would only delay the responses after them.
 pub const SOCKET_UNSENT_BYTES_MAX: usize = 256 * 1024;

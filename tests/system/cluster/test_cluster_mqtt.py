@@ -282,7 +282,7 @@ def test_a_gateway_with_sessions_and_retained_messages_grows_into_a_cluster(make
 
 
 @pytest.mark.parametrize(
-    ("count", "at_once"), [(2000, 2000), pytest.param(None, 500, id="as many as are accepted")]
+    ("count", "at_once"), [(2000, 2000), pytest.param(3400, 500, id="the documented number")]
 )
 def test_thousands_of_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster, count, at_once):
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -300,8 +300,6 @@ def test_thousands_of_clients_and_a_draining_mirror_fit_into_130_mb(make_cluster
     publish(site.nodes[0], "events/first", "elects a home")
     # The most expensive case: one node relays all of them.
     relay = site.others(home(site))[0]
-    settings = {one["key"]: one for one in relay.admin_json("/config")["settings"]}
-    count = count or int(settings["mqtt.connections.max"]["effective"])
     clients = [connect(relay, f"c{number}", keep_alive=0) for number in range(count)]
     assert site.nodes[0].admin("POST", "/mirrors/hq/resume")[0] == 200
     for packet_id, first in itertools.product(range(1, 6), range(0, count, at_once)):

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from confluent_kafka import Producer
 
+from support import pool
 from support.mqtt_client import Client, Closed
 from support.crowds import MEMORY_BYTES, new_topic, skip_frame
 from support.crowds import anonymous_bytes
@@ -22,6 +23,8 @@ from support.crowds import WAIT_MS, create, fetch, produce, subscribed
 LEFT_BYTES_MAX = 15_000_000
 # MQTT subscribers with messages in 1,000 partitions that fit.
 READERS = 43
+# What so many subscribers of 1,000 partitions reserve, with the partitions' feeds.
+READERS_BYTES = READERS * 602_000 + 2_500_000
 PUBLISHED = ("--mqtt-publish-rules", "t -> t/{key}")
 GREETING = framed("ApiVersions", 0)
 JOIN = framed("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS, rebalance_timeout_ms=WAIT_MS,
@@ -139,6 +142,7 @@ def test_a_small_read_needs_little_of_the_memory_that_slow_consumers_keep(gatewa
 
 def test_subscribers_of_many_partitions_end_at_a_bound(gateway):
     broker = gateway({"t": 1_000}, *PUBLISHED)
+    pool.leave_free(broker, READERS_BYTES - 3_500_000)
     clients = [subscribed(broker, f"reader-{number}") for number in range(2 * READERS)]
     produce(broker, "t", [999], 10)
     assert all(one.message() for one in clients)
@@ -155,6 +159,8 @@ def test_subscribers_of_many_partitions_end_at_a_bound(gateway):
 
 def test_a_subscriber_that_outgrows_the_bound_is_disconnected_and_misses_nothing(gateway):
     broker = gateway({"t": 1_000}, "--mqtt-publish-rules", "t -> t/{key} qos=0\nu -> u/{key} qos=1")
+    # Enough for the topic `u`, but not for its subscriber.
+    pool.leave_free(broker, READERS_BYTES + 2_900_000)
     others = [subscribed(broker, f"reader-{number}") for number in range(READERS)]
     produce(broker, "t", range(1_000), 10)
     assert all(other.message() for other in others for _ in range(1_000))

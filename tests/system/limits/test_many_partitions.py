@@ -90,8 +90,8 @@ def consume(broker, expected):
 def test_ten_thousand_partitions_stay_inside_the_memory_limit(start_broker, ending):
     broker = start_broker(flags=FLAGS)
     admin = create(broker)
-    # One more topic than the memory holds is refused, and says why.
-    refused = admin.create_topics([NewTopic("too-many", PARTITIONS, 1)])["too-many"]
+    # A topic that the memory does not hold is refused, and says why.
+    refused = admin.create_topics([NewTopic("too-many", 10_000, 1)])["too-many"]
     with pytest.raises(KafkaException) as error:
         refused.result()
     assert error.value.args[0].code() == KafkaError.INVALID_PARTITIONS

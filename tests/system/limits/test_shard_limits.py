@@ -13,6 +13,7 @@ from support import Broker, wait_until
 from support.kafka import Connection
 from support.mqtt5_client import Client5
 from support.mqtt_publishers import retain_all
+from support.pool import free, used
 from support.registry import batch_of
 from support.transactions import mirror_table
 
@@ -72,10 +73,10 @@ def test_busy_shards_get_the_whole_rate_and_no_more(tmp_path, partitions):
             assert 0.6 < sent / (time.monotonic() - began) / rate < 1.2
 
 
-def test_publishers_on_all_shards_fill_the_retained_index_exactly(tmp_path):
+def test_publishers_on_all_shards_fill_the_retained_index_to_the_pool(tmp_path):
     memory, name_bytes = 70_000_000, 500
-    capacity = memory // 7 // (name_bytes + 64)
     with Broker(tmp_path, {"shards": 2, "memory": memory}) as broker:
+        capacity = int(free(broker)) // name_bytes
         # One of them is not on the shard of the index.
         clients = [Client5(broker.mqtt_port, f"c{number}") for number in range(2)]
 
@@ -87,11 +88,13 @@ def test_publishers_on_all_shards_fill_the_retained_index_exactly(tmp_path):
         with ThreadPoolExecutor() as pool:
             halves = [range(first, capacity + 200, 2) for first in (0, 1)]
             accepted = pool.map(lambda client, half: retain(client, *half), clients, halves)
-            assert sum(accepted) == capacity
+            assert 0.7 * capacity < sum(accepted) < capacity
+        assert free(broker) < 16 * 1024
+        assert used(broker) <= broker.metrics().total("sluice_memory_pool_bytes")
         for number, client in enumerate(clients):
             assert retain(client, number, payload="an update") == 1
-            assert retain(client, number, payload="") == 1
-            assert retain(client, 90_000 + number, 91_000) == 1
+            assert retain(client, *range(100 + number, 300, 2), payload="") == 100
+            assert 0 < retain(client, *range(900_000 + number, 901_000, 2)) < 500
         # It waits for every ticket, also for those that were refused.
         assert clients[0].subscribe(1, ("t/00005/#", 0)) == [0]
         assert clients[0].message().payload == b"x"

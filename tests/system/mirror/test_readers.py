@@ -165,18 +165,14 @@ def test_a_forgotten_mirror_that_returns_sends_nothing_twice(tmp_path):
 
 
 def test_partitions_without_a_lane_have_lag_and_a_position(tmp_path):
-    """One mirror has lanes for all partitions that fit into memory, so it takes two."""
+    """The mirrors come after the partitions, and both leave the larger topic out."""
     tables = mirror_table(topic="*") + mirror_table("127.0.0.1:2", "second", topic="*")
-    with Broker(tmp_path, FAST_RETENTION, tables) as gateway:
-        gateway.cli("topic", "create", "many", "--partitions=4000")
-
-        def is_limited():
-            samples = gateway.metrics().samples
-            return any(one.name == "sluice_mirror_limit_reached_total" for one in samples)
-
-        wait_until(is_limited, "the limit of lanes")
-        gateway.cli("topic", "create", TOPIC)
-        gateway.cli("produce", TOPIC, stdin="1\n")
+    with Broker(tmp_path, FAST_RETENTION) as gateway:
+        gateway.cli("topic", "create", "many", "--partitions=6000")
+        gateway.cli("topic", "create", TOPIC, "--partitions=6001")
+        restart(gateway, tables)
+        assert "does not forward" in gateway.status_text()
+        gateway.cli("produce", TOPIC, "--partition", 0, stdin="1\n")
         wait_until(lambda: gateway.metrics().total("sluice_mirror_lag_records") == 2, "the lag")
         restart(gateway, "")
         run_retention(gateway)

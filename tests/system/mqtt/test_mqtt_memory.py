@@ -194,7 +194,7 @@ def test_subscribers_that_take_nothing_do_not_hold_what_is_retained(start_broker
     broker.stop()
 
 
-HOARDERS = 4
+HOARDERS = 12
 
 
 def test_sessions_whose_clients_are_away_do_not_take_all_memory(start_broker):

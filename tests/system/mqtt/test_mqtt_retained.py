@@ -8,6 +8,7 @@ from support import Broker, wait_until
 from support.mqtt5_client import Client5
 from support.mqtt_client import PINGRESP, PUBACK, PUBREC, Client, publish_packet
 from support.mqtt_publishers import retain_all
+from support.pool import leave_free
 
 MEMORY_BYTES = 130_000_000
 LARGEST = 4 * 1024 * 1024 - 100
@@ -66,6 +67,7 @@ def test_the_retained_value_is_the_last_one_that_was_delivered(tmp_path, shards)
 @pytest.mark.default
 def test_beyond_the_limit_a_new_topic_is_refused_and_none_is_dropped(tmp_path):
     with Broker(tmp_path, {"memory": "51M"}) as broker:
+        leave_free(broker, 7_000_000)
         client = Client5(broker.mqtt_port, "fleet", timeout=60)
         topics = [f"site/{number:05}/".ljust(500, "x") for number in range(13_000)]
         reasons = retain_all(client, [(topic, "1") for topic in topics])

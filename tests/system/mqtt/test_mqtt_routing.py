@@ -124,7 +124,7 @@ def test_subscribers_that_lag_get_everything_in_order_and_rejoin(start_broker, s
 def test_subscriptions_are_refused_before_they_take_all_memory(start_broker):
     broker = start_broker(flags=["--memory", "130M", "--shards", "1"])
     clients, codes = [], [1]
-    while 1 in codes and len(clients) < 700:
+    while 1 in codes and len(clients) < 1000:
         filters = [(f"{len(clients)}/{number}/".ljust(500, "x"), 1) for number in range(100)]
         clients.append(Client(broker.mqtt_port))
         codes = clients[-1].subscribe(1, *filters)

@@ -233,19 +233,19 @@ def test_a_reload_takes_the_new_contents_of_a_module(gateway, tmp_path):
 def test_a_first_mirror_is_refused_unless_it_fits(gateway, centre):
     gateway.settings["memory"] = "64M"
     with gateway:
-        gateway.cli("topic", "create", "many", "--partitions", 3000)
+        gateway.cli("topic", "create", "many", "--partitions", 6000)
         gateway.tables = mirror(centre.bootstrap, "a")
-        assert "partitions, but there are 300" in reload(gateway)
+        assert "MB for partitions" in reload(gateway)
         assert "raise `memory`" in refusal(gateway, gateway.tables, "--force")
         gateway.cli("topic", "delete", "many")
         apply(gateway, gateway.tables)
         for _ in range(2):
-            assert gateway.cli("topic", "create", "x", "--partitions", 3000, check=False).returncode
+            assert gateway.cli("topic", "create", "x", "--partitions", 6000, check=False).returncode
             gateway.tables = ""
             gateway.kill()
             gateway.start()
         gateway.cli("site", "rollback")
-        gateway.cli("topic", "create", "x", "--partitions", 3000)
+        gateway.cli("topic", "create", "x", "--partitions", 6000)
 
 
 @pytest.mark.timeout(3600)

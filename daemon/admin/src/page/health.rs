@@ -112,7 +112,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         flash: facts.flash_life(),
         sensors: facts.site.as_ref().and_then(|site| site.sensors),
         mirrors,
-        memory_bytes: process.memory_bytes + process.config.mqtt_bridge_bytes(),
+        memory_bytes: process.memory_bytes,
         uptime_seconds: process_info::uptime().as_secs(),
     };
     Ok(pages::overview::render(&visit.context, &overview))

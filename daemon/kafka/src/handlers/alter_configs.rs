@@ -330,6 +330,7 @@ mod tests {
             node_id: 1,
             static_configs,
             partitions_max: usize::MAX,
+            metadata_scale: usize::MAX,
             nodes_down: Vec::new(),
         };
         let (commands, faults) = plan(&catalog, &context, wanted, others, &Ok);

@@ -239,6 +239,7 @@ mod tests {
             node_id: 1,
             static_configs,
             partitions_max: usize::MAX,
+            metadata_scale: usize::MAX,
             nodes_down: Vec::new(),
         };
         let (commands, outcomes) = plan(catalog, &context, wanted);
@@ -298,6 +299,7 @@ mod tests {
             node_id: 1,
             static_configs,
             partitions_max: usize::MAX,
+            metadata_scale: usize::MAX,
             nodes_down: Vec::new(),
         };
         let (_, outcomes) = plan(&catalog, &context, &[named("a"), with_id(2)]);

@@ -163,6 +163,17 @@ impl Sources {
         self.0.borrow().values().for_each(|one| one.stop.take());
     }
 
+    /// Ends the work on one source.
+    pub(crate) fn stop_one(&self, key: SourceKey) {
+        if let Some(source) = self.0.borrow().get(&key) {
+            source.stop.take();
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.borrow().len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.borrow().is_empty()
     }

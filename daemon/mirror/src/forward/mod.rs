@@ -17,7 +17,7 @@ pub(crate) mod schemas;
 pub mod selection;
 pub(crate) mod undelivered;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use mirror::MirrorStatus;
@@ -33,8 +33,6 @@ use self::runner::Runner;
 #[derive(Default)]
 pub(crate) struct Forwarders {
     pub(crate) runners: RefCell<Vec<Rc<Runner>>>,
-    /// Lanes of all mirrors.
-    lanes: Cell<usize>,
     pub(crate) letter_writers: LetterWriters,
     /// Threads of their own, because a slow schema registry must not hold up the lookup of names.
     registry_helper: RefCell<Option<Helper>>,

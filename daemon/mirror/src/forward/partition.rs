@@ -17,8 +17,14 @@ use crate::forward::runner::Runner;
 use crate::link::connection::Host;
 
 impl Runner {
-    /// Forwards a partition that this shard leads, unless it does so already.
+    /// Forwards a partition that this shard leads, unless it does so already. One that is left out
+    /// for lack of memory keeps its stored progress and its hold.
     pub(crate) fn forward(self: &Rc<Self>, partition: &Rc<Partition>, priority: u8) {
+        let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
+        let left_out = node::memory::left_out(self.shard());
+        if left_out.contains(&reader, &partition.topic_id().0, partition.index()) {
+            return self.sources.stop_one(source_key(partition));
+        }
         let Some(source) = self.sources.reserve(source_key(partition), partition) else {
             return;
         };

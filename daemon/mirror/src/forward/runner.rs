@@ -17,6 +17,7 @@ use mirror::{
     Mirror, Now, Output, SourceKey, StateResponse,
 };
 use node::dead_letter::append_to;
+use node::memory::{Charge, Kind, prices};
 use node::partition::Partition;
 use node::readers::{Lag, ReaderKind, Report};
 use node::shard::Shard;
@@ -33,7 +34,6 @@ use crate::base::limits::MIRROR_STATE_RETRY;
 use crate::base::now;
 use crate::base::sources::Sources;
 use crate::base::state::{self, write_state_with};
-use crate::forward::Forwarders;
 use crate::forward::MirrorReport;
 use crate::forward::held_back::HeldBack;
 use crate::forward::retry::Retries;
@@ -42,16 +42,6 @@ use crate::link::connection::{Host, Links};
 use crate::link::inbox::Inbox;
 use crate::link::lookup::Lookups;
 use crate::link::transport::Credentials;
-
-/// A mirror's part of the memory.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Memory {
-    pub(crate) kept_bytes: usize,
-    /// Lanes of all mirrors together.
-    pub(crate) shared_lanes: usize,
-    /// Lanes that it gets however many the others have.
-    pub(crate) own_lanes: usize,
-}
 
 /// One mirror of this shard.
 pub(crate) struct Runner {
@@ -66,9 +56,12 @@ pub(crate) struct Runner {
     pub(crate) is_reloaded: Cell<bool>,
     /// False if it only identifies the centre, for a mirror that may have been renamed.
     pub(crate) takes_sources: Cell<bool>,
-    pub(crate) memory: Cell<Memory>,
+    /// Its part of the memory for batches that the centre has not acknowledged.
+    pub(crate) kept_bytes_max: Cell<usize>,
     /// Its part of the shard's count of lanes.
-    counted_lanes: Cell<usize>,
+    further_lanes: Charge,
+    /// Its lanes and sources at the last [`Runner::update_limits`].
+    counts: Cell<(usize, usize)>,
     /// Writes of state that are under way.
     writes: Cell<usize>,
     /// The topics whose registration is stored, or being stored.
@@ -115,8 +108,9 @@ impl Runner {
             stop: Rc::default(),
             is_reloaded: Cell::new(false),
             takes_sources: Cell::new(true),
-            memory: Cell::default(),
-            counted_lanes: Cell::new(0),
+            kept_bytes_max: Cell::new(0),
+            further_lanes: shard.pool().charge(Kind::Uplinks, 0),
+            counts: Cell::default(),
             writes: Cell::new(0),
             registered: RefCell::default(),
             selection_changed: Notify::default(),
@@ -205,14 +199,19 @@ impl Runner {
         });
     }
 
-    /// Counts its lanes, and limits them to what the other mirrors leave.
-    fn update_limits(&self) {
-        let all = &Forwarders::of(&self.shard).lanes;
-        let (mut mirror, memory) = (self.mirror.borrow_mut(), self.memory.get());
-        let others = all.get() - self.counted_lanes.replace(mirror.lane_count());
-        all.set(others + mirror.lane_count());
-        let lanes = memory.shared_lanes.saturating_sub(others);
-        mirror.set_limits(memory.kept_bytes, lanes.max(memory.own_lanes));
+    /// Charges for the lanes beyond one for each partition, which the partition has paid for, and
+    /// limits them to what the pool has.
+    pub(crate) fn update_limits(&self) {
+        let mut mirror = self.mirror.borrow_mut();
+        let (lane_count, source_count) = (mirror.lane_count(), self.sources.count());
+        self.counts.set((lane_count, source_count));
+        let further_count = lane_count.saturating_sub(source_count);
+        (self.further_lanes).set(further_count as u64 * prices::LANE_BYTES);
+        let free_bytes = self.shard.pool().free_bytes(Kind::Uplinks);
+        let free_bytes = free_bytes.div_euclid(self.shard.shard_count().into());
+        let free_count = usize::try_from(free_bytes.div_euclid(prices::LANE_BYTES)).unwrap_or(0);
+        let lanes_max = source_count + further_count + free_count;
+        mirror.set_limits(self.kept_bytes_max.get(), lanes_max);
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -261,7 +260,10 @@ impl Runner {
             self.mirror.borrow_mut().retry_now(&now);
         }
         input(&mut self.mirror.borrow_mut(), &now);
-        self.update_limits();
+        let counts = (self.mirror.borrow().lane_count(), self.sources.count());
+        if counts != self.counts.get() {
+            self.update_limits();
+        }
         let outcomes = self.mirror.borrow_mut().poll_outcomes();
         self.record_outcomes(outcomes);
         self.record_centre_findings(&mut self.mirror.borrow_mut());

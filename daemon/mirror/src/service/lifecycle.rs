@@ -43,7 +43,7 @@ use crate::base::sources::Sources;
 use crate::base::{names, source_key, state};
 use crate::downlink::runner::DownlinkRunner;
 use crate::forward::naming;
-use crate::forward::runner::{self, Runner};
+use crate::forward::runner::Runner;
 use crate::link::connection::Host;
 use crate::link::lookup::Lookups;
 use crate::link::pool;
@@ -283,7 +283,6 @@ impl MirrorService {
                 .position(|config| config == one.config())
         });
         let (plan, count) = (&shard.budgets().plan, settings.mirrors.len().max(1));
-        let lanes = saturated(plan.mirror_lanes_max());
         for runner in runners.iter() {
             let mut kept_bytes = saturated(plan.mirror_kept_bytes()).div_euclid(count);
             if let Some(downlink) = self.downlinks.of_mirror(runner) {
@@ -293,11 +292,8 @@ impl MirrorService {
                 downlink.set_batch_bytes(bytes.div_euclid(DOWNLINK_APPENDS_MAX));
                 kept_bytes -= bytes;
             }
-            runner.memory.set(runner::Memory {
-                kept_bytes,
-                shared_lanes: lanes,
-                own_lanes: lanes.div_euclid(2 * count),
-            });
+            runner.kept_bytes_max.set(kept_bytes);
+            runner.update_limits();
         }
     }
 
@@ -370,7 +366,7 @@ impl MirrorService {
                 start: config.downlink.start,
                 metadata_age: config.downlink.metadata_age,
                 fetch_wait: config.downlink.fetch_wait,
-                lanes_max: saturated(shard.budgets().plan.mirror_lanes_max()),
+                lanes_max: kafka_lite::limits::PARTITIONS_MAX,
                 cursor_delay: node::cadence::position_delay(shard, mirror::limits::CURSOR_DELAY),
                 ..DownlinkOptions::new(&config.name, site, config.bootstrap.clone(), topics)
             })

@@ -134,6 +134,10 @@ impl Service for MirrorService {
         self.base.changed.notify();
     }
 
+    fn handle_left_out_changed(&self) {
+        self.base.changed.notify();
+    }
+
     fn store_positions(&self) {
         self.store_cursors();
     }

@@ -33,11 +33,8 @@ use runtime::memory_budget::MemoryBudget;
 
 use self::connection::MqttConnection;
 use self::connection::responses::Responses;
-use self::deliver::{Deliveries, SharedWindow, Unsaved};
-use crate::base::limits::{
-    MQTT_FURTHER_SUBSCRIPTION_BYTES, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_LOG_READERS_MAX,
-    MQTT_SUBSCRIPTIONS_MAX,
-};
+use self::deliver::{SharedWindow, Unsaved};
+use crate::base::limits::MQTT_LOG_READERS_MAX;
 use crate::state::owner::Holder;
 
 /// Records that a client has connected, or with a reason that its connection has ended.
@@ -110,26 +107,6 @@ impl ClientState {
     /// Whether no client is connected to this shard, and no will is being written.
     pub(crate) fn is_empty(&self) -> bool {
         self.connections.borrow().is_empty() && self.wills.is_idle()
-    }
-
-    /// How many subscriptions a client may have that wants `new_count` more: some in any case, and
-    /// as many as the clients of the shard have left of those that they share.
-    fn subscriptions_max(&self, shard: &Shard, client: &Deliveries, new_count: usize) -> usize {
-        let beyond = |count: usize| count.saturating_sub(MQTT_SUBSCRIPTIONS_MAX);
-        let own_count = client.counts().0;
-        if own_count + new_count <= MQTT_SUBSCRIPTIONS_MAX {
-            return MQTT_SUBSCRIPTIONS_MAX;
-        }
-        let connections = self.connections.borrow();
-        let all = connections
-            .values()
-            .filter_map(|one| one.deliveries_if_any());
-        let taken: usize = all.map(|one| beyond(one.counts().0)).sum();
-        let plan_bytes = shard.budgets().plan.mqtt_bytes;
-        let shared = usize::try_from(plan_bytes.div_euclid(MQTT_FURTHER_SUBSCRIPTION_BYTES));
-        let shared = shared.unwrap_or(0).max(MQTT_FURTHER_SUBSCRIPTIONS_MAX);
-        let own_and_left = (shared + beyond(own_count)).saturating_sub(taken);
-        MQTT_SUBSCRIPTIONS_MAX + own_and_left.min(MQTT_FURTHER_SUBSCRIPTIONS_MAX)
     }
 
     pub(crate) fn connections(&self) -> Vec<Rc<MqttConnection>> {

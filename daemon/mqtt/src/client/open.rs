@@ -9,6 +9,7 @@ use std::sync::Arc;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use mqtt::connection::OpenedSession;
 use mqtt::gaps::Gaps;
+use mqtt::message::Message;
 use mqtt::ordering::closing::{self, Closed};
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
@@ -16,6 +17,7 @@ use mqtt::session::Session;
 use mqtt::store::{Kept, Resumed};
 use node::controller;
 use node::losses::Cause;
+use node::memory::{Kind, prices};
 use node::shard::Shard;
 use runtime::task;
 use security::acl::Operation;
@@ -215,6 +217,19 @@ async fn open_session(
     client_id: &Arc<str>,
     connect: &mut Connect,
 ) -> Result<Resumed, ReasonCode> {
+    if let Some(will) = &connect.will {
+        let Message {
+            topic,
+            payload,
+            properties,
+            ..
+        } = &will.message;
+        let property_bytes = properties.as_ref().map_or(0, |it| it.size_bytes());
+        let bytes = topic.len() + payload.len() + property_bytes;
+        let bytes = prices::MQTT_WILL_BYTES + 3 * bytes as u64;
+        let charge = shard.pool().charge(Kind::MqttClients, bytes);
+        connection.will_memory.set(Some(charge));
+    }
     let opening = users::check_limits(shard, connection, client_id, connect).await?;
     let resumed = resume(shard, connection, client_id, connect).await?;
     drop(opening);
@@ -286,10 +301,11 @@ pub(crate) async fn free_bytes(shard: &Rc<Shard>, connection: &MqttConnection) -
     if connection.expiry_seconds.get() == 0 {
         return usize::MAX;
     }
-    let owner = owner_of(shard, &connection.client_id());
-    let free_bytes = shard.call(owner, |there| {
-        let store = &StoredState::of(there).sessions.store;
-        store.borrow().free_bytes()
+    let client_id = connection.client_id();
+    let free_bytes = shard.call(owner_of(shard, &client_id), move |there| {
+        let available_bytes = usize::try_from(there.pool().free_bytes(Kind::Sessions));
+        let store = StoredState::of(there).sessions.store.borrow();
+        store.free_bytes(&client_id, available_bytes.unwrap_or(usize::MAX))
     });
     free_bytes.await
 }

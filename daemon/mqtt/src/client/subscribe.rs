@@ -26,7 +26,7 @@ use runtime::memory_budget::Reservation;
 use runtime::task;
 use storage::disk::Clock as _;
 
-use crate::base::limits::{MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES};
+use crate::base::limits::{MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES, MQTT_SUBSCRIPTIONS_MAX};
 use crate::base::stall::{self, Purpose};
 use crate::base::{refusals, role};
 use crate::client::connection::MqttConnection;
@@ -143,8 +143,6 @@ struct Request {
     identifier: Option<u32>,
     /// The filters beyond the limit of one packet.
     excess_count: usize,
-    /// The subscriptions that the client may have.
-    count_max: usize,
     /// One for each filter.
     reasons: Vec<ReasonCode>,
     /// The new filters, with their positions in `reasons`.
@@ -164,11 +162,6 @@ impl Request {
             packet_id: packet.packet_id,
             identifier: packet.identifier,
             excess_count: packet.excess_count,
-            count_max: ClientState::of(shard).subscriptions_max(
-                shard,
-                &deliveries,
-                packet.filters.len(),
-            ),
             deliveries,
             reasons: Vec::new(),
             added: Vec::new(),
@@ -252,7 +245,7 @@ impl Request {
         }
         let router = &RoutingState::of(&self.shard).router;
         let count_max = if router.accepts_subscriptions(&self.shard) {
-            self.count_max
+            MQTT_SUBSCRIPTIONS_MAX
         } else {
             0
         };

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use access::{Client, Listener};
 use config::listener::Authentication;
 use kafka_lite::order::CollectByInsert;
-use mqtt::limits::{SESSION_ABANDONED_MS, SESSIONS_MAX};
+use mqtt::limits::{SESSION_ABANDONED_MS, SESSIONS_KEPT};
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
@@ -297,8 +297,8 @@ async fn exceeded_limit(
         })
     };
     let Some(limit) = shard.config().mqtt_sessions_per_user_max else {
-        // The default is a share of the owner shard, which nobody exceeds before it is nearly full.
-        let total_max = SESSIONS_MAX as u64;
+        // The default is a share of the sessions that the owner shard keeps in any case.
+        let total_max = SESSIONS_KEPT as u64;
         if total < default_share(total_max, 0) {
             return None;
         }

@@ -33,14 +33,16 @@ use runtime::task;
 use security::kafka::publish::SubscribedTopic;
 use storage::disk::Clock as _;
 
-use crate::base::limits::{MQTT_EXPIRY_INTERVAL, MQTT_RELAY_OPENINGS_MAX};
+use crate::base::limits::{
+    MQTT_EXPIRY_INTERVAL, MQTT_MEMORY_RECORD_INTERVAL, MQTT_RELAY_OPENINGS_MAX,
+};
 use crate::base::metrics::Gauges;
-use crate::base::{BaseState, now_ms, refusals};
+use crate::base::{BaseState, now_ms, refusals, role};
 use crate::client::{ClientState, connection, deliver, timers, users, wills};
 use crate::intake::{IntakeState, batcher, exact};
 use crate::log::{LogState, flows, leader_reads, rules};
 use crate::routing::{BatcherCalls, RoutingState, live, router, shares};
-use crate::state::{StoredState, retained, sessions};
+use crate::state::{StoredState, desired, retained, sessions};
 
 /// MQTT on one shard.
 pub struct MqttService {
@@ -156,7 +158,7 @@ impl Service for MqttService {
             .recent(shard.clock().now());
         facts.mqtt_intake.slow_subscribers = router::lagging::slow_subscribers(shard);
         facts.mqtt_intake.untimed_command = router::untimed::example(shard);
-        crate::state::desired::report_health(shard, &mut facts.tables);
+        desired::report_health(shard, &mut facts.tables);
         rules::report_health(shard, &mut facts.mqtt_intake);
     }
 
@@ -191,6 +193,7 @@ impl Service for MqttService {
         task::spawn(timers::run(Rc::clone(shard)));
         task::spawn(wills::run(Rc::clone(shard)));
         task::spawn(expire_sessions(Rc::clone(shard)));
+        task::spawn(record_memory(Rc::clone(shard)));
         register_metrics(shard);
     }
 
@@ -294,6 +297,27 @@ async fn expire_sessions(shard: Rc<Shard>) {
         Box::pin(router::scanner::save(Rc::clone(&shard))).await;
         Box::pin(shares::open_loaded(&shard)).await;
         Box::pin(router::misses::check_offline_sessions(&shard)).await;
+    }
+}
+
+/// Keeps the pool up to date, and the record of what the home needs of it.
+async fn record_memory(shard: Rc<Shard>) {
+    loop {
+        task::sleep(MQTT_MEMORY_RECORD_INTERVAL).await;
+        RoutingState::of(&shard).router.charge_subscriptions(&shard);
+        retained::settle_memory(&shard);
+        if shard.id() != 0 {
+            continue;
+        }
+        let has_sessions = !sessions::exist(&shard) || sessions::is_loaded(&shard);
+        let is_loaded =
+            role::is_here(&shard) && has_sessions && retained::wait_until_loaded(&shard).await;
+        if is_loaded {
+            desired::load(&shard).await;
+        }
+        let is_loaded_home = is_loaded && role::is_here(&shard);
+        let anonymous_bytes = access::ticket::anonymous_mqtt_bytes();
+        node::memory::record_mqtt_home(&shard, is_loaded_home, anonymous_bytes).await;
     }
 }
 

@@ -17,11 +17,12 @@ use std::os::fd::RawFd;
 use std::pin::pin;
 use std::rc::Rc;
 
-use access::ticket::ConnectionTicket;
+use access::ticket::{ConnectionTicket, Transport};
 use access::{Client, Listener, Session};
 use config::listener::Authentication;
 use futures_util::future::join;
 use mqtt::keep_alive::{KeepAlive, KeepAliveReader};
+use node::memory::{Kind, prices};
 use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::{Reader, Stream, Writer};
@@ -98,6 +99,8 @@ pub async fn serve(
     match Box::pin(find_home(&shard, &session, client)).await {
         Some(Found::Here) => reader::serve(shard, stream, session, id, framing).await,
         Some(Found::There(tunnel)) => {
+            let tunnel_bytes = prices::SOCKET_BYTES + prices::TLS_BYTES;
+            let _memory = shard.pool().charge(Kind::MqttClients, tunnel_bytes);
             let revocable = Relayed::new(&shard, id, &session, stream.descriptor());
             // This frees its login slot.
             drop(session);
@@ -319,7 +322,8 @@ async fn admit(
     if session.is_restricted() {
         access::audit::enable();
     }
-    let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip(), Protocol::Mqtt).await?;
+    let way = (Protocol::Mqtt, Transport::Tls);
+    let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip(), way).await?;
     if session.listener.takes_passwords() || session.uses_password_file(shard, Protocol::Mqtt) {
         session.take_place(shard, Protocol::Mqtt, tunnel.stream.descriptor());
     }

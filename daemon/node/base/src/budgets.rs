@@ -8,7 +8,6 @@ use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::metrics::{Collector, Family, Kind};
 
 use super::pace::Pace;
-use super::share::Share;
 use crate::limits::{
     ANSWER_BYTES_PER_TURN, FIRST_BATCH_BYTES, MQTT_READS_BYTES_MIN, MQTT_RECORDS_PER_TURN,
     REQUESTS_AT_DISK_MAX, TIGHT_BUDGET_BYTES_MIN,
@@ -25,8 +24,6 @@ const SMALL_RESPONSES_SHIFT: u32 = 3;
 pub struct ShardBudgets {
     /// The numbers, for rooms that keep their own account.
     pub plan: ShardPlan,
-    /// What transforms have taken.
-    share: Cell<Share>,
     has_mirrors: Cell<bool>,
     /// Requests from the socket until their answer is written. Used up: sockets are not read.
     pub requests: Rc<MemoryBudget>,
@@ -58,8 +55,8 @@ pub struct ShardBudgets {
     /// What reads under way may find beyond what they asked for. Used up: the next read waits, for
     /// the disk and never for a client.
     first_batches: Rc<MemoryBudget>,
-    /// Partitions that are read for MQTT subscribers, beyond the first few of each. Used up: their
-    /// filters are refused.
+    /// Partitions that are read for MQTT subscribers, beyond the first few of each. It only measures
+    /// them: the pool is their limit.
     pub mqtt_sources: Rc<MemoryBudget>,
     /// Reads for MQTT subscribers, under way or kept for others. Used up: the next read waits, for
     /// the disk and never for a client.
@@ -69,7 +66,7 @@ pub struct ShardBudgets {
     pub mqtt_read_ahead: Rc<MemoryBudget>,
     /// Payloads that wait for the sockets of MQTT subscribers. Used up: they come from the log.
     pub mqtt_unsent: Rc<MemoryBudget>,
-    /// What the kernel holds in the sockets of MQTT clients. Used up: writes are smaller.
+    /// What the kernel holds in the sockets of MQTT clients, beyond a first page. Used up: writes are smaller.
     pub mqtt_sockets: Rc<MemoryBudget>,
     /// Requests, not bytes, that search logs or delete records. Used up: the next waits.
     pub requests_at_disk: Rc<MemoryBudget>,
@@ -96,7 +93,6 @@ impl ShardBudgets {
         let small_answers_bytes = plan.responses_bytes >> SMALL_RESPONSES_SHIFT;
         Self {
             plan,
-            share: Cell::default(),
             has_mirrors: Cell::new(plan.mirror_bytes > 0),
             requests: MemoryBudget::new("requests", plan.requests_bytes - small_bytes),
             small_requests: MemoryBudget::new("small_requests", small_bytes),
@@ -110,7 +106,7 @@ impl ShardBudgets {
             deliveries: Pace::new(MQTT_RECORDS_PER_TURN),
             answers_in_building: MemoryBudget::new("answers_in_building", 1),
             first_batches: MemoryBudget::new("first_batches", plan.responses_bytes),
-            mqtt_sources: MemoryBudget::new("mqtt_sources", 2 * plan.mqtt_bytes),
+            mqtt_sources: MemoryBudget::new("mqtt_sources", plan.shard_bytes),
             mqtt_reads: MemoryBudget::new(
                 "mqtt_reads",
                 small_answers_bytes.max(MQTT_READS_BYTES_MIN),
@@ -154,20 +150,15 @@ impl ShardBudgets {
     /// Lets fewer requests and answers in, or as many as planned again.
     pub fn set_tight(&self, is_tight: bool, shard_count: u16) {
         let floor_bytes = TIGHT_BUDGET_BYTES_MIN.div_euclid(u64::from(shard_count));
-        for budget in self.elastic() {
+        let of_subscribers = [&self.mqtt_read_ahead, &self.mqtt_unsent];
+        for budget in self.elastic().into_iter().chain(of_subscribers) {
             budget.set_tight(is_tight, floor_bytes);
         }
     }
 
-    /// Lends a share of the requests' and responses' memory to transforms and added uplinks.
-    /// Returns whether the share has changed.
-    pub fn set_share(&self, share: Share, has_mirrors: bool) -> bool {
+    /// The budgets of mirrors are in the metrics only while there are any.
+    pub fn set_has_mirrors(&self, has_mirrors: bool) {
         self.has_mirrors.set(has_mirrors);
-        let reserves = [&self.small_requests, &self.small_responses];
-        for budget in self.elastic().into_iter().chain(reserves) {
-            budget.set_lent_bytes(budget.limit_bytes() - share.rest_of(budget.limit_bytes()));
-        }
-        self.share.replace(share) != share
     }
 
     /// The large budgets for which clients wait, and are not refused.
@@ -205,7 +196,7 @@ impl ShardBudgets {
         let all = (all.into_iter()).chain(of_mirrors.filter(|_| self.has_mirrors.get()));
         for budget in all.filter(|budget| budget.limit_bytes() > 0) {
             let labels = [("budget", budget.name())];
-            collector.number(&LIMIT, &labels, budget.own_bytes());
+            collector.number(&LIMIT, &labels, budget.limit_bytes());
             collector.number(&USED, &labels, budget.used_bytes());
             collector.number(&HIGH_WATER, &labels, budget.high_water_bytes());
             collector.number(&WAITS, &labels, budget.waits());
@@ -213,7 +204,6 @@ impl ShardBudgets {
         collector.number(&TIGHT, &[], u64::from(self.requests.is_tight()));
         for (name, bytes) in self.plan.self_accounted() {
             let bytes = match name {
-                "partitions" | "mqtt" => self.share.get().rest_of(bytes),
                 "mirrors" if self.has_mirrors.get() => self.plan.mirrors_need_bytes(),
                 _ => bytes,
             };

@@ -7,7 +7,7 @@ pub mod budgets;
 pub mod limit_events;
 pub mod limits;
 mod pace;
-pub mod share;
+pub mod pool;
 
 pub use pace::Pace;
 

@@ -6,6 +6,9 @@ use std::time::Duration;
 /// tight. The rest is for what was let in already.
 pub const PRESSURE_PERCENT: u64 = 70;
 
+/// The same for resident memory and the kernel's memory for sockets together.
+pub const PRESSURE_WITH_SOCKETS_PERCENT: u64 = 85;
+
 /// Bytes below which a tight budget does not shrink, summed over all shards: a batch of the default
 /// size. As much per shard would keep the small budgets of many shards from shrinking.
 pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;

@@ -44,11 +44,16 @@ pub fn ensure_partitions(
     task::boxed(async move {
         let topic_id = *uuid::Uuid::new_v4().as_bytes();
         let wanted = name.clone();
+        // A full pool must not stop a reader that needs a topic for its dead letters.
+        let is_exempt = partitions == 1 && shard.pool().ledger().has_tolerance_left();
         let planned = change(shard, move |catalog, context| {
             let layers = catalog
                 .view()
                 .layers(context.node_id, &context.static_configs);
-            let mut planner = context.planner(catalog, layers);
+            let mut planner = match is_exempt {
+                true => Planner::new(catalog, layers).with_nodes_down(&context.nodes_down),
+                false => context.planner(catalog, layers),
+            };
             let present = catalog
                 .view()
                 .topic(&wanted)

@@ -22,7 +22,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         memory_bytes: process.memory_bytes,
         disk_bytes: process.disk_bytes,
         open_files: process.open_files,
-        connections_max: process.connections_max,
+        connections_max: process.connection_scale(super::Protocol::Kafka),
         has_tier: process.config.tier.is_configured(),
         has_mirrors: !process.config.mirrors.is_empty(),
         has_peers: shard.is_clustered(),

@@ -16,7 +16,6 @@ pub mod events_run;
 pub(crate) mod long_work;
 mod pressure;
 pub mod service;
-pub mod share;
 mod time;
 pub mod wake_ups;
 
@@ -113,7 +112,7 @@ pub struct Process {
     pub http_connections: Vec<AtomicU32>,
     /// The address that clients are told to use.
     pub advertised: HostPort,
-    /// Memory limit of the process in bytes, without what bridges hold.
+    /// Memory limit of the process in bytes.
     pub memory_bytes: u64,
     /// Size of the disk that the data directory is on, in bytes.
     pub disk_bytes: u64,
@@ -127,14 +126,8 @@ pub struct Process {
     pub shared_disk: storage::SharedDisk,
     /// Descriptors that the process may open.
     pub open_files: u64,
-    /// Connections that are open at once at most.
-    pub connections_max: u64,
-    /// MQTT connections that are open at once at most.
-    pub mqtt_connections_max: u64,
-    /// HTTP connections that are open at once at most.
-    pub http_connections_max: u64,
-    /// What transforms and added uplinks take from the limits on partitions and MQTT connections.
-    pub transform_share: share::CurrentShare,
+    /// The pool for everything that stays.
+    pub memory: crate::memory::NodeMemory,
     /// Whether `mqtt.topics.max` was reached when an MQTT client last wanted another topic.
     pub mqtt_topics_full: AtomicBool,
     /// A version of the catalog that every shard is known to have applied; at first 0.
@@ -159,7 +152,7 @@ pub struct Shard {
     pub(crate) site: crate::site::ShardSite,
     /// See [`events_run::EventsRun`].
     pub events_run: events_run::EventsRun,
-    transform_bytes: Cell<u64>,
+    pub(crate) memory: crate::memory::ShardMemory,
     outgoing: RefCell<Vec<Outgoing>>,
     wake_ups: wake_ups::WakeUps,
     time_slice: long_work::TimeSlice,
@@ -233,7 +226,7 @@ impl Shard {
             settings: RefCell::new(parts.process.settings()),
             site: crate::site::ShardSite::default(),
             events_run: events_run::EventsRun::default(),
-            transform_bytes: Cell::new(0),
+            memory: crate::memory::ShardMemory::default(),
             process: parts.process,
             outgoing: RefCell::new((0..shards).map(|_| Outgoing::default()).collect()),
             wake_ups: wake_ups::WakeUps::default(),
@@ -664,6 +657,27 @@ impl Process {
             Protocol::Mqtt | Protocol::MqttWebSocket => &self.mqtt_connections,
             Protocol::Http | Protocol::Schemas => &self.http_connections,
         }
+    }
+
+    /// The configured limit on the connections of a protocol. Without one, only the pool limits them.
+    pub fn connections_max(&self, protocol: Protocol) -> Option<u64> {
+        match protocol {
+            Protocol::Kafka => self.config.max_connections,
+            Protocol::Mqtt | Protocol::MqttWebSocket => self.config.mqtt_connections_max,
+            Protocol::Http | Protocol::Schemas => self.config.http_connections_max,
+        }
+    }
+
+    /// That limit, or else the connections of a large site: about 2,200, 5,300 and 400 at 130 MB. It
+    /// sizes the limits for each user and before a login.
+    pub fn connection_scale(&self, protocol: Protocol) -> u64 {
+        let memory_bytes_each = match protocol {
+            Protocol::Kafka => 58_500,
+            Protocol::Mqtt | Protocol::MqttWebSocket => 24_500,
+            Protocol::Http | Protocol::Schemas => 325_000,
+        };
+        let scale = self.memory_bytes.div_euclid(memory_bytes_each);
+        self.connections_max(protocol).unwrap_or(scale)
     }
 
     /// The shard with the fewest connections of a protocol.

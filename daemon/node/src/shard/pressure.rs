@@ -14,10 +14,12 @@ use runtime::frame_pool::free_kept_frames;
 use runtime::sys::memory::{self, ResidentMemory};
 use storage::disk::Clock;
 
-use super::Shard;
+use super::{Protocol, Shard};
 use crate::limits::{
     IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
+    PRESSURE_WITH_SOCKETS_PERCENT,
 };
+use crate::memory::{Kind, prices};
 
 /// The looks of one shard.
 #[derive(Debug, Default)]
@@ -40,7 +42,10 @@ impl Shard {
     pub fn look_at_memory(&self) {
         let (pressure, now) = (&self.pressure, self.clock.now());
         pressure.next_look.set(now + PRESSURE_LOOK_INTERVAL);
-        let mark_bytes = self.process.memory_bytes.div_euclid(100) * PRESSURE_PERCENT;
+        let share = |percent| self.process.memory_bytes.div_euclid(100) * percent;
+        let beside_sockets =
+            share(PRESSURE_WITH_SOCKETS_PERCENT).saturating_sub(self.socket_bytes());
+        let mark_bytes = share(PRESSURE_PERCENT).min(beside_sockets);
         let mark_bytes = mark_bytes.saturating_sub(runtime::sandbox::resident_bytes());
         let is_near = pressure.resident.bytes() > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
@@ -56,6 +61,14 @@ impl Shard {
                 .next_relief
                 .set(now + pause.max(PRESSURE_RELIEF_INTERVAL));
         }
+    }
+
+    /// What the kernel charges to the service beside its resident memory, but for the waiting bytes
+    /// of other shards.
+    fn socket_bytes(&self) -> u64 {
+        let protocols = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http];
+        let counts = protocols.map(|protocol| self.process.connection_count(protocol));
+        counts.iter().sum::<u64>() * prices::SOCKET_BYTES + self.table_bytes(Kind::Unsent)
     }
 
     fn give_back_memory(&self) {

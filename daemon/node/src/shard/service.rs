@@ -86,6 +86,9 @@ pub trait Service: 'static {
     /// The shard has applied a change of the catalog.
     fn handle_catalog_changed(&self) {}
 
+    /// Other partitions are [left out](crate::memory::left_out) than before.
+    fn handle_left_out_changed(&self) {}
+
     /// Starts to store the positions that wait for [`crate::cadence::position_delay`].
     fn store_positions(&self) {}
 

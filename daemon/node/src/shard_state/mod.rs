@@ -187,6 +187,7 @@ impl ShardState {
             for service in shard.services() {
                 service.start(shard);
             }
+            crate::memory::start(shard);
             crate::readers::start(shard);
             crate::site::routes::start(shard);
             if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
@@ -223,6 +224,7 @@ impl ShardState {
             node_id: shard.node_id(),
             static_configs: Arc::clone(&self.static_configs),
             partitions_max: partitions_max(shard),
+            metadata_scale: metadata_scale(shard),
             nodes_down: Vec::new(),
         };
         let controller = Controller::open(shard, self.engine(), context).await?;
@@ -239,6 +241,7 @@ impl ShardState {
             let snapshot = Arc::clone(&snapshot);
             shard.send(target, move |there| there.state().receive_catalog(snapshot));
         }
+        crate::memory::load(shard);
         controller.start(shard, registration(shard));
         let is_first = self.controller.set(controller).is_ok();
         assert!(is_first, "one controller");
@@ -343,12 +346,14 @@ impl ShardState {
     }
 }
 
-/// Partitions that the node's memory allows.
+/// Partitions that the node's memory allows now, with those that it has.
 pub fn partitions_max(shard: &Shard) -> usize {
-    let fitting = shard.budgets().plan.partitions_max();
-    let all = fitting.saturating_mul(u64::from(shard.shard_count()));
-    let left = shard.process().transform_share.get().rest_of(all);
-    usize::try_from(left).unwrap_or(usize::MAX)
+    crate::memory::partitions_max(shard)
+}
+
+fn metadata_scale(shard: &Shard) -> usize {
+    let scale = shard.budgets().plan.partition_scale() * u64::from(shard.shard_count());
+    usize::try_from(scale).unwrap_or(usize::MAX)
 }
 
 fn registration(shard: &Shard) -> NodeRegistration {

@@ -194,6 +194,7 @@ impl ShardState {
         let version = snapshot.version();
         self.groups().set_roles(roles(&snapshot));
         self.receive_catalog(snapshot);
+        crate::memory::handle_catalog_changed(shard, applied);
         for change in applied {
             match change {
                 Applied::TopicConfigsAltered(topic) => self.reconfigure(shard, topic),

@@ -229,7 +229,9 @@ pub fn prepare(shard: Rc<Shard>, next: Arc<Config>) -> impl Future<Output = ()> 
 pub fn switch(shard: &Rc<Shard>, next: Arc<Config>, catalog_version: u64) {
     let previous = shard.settings.replace(next);
     shard.site.catalog_version.set(catalog_version);
-    shard.update_share();
+    let has_mirrors = !shard.settings().mirrors.is_empty();
+    shard.budgets().set_has_mirrors(has_mirrors);
+    crate::memory::handle_settings_changed(shard);
     for service in shard.services() {
         service.handle_settings_changed(shard, &previous);
     }

@@ -32,6 +32,11 @@ impl ResidentMemory {
     }
 }
 
+/// The unit in which the kernel charges memory: 4 KiB, or 16 KiB on a Raspberry Pi 5.
+pub fn page_bytes() -> usize {
+    rustix::param::page_size()
+}
+
 /// Tells glibc's allocator to serve a small process: few arenas, and freed memory goes back.
 ///
 /// Without it each thread gets an arena of its own that never shrinks. Other C libraries have no

@@ -122,7 +122,7 @@ impl Planner<'_> {
         apply_edits(&mut edited, edits);
         let growth_bytes = config_bytes(&edited).saturating_sub(config_bytes(current));
         let present_bytes = self.catalog.config_bytes() + self.planned_config_bytes;
-        let bytes_max = self.partitions_max * limits::CONFIG_BYTES_PER_PARTITION;
+        let bytes_max = self.metadata_scale() * limits::CONFIG_BYTES_PER_PARTITION;
         if growth_bytes == 0 || present_bytes + growth_bytes <= bytes_max {
             return Ok(growth_bytes);
         }

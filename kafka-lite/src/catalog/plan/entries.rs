@@ -72,9 +72,10 @@ impl Planner<'_> {
         let view = self.view();
         let states = view.node_states.iter();
         let smallest = states.min_by_key(|(_, state)| state.replicas_max);
-        let partitions_max = smallest.map_or(self.partitions_max, |(_, state)| {
-            usize::try_from(state.replicas_max)
-                .map_or(PARTITIONS_MAX, |max| max.min(PARTITIONS_MAX))
+        let own_scale = self.metadata_scale();
+        let partitions_max = smallest.map_or(own_scale, |(_, state)| {
+            let scale = self.metadata_scale.unwrap_or(PARTITIONS_MAX);
+            usize::try_from(state.replicas_max).map_or(scale, |max| max.min(scale))
         });
         let bytes_max = ACCESS_BYTES_MIN.max(partitions_max * ACCESS_BYTES_PER_PARTITION);
         let stored_bytes = view.entries.bytes(|name| ACCESS_SPACES.contains(&name));

@@ -79,6 +79,7 @@ pub struct Planner<'a> {
     planned_access_bytes: usize,
     partitions_max: usize,
     quota: Option<PartitionQuota>,
+    metadata_scale: Option<usize>,
     on_limit: fn(CatalogLimit, &str),
 }
 
@@ -115,6 +116,7 @@ impl<'a> Planner<'a> {
             planned_access_bytes: 0,
             partitions_max: limits::PARTITIONS_MAX,
             quota: None,
+            metadata_scale: None,
             on_limit: |_, _| {},
         }
     }
@@ -127,6 +129,18 @@ impl<'a> Planner<'a> {
         self.partitions_max = partitions_max.min(limits::PARTITIONS_MAX);
         self.enforces_node_limits = true;
         self
+    }
+
+    /// Sizes the limits on configs, users and ACLs as for so many partitions, whatever the limit on
+    /// partitions is now.
+    #[must_use]
+    pub fn with_metadata_scale(mut self, partitions: usize) -> Self {
+        self.metadata_scale = Some(partitions.min(limits::PARTITIONS_MAX));
+        self
+    }
+
+    fn metadata_scale(&self) -> usize {
+        self.metadata_scale.unwrap_or(self.partitions_max)
     }
 
     /// Names the nodes that are down: they get replicas only where the others do not suffice.

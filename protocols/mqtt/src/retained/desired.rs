@@ -13,7 +13,7 @@ use super::{IndexFull, search};
 use crate::session::{Cursor, PartitionName};
 
 /// The memory of an entry without its name, with the unused space of the tree's nodes.
-const ENTRY_BYTES: usize = 112;
+const ENTRY_BYTES: usize = 128;
 
 /// The last record of an MQTT topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,12 @@ impl Desired {
     #[must_use]
     pub fn position(&self, partition: PartitionName) -> i64 {
         self.positions.get(&partition).copied().unwrap_or(0)
+    }
+
+    /// Its memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The partitions that have been read.

@@ -58,6 +58,17 @@ impl<T: Clone> DesiredCache<T> {
         }
     }
 
+    /// Its memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes its capacity, but not to less than it has.
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max.max(self.bytes);
+    }
+
     /// Removes all messages.
     pub fn clear(&mut self) {
         *self = Self::new(self.bytes_max);

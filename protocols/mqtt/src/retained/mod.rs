@@ -64,25 +64,13 @@ use crate::record::StoredMessage;
 use crate::session::PartitionName;
 
 /// Memory that retained messages may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetainedLimits {
     /// For the index: [`RETAINED_ENTRY_BYTES`] and the name of each topic. Beyond it a new topic is
     /// refused.
     pub index_bytes: usize,
     /// For small payloads. The others are read from the log for each subscriber.
     pub cache_bytes: usize,
-}
-
-impl RetainedLimits {
-    /// The limits of a process with this memory limit. 130 MB hold 100,000 topics of 120 bytes.
-    #[must_use]
-    pub fn of_process(memory_bytes: u64) -> Self {
-        let memory_bytes = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
-        Self {
-            index_bytes: memory_bytes.div_euclid(7),
-            cache_bytes: memory_bytes.div_euclid(16),
-        }
-    }
 }
 
 /// The index has no memory for another topic.
@@ -241,8 +229,26 @@ impl Retained {
         self.limits
     }
 
-    /// Applies a record of `__mqtt_retained` at start-up; `None` is a tombstone. The index may grow
-    /// to twice its limit here, because the log may have been written with more memory.
+    /// Bytes that count against [`RetainedLimits::cache_bytes`].
+    #[must_use]
+    pub fn cache_bytes(&self) -> usize {
+        self.cache_bytes
+    }
+
+    /// Changes the limits. What is beyond them stays.
+    pub fn set_limits(&mut self, limits: RetainedLimits) {
+        self.limits = limits;
+        self.shared.set_limit_bytes(limits.index_bytes);
+    }
+
+    /// Whether a publish to this topic would be admitted.
+    #[must_use]
+    pub fn has_space_for(&self, topic: &[u8]) -> bool {
+        self.index_bytes + RETAINED_ENTRY_BYTES + topic.len() <= self.limits.index_bytes
+            || self.fits(text(topic))
+    }
+
+    /// Applies a record of `__mqtt_retained` at start-up; `None` is a tombstone.
     ///
     /// # Errors
     /// [`IndexFull`]: the message stays in the log and is not served.
@@ -254,7 +260,7 @@ impl Retained {
         clock: impl ExpiryClock,
     ) -> Result<(), IndexFull> {
         let message = message.filter(|message| message.expiry_left(&clock).is_ok());
-        if message.is_some() && !self.fits(topic, self.limits.index_bytes.saturating_mul(2)) {
+        if message.is_some() && !self.fits(topic) {
             return Err(IndexFull);
         }
         let message = message.map(|stored| self.packer.pack_stored(stored));
@@ -289,12 +295,12 @@ impl Retained {
         clock: impl ExpiryClock,
     ) -> Result<(), IndexFull> {
         self.reported.insert(ticket);
-        if !clears && !self.fits(text(topic), self.limits.index_bytes) {
+        if !clears && !self.fits(text(topic)) {
             let second = Some(clock.now_ms().div_euclid(1000));
             if std::mem::replace(&mut self.purged_second, second) != second {
                 self.remove_expired("", usize::MAX, clock);
             }
-            if !self.fits(text(topic), self.limits.index_bytes) {
+            if !self.fits(text(topic)) {
                 self.finish_lingering();
                 return Err(IndexFull);
             }
@@ -568,8 +574,8 @@ impl Retained {
             .is_some_and(|updates| updates.has_reservation)
     }
 
-    fn fits(&self, topic: &str, limit_bytes: usize) -> bool {
-        self.index_bytes + entry_bytes(topic) <= limit_bytes
+    fn fits(&self, topic: &str) -> bool {
+        self.index_bytes + entry_bytes(topic) <= self.limits.index_bytes
             || self.is_reserved(topic)
             || self.entries.contains(topic.as_bytes())
     }

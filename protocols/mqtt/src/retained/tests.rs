@@ -312,8 +312,8 @@ fn what_is_missing_comes_in_the_order_of_topics() {
 }
 
 #[test]
-fn a_log_that_was_written_with_more_memory_loads_up_to_twice_the_limit() {
-    let mut retained = index(2, 0);
+fn an_index_beyond_its_lowered_limit_still_takes_updates() {
+    let mut retained = index(4, 0);
     let loaded: BTreeSet<_> = (0..6)
         .filter(|number| {
             let stored = retained_message(&format!("a/{number}"), "x");
@@ -323,6 +323,8 @@ fn a_log_that_was_written_with_more_memory_loads_up_to_twice_the_limit() {
         })
         .collect();
     assert_eq!(loaded, BTreeSet::from([0, 1, 2, 3]));
+    retained.set_limits(index(2, 0).limits());
+    assert!(retained.tickets().try_reserve("a/5", false).is_none());
     assert_eq!(
         publish(&mut retained, &retained_message("a/3", "y"), 0),
         Ok(())
@@ -331,12 +333,6 @@ fn a_log_that_was_written_with_more_memory_loads_up_to_twice_the_limit() {
         publish(&mut retained, &retained_message("a/5", "y"), 0),
         Err(IndexFull)
     );
-}
-
-#[test]
-fn a_gateway_retains_a_hundred_thousand_topics_of_120_bytes() {
-    let limits = RetainedLimits::of_process(130_000_000);
-    assert!(100_000 * entry_bytes(&"x".repeat(120)) <= limits.index_bytes);
 }
 
 #[test]

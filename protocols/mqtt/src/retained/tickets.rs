@@ -21,7 +21,7 @@ pub struct Ticket(u64);
 #[derive(Debug)]
 pub struct Tickets {
     next: AtomicU64,
-    limit_bytes: usize,
+    limit_bytes: AtomicUsize,
     /// A copy of [`super::Retained::index_bytes`].
     index_bytes: AtomicUsize,
     /// Reservations that the index has not seen yet.
@@ -41,11 +41,15 @@ impl Key for Ticket {
     }
 }
 
+const fn without_margin(bytes: usize) -> usize {
+    bytes - (bytes >> MARGIN_SHIFT)
+}
+
 impl Tickets {
     pub(super) fn new(index_limit_bytes: usize) -> Self {
         Self {
             next: AtomicU64::new(0),
-            limit_bytes: index_limit_bytes - (index_limit_bytes >> MARGIN_SHIFT),
+            limit_bytes: AtomicUsize::new(without_margin(index_limit_bytes)),
             index_bytes: AtomicUsize::new(0),
             reserved_bytes: AtomicUsize::new(0),
         }
@@ -57,7 +61,8 @@ impl Tickets {
         if !clears {
             let bytes = entry_bytes(topic);
             let reserved = self.reserved_bytes.fetch_add(bytes, Ordering::SeqCst) + bytes;
-            if reserved + self.index_bytes.load(Ordering::SeqCst) > self.limit_bytes {
+            let limit_bytes = self.limit_bytes.load(Ordering::Relaxed);
+            if reserved + self.index_bytes.load(Ordering::SeqCst) > limit_bytes {
                 self.release(topic);
                 return None;
             }
@@ -76,6 +81,10 @@ impl Tickets {
 
     pub(super) fn release(&self, topic: &str) {
         (self.reserved_bytes).fetch_sub(entry_bytes(topic), Ordering::SeqCst);
+    }
+
+    pub(super) fn set_limit_bytes(&self, index_limit_bytes: usize) {
+        (self.limit_bytes).store(without_margin(index_limit_bytes), Ordering::Relaxed);
     }
 
     pub(super) fn set_index_bytes(&self, bytes: usize) {

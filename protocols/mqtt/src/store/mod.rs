@@ -34,8 +34,8 @@ pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
 use kafka_lite::wall_clock::ExpiryClock;
 
-use crate::gaps::Gaps;
-use crate::limits::{SESSION_ABANDONED_MS, SESSION_BYTES_MAX, SESSIONS_MAX};
+use crate::gaps::{Gap, Gaps};
+use crate::limits::{SESSION_ABANDONED_MS, SESSION_BYTES, SESSION_BYTES_MAX, SESSIONS_KEPT};
 use crate::session::{
     Intent, PartitionName, SendWindow, Session, SessionFormatError, SessionKey, decode,
 };
@@ -65,7 +65,7 @@ pub struct Resumed {
     pub evicted: Option<Box<(Arc<str>, Session)>>,
 }
 
-/// There are [`SESSIONS_MAX`] sessions already.
+/// There is no memory for another session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many persistent sessions")]
 pub struct TooManySessions;
@@ -90,6 +90,9 @@ pub struct SessionStore {
     list_bytes: usize,
     shared_window_count: usize,
     gap_count: usize,
+    is_full: bool,
+    /// When a search last found no abandoned session, in seconds since 1970.
+    searched_second: Option<i64>,
 }
 
 #[derive(Debug, Default)]
@@ -156,16 +159,24 @@ impl SessionStore {
         self.clients.get(client_id)?.session.as_ref()
     }
 
-    /// Whether sessions may add subscriptions: see [`SESSION_BYTES_MAX`].
+    /// The memory of all sessions.
     #[must_use]
-    pub fn accepts_subscriptions(&self) -> bool {
-        self.list_bytes < SESSION_BYTES_MAX
+    pub fn memory_bytes(&self) -> usize {
+        self.count * SESSION_BYTES + self.list_bytes + self.gap_count * size_of::<Gap>()
     }
 
-    /// The part of [`SESSION_BYTES_MAX`] that is left for further subscriptions.
+    /// While it is full, a new session can only take the place of an abandoned one.
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
+    }
+
+    /// What a session may add to its subscriptions, if the process has `available_bytes`. Its price
+    /// covers a few.
     #[must_use]
-    pub fn free_bytes(&self) -> usize {
-        SESSION_BYTES_MAX.saturating_sub(self.list_bytes)
+    pub fn free_bytes(&self, client_id: &str, available_bytes: usize) -> usize {
+        let own_bytes = self.session(client_id).map_or(0, Session::list_bytes);
+        let covered_bytes = (SESSION_BYTES >> 1).saturating_sub(own_bytes);
+        (available_bytes.max(covered_bytes)).min(SESSION_BYTES_MAX.saturating_sub(own_bytes))
     }
 
     /// The places of the shared send window that the sessions take.
@@ -252,19 +263,19 @@ impl SessionStore {
         expiry_seconds: u32,
         clock: impl ExpiryClock,
     ) -> Result<(Resumed, Change), TooManySessions> {
-        let client = self.clients.get(client_id);
-        let stored = client.and_then(|client| client.session.as_ref());
         let mut resumed = Resumed::default();
-        let is_full = self.count >= SESSIONS_MAX;
-        if expiry_seconds > 0 && stored.is_none() && (is_full || !self.accepts_subscriptions()) {
+        let is_new = expiry_seconds > 0 && self.session(client_id).is_none();
+        if is_new && (self.is_full || self.count >= SESSIONS_KEPT) {
             resumed.evicted = self.abandoned(&clock).and_then(|id| {
                 let session = self.session(&id)?.clone();
                 Some(Box::new((id, session)))
             });
-            if is_full && resumed.evicted.is_none() {
+            if self.is_full && resumed.evicted.is_none() {
                 return Err(TooManySessions);
             }
         }
+        let client = self.clients.get(client_id);
+        let stored = client.and_then(|client| client.session.as_ref());
         let live = stored.filter(|session| !clean_start && !session.is_expired(&clock));
         if let (Some(client), Some(session)) = (client, live) {
             resumed.is_present = true;
@@ -290,12 +301,20 @@ impl SessionStore {
 
     /// The client that has been offline the longest, if for [`SESSION_ABANDONED_MS`]. Sessions of
     /// MQTT 3 never expire, so clients with random identifiers would fill the store for good.
-    fn abandoned(&self, clock: impl ExpiryClock) -> Option<Arc<str>> {
+    fn abandoned(&mut self, clock: impl ExpiryClock) -> Option<Arc<str>> {
+        let second = Some(clock.now_ms().div_euclid(1000));
+        if self.searched_second == second {
+            return None;
+        }
         let ages = self
             .sessions()
             .filter_map(|(id, one)| Some((clock.age_ms(one.ended_at_ms?)?, id)));
-        let (age_ms, client_id) = ages.max()?;
-        (age_ms >= SESSION_ABANDONED_MS).then(|| Arc::clone(client_id))
+        let oldest = ages
+            .max()
+            .filter(|(age_ms, _)| *age_ms >= SESSION_ABANDONED_MS);
+        let found = oldest.map(|(_, client_id)| Arc::clone(client_id));
+        self.searched_second = second.filter(|_| found.is_none());
+        found
     }
 
     /// The user to whom the session of this client belongs, unless it has expired.
@@ -416,14 +435,15 @@ impl SessionStore {
         let known = self.clients.remove_entry(client_id);
         let (name, mut client) = known.unwrap_or_else(|| (client_id.into(), Box::default()));
         self.count -= usize::from(client.session.is_some());
-        self.list_bytes -= client.session.as_ref().map_or(0, Session::list_bytes);
+        let list_bytes = |session: &Session| client_id.len() + session.list_bytes();
+        self.list_bytes -= client.session.as_ref().map_or(0, list_bytes);
         self.shared_window_count -= client.shared_window_count();
         self.gap_count -= client.gaps.count();
         let result = change(&mut client);
         self.gap_count += client.gaps.count();
         self.shared_window_count += client.shared_window_count();
         self.count += usize::from(client.session.is_some());
-        self.list_bytes += client.session.as_ref().map_or(0, Session::list_bytes);
+        self.list_bytes += client.session.as_ref().map_or(0, list_bytes);
         let has_intents = !client.intents.is_empty() || !client.undeleted.is_empty();
         if client.session.is_some() || client.has_window || has_intents || client.gaps.count() > 0 {
             self.clients.insert(name, client);

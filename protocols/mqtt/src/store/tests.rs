@@ -626,12 +626,13 @@ fn restarts_do_not_renew_a_session_that_was_connected_at_a_crash() {
 
 #[test]
 fn a_full_store_gives_up_only_its_longest_abandoned_session() {
-    use crate::limits::{SESSION_ABANDONED_MS, SESSIONS_MAX};
+    use crate::limits::SESSION_ABANDONED_MS;
 
     let mut broker = Broker::default();
-    for number in 0..SESSIONS_MAX {
+    for number in 0..10 {
         broker.open(&number.to_string(), false, u32::MAX, 0);
     }
+    broker.store.set_full(true);
     for (client_id, ended_at_ms) in [("7", 1), ("8", 2)] {
         let mut session = broker.store.session(client_id).unwrap().clone();
         session.ended_at_ms = Some(ended_at_ms);
@@ -639,7 +640,7 @@ fn a_full_store_gives_up_only_its_longest_abandoned_session() {
     }
     let mut open = |client_id, now_ms| broker.store.open((client_id, None), false, 60, now_ms).ok();
     assert!(open("a", SESSION_ABANDONED_MS).is_none());
-    let later_ms = SESSION_ABANDONED_MS + 2;
+    let later_ms = SESSION_ABANDONED_MS + 1000;
     let (resumed, change) = open("a", later_ms).unwrap();
     assert_eq!(&*resumed.evicted.unwrap().0, "7");
     assert!(
@@ -649,6 +650,22 @@ fn a_full_store_gives_up_only_its_longest_abandoned_session() {
     );
     assert!(open("8", later_ms).unwrap().0.is_present);
     assert!(open("b", later_ms).is_none(), "all are connected");
+}
+
+#[test]
+fn a_large_store_with_memory_grows_unless_a_session_is_abandoned() {
+    use crate::limits::{SESSION_ABANDONED_MS, SESSIONS_KEPT};
+
+    let mut broker = Broker::default();
+    for number in 0..SESSIONS_KEPT + 2 {
+        broker.open(&number.to_string(), false, u32::MAX, 0);
+    }
+    let mut session = broker.store.session("7").unwrap().clone();
+    session.ended_at_ms = Some(0);
+    broker.append(|store| store.save("7", session));
+    broker.open("new", false, u32::MAX, SESSION_ABANDONED_MS);
+    assert_eq!(broker.store.count(), SESSIONS_KEPT + 2);
+    assert!(broker.store.session("7").is_none());
 }
 
 #[test]

@@ -69,6 +69,9 @@ use crate::state::retained::Admission;
 /// What a connection waits for, with the daemon's memory and admissions.
 type WaitState = mqtt::connection::WaitState<Reservation, Admission>;
 
+/// The packet type of a message.
+const PUBLISH: u8 = 3;
+
 /// One connection; its tasks and its unfinished publishes share it.
 pub(crate) struct MqttConnection {
     id: ConnectionId,
@@ -84,6 +87,7 @@ pub(crate) struct MqttConnection {
     pub(crate) user: RefCell<Option<Arc<str>>>,
     /// The topic of its will, which the owner of its client identifier keeps.
     pub(crate) will_topic: RefCell<Option<Arc<str>>>,
+    pub(crate) will_memory: Cell<Option<node::memory::Charge>>,
     /// Seconds that the session outlives the connection.
     pub(crate) expiry_seconds: Cell<u32>,
     deliveries: RefCell<Option<Rc<Deliveries>>>,
@@ -124,6 +128,7 @@ impl MqttConnection {
             client_id: RefCell::new("".into()),
             user: RefCell::default(),
             will_topic: RefCell::default(),
+            will_memory: Cell::new(None),
             expiry_seconds: Cell::new(0),
             deliveries: RefCell::default(),
             publishes: Publishes::default(),
@@ -235,6 +240,9 @@ impl MqttConnection {
         drop(websocket);
         if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
             refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer()));
+        }
+        if !answer.is_empty() {
+            self.sender.handle_response();
         }
         self.sender.send(shard, &answer, None) && taken.is_ok()
     }
@@ -617,6 +625,9 @@ impl MqttConnection {
             return;
         }
         BaseState::of(shard).metrics.count_sent_packets(&bytes);
+        if bytes.first().is_some_and(|first| first >> 4 != PUBLISH) {
+            self.sender.handle_response();
+        }
         if let Some(websocket) = &self.websocket {
             let payload_bytes = message.map_or(0, Deliverable::payload_bytes);
             bytes = websocket.borrow().frame_head(&bytes, payload_bytes);

@@ -41,6 +41,7 @@ use mqtt::session::{Cursor, PartitionName, Session, Subscription};
 use mqtt::store::Kept;
 use mqtt::subscriptions::{Match, Subscriptions};
 use node::losses::{Cause, Certainty};
+use node::memory::{Charge, Kind, prices};
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
@@ -110,6 +111,7 @@ pub(crate) struct Deliveries {
     /// The stored session does not show yet that the client has had a command with an expiry.
     has_unsaved_command: Cell<bool>,
     is_throttled: Cell<bool>,
+    _memory: Charge,
 }
 
 /// A partition that is read for the subscriber.
@@ -122,7 +124,7 @@ struct Source {
     is_reading: Cell<bool>,
     /// It has reached a message that the closed connection did not get.
     has_stopped: Cell<bool>,
-    _memory: Reservation,
+    _memory: (Charge, Option<Reservation>),
 }
 
 impl Deliveries {
@@ -136,6 +138,7 @@ impl Deliveries {
         Rc::new(Self {
             subscriptions: RefCell::new(Subscriptions::resume(session)),
             outbound: Window::new(shard, limits, session),
+            _memory: (shard.pool()).charge(Kind::MqttClients, prices::MQTT_SUBSCRIBER_BYTES),
             opening_turns: Turns::default(),
             lookup_turns: Turns::default(),
             change_count: Cell::new(0),

@@ -7,20 +7,19 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
 use kafka_lite::order::CollectByInsert;
 use mqtt::history::History;
 use mqtt::reason::ReasonCode;
 use mqtt::routing::Progress;
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
+use node::memory::{Charge, Kind, prices};
 use node::shard::Shard;
+use runtime::memory_budget::Reservation;
 use runtime::task;
 
 use super::{Deliveries, Source, pending, quota};
-use crate::base::limits::{
-    MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES, MQTT_SPARSE_READ_BYTES,
-};
+use crate::base::limits::{MQTT_OWN_SOURCES_MAX, MQTT_SPARSE_READ_BYTES};
 use crate::base::partitions::{PartitionRef, name_of};
 use crate::base::{refusals, role};
 use crate::client::ClientState;
@@ -28,22 +27,19 @@ use crate::client::connection::MqttConnection;
 use crate::log::fetch::{Unreadable, end_offset, high_watermark};
 use crate::log::messages;
 use crate::log::rules::{self, order};
-use crate::routing::RoutingState;
 use crate::routing::live::cut::{Cut, Offsets};
 use crate::routing::live::joining;
 use crate::routing::router::membership::{self, Found, Request};
 use crate::routing::router::offline;
 
-/// The memory of a further partition for a subscriber that reads `count` others. Most of it belongs
-/// to the partition's feed, and is charged to its first subscriber.
-fn source_bytes(shard: &Shard, count: usize, name: PartitionName) -> u64 {
+/// Reserves for a further partition of a subscriber that reads `count` others.
+fn reserve_source(shard: &Shard, count: usize) -> Option<(Charge, Option<Reservation>)> {
+    let (pool, bytes) = (shard.pool(), prices::MQTT_PARTITION_READER_BYTES);
     if count < MQTT_OWN_SOURCES_MAX {
-        0
-    } else if RoutingState::of(shard).router.is_read(name) {
-        MQTT_PARTITION_READER_BYTES
-    } else {
-        MQTT_SOURCE_BYTES
+        return Some((pool.charge(Kind::MqttClients, bytes), None));
     }
+    let charge = pool.try_reserve(Kind::MqttClients, bytes)?;
+    Some((charge, shard.budgets().mqtt_sources.try_reserve(bytes)))
 }
 
 /// A topic was made: subscribers whose messages it may hold read it from its beginning.
@@ -403,10 +399,9 @@ fn add_source(
     if deliveries.sources.borrow().contains_key(&name) {
         return;
     }
-    let bytes = source_bytes(shard, count, name);
     let is_read = !connection.is_closed() || deliveries.is_settling.get();
     let is_open = is_read && !deliveries.has_ended();
-    let memory = shard.budgets().mqtt_sources.try_reserve(bytes);
+    let memory = reserve_source(shard, count);
     let Some(memory) = memory.filter(|_| is_open) else {
         // A partition that is created before the session is saved needs a cursor.
         if deliveries.cursor(name).is_none() {

@@ -111,6 +111,11 @@ impl Sender {
         true
     }
 
+    /// The next bytes respond to the client, so they do not wait for the pool.
+    pub(crate) fn handle_response(&self) {
+        self.shared.socket.has_response.set(true);
+    }
+
     /// How much the socket may be given now, at least.
     pub(crate) fn writable_bytes(&self, shard: &Shard) -> usize {
         self.shared.socket.writable_bytes(shard)

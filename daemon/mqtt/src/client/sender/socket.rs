@@ -1,4 +1,8 @@
 //! Writes to a socket within the budget of the kernel's buffers. The rule is [`SocketQueue`]'s.
+//!
+//! A socket counts as holding a page from a write until a check finds it empty. A message that needs
+//! a further such page waits while the pool has none unused. A response does not, since its client
+//! has just shown that it is there.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -8,18 +12,29 @@ use std::rc::Rc;
 
 use mqtt::limits::SOCKET_OWN_BYTES;
 use mqtt::socket_queue::SocketQueue;
+use node::memory::Kind;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::stream::Writer;
+use runtime::sys::memory::page_bytes;
 use runtime::sys::socket::{send_memory_bytes, unacknowledged_bytes, unsent_bytes};
 use runtime::task;
 
-use crate::base::limits::{MQTT_SOCKET_SWEEP_INTERVAL, MQTT_SOCKETS_PER_SWEEP};
+use crate::base::limits::{
+    MQTT_SOCKET_SWEEP_INTERVAL, MQTT_SOCKETS_PER_SWEEP, MQTT_UNCHECKED_SOCKETS_MAX,
+};
 use crate::client::ClientState;
 
-/// The sockets of a shard that have a part of the budget. A task runs while there are any.
+/// The sockets of a shard that may hold unsent bytes.
 #[derive(Default)]
-pub(crate) struct ChargedSockets(RefCell<VecDeque<Rc<Socket>>>);
+pub(crate) struct ChargedSockets {
+    sockets: RefCell<VecDeque<Rc<Socket>>>,
+    /// Those that a check has found to hold some. Their pages are charged to the pool.
+    waiting_count: Cell<usize>,
+    /// How many sockets the pool had pages for at the last check, beside the unchecked ones.
+    page_count: Cell<usize>,
+    is_sweeping: Cell<bool>,
+}
 
 /// What is known of one socket.
 pub(super) struct Socket {
@@ -30,6 +45,10 @@ pub(super) struct Socket {
     memory: RefCell<Option<Reservation>>,
     /// It is among the [`ChargedSockets`].
     is_listed: Cell<bool>,
+    /// It is in their `waiting_count`.
+    is_waiting: Cell<bool>,
+    /// A response is to be written.
+    pub(super) has_response: Cell<bool>,
 }
 
 impl Socket {
@@ -40,6 +59,8 @@ impl Socket {
             encrypted_bytes: Cell::new(0),
             memory: RefCell::default(),
             is_listed: Cell::new(false),
+            is_waiting: Cell::new(false),
+            has_response: Cell::new(false),
         })
     }
 
@@ -57,14 +78,25 @@ impl Socket {
 
     /// How much may be written at least, by the last [`Socket::measure`].
     pub(super) fn writable_bytes(&self, shard: &Shard) -> usize {
+        if !self.has_page(shard) {
+            return 0;
+        }
         let budget = &shard.budgets().mqtt_sockets;
         let own_bytes = self.memory.borrow().as_ref().map_or(0, Reservation::bytes);
         let free_bytes = budget.limit_bytes() - budget.used_bytes() + own_bytes;
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         let queue = self.queue.get();
-        let writable_bytes = queue.writable_bytes(size(free_bytes), size(budget.limit_bytes()));
+        let writable_bytes =
+            queue.writable_bytes(size(free_bytes), size(budget.limit_bytes()), page_bytes());
         // These have their part of the budget already.
         writable_bytes.max(self.encrypted_bytes.get())
+    }
+
+    /// Whether it has its first page, or may take it.
+    fn has_page(&self, shard: &Shard) -> bool {
+        self.is_listed.get()
+            || self.has_response.get()
+            || ClientState::of(shard).charged_sockets.has_free_page(shard)
     }
 
     /// Asks the kernel what it holds. Where it does not say, only its own limit applies.
@@ -90,6 +122,9 @@ impl Socket {
         half: &mut Writer,
         (mut head, mut body): (&[u8], &[u8]),
     ) -> io::Result<usize> {
+        if !self.has_page(shard) {
+            return Ok(0);
+        }
         let mut sent_bytes = 0;
         while !head.is_empty() || !body.is_empty() {
             let mut allowed_bytes = head.len() + body.len();
@@ -114,19 +149,16 @@ impl Socket {
             self.measure();
         }
         shard.metrics().count_sent(sent_bytes);
-        if self.charge(shard) && !self.is_listed.replace(true) {
-            let mut charged = ClientState::of(shard).charged_sockets.0.borrow_mut();
-            charged.push_back(Rc::clone(self));
-            if charged.len() == 1 {
-                task::spawn(sweep(Rc::clone(shard)));
-            }
+        if self.charge(shard) || !self.is_listed.get() {
+            ChargedSockets::add(shard, self);
         }
         Ok(sent_bytes)
     }
 
     /// Adjusts its part of the budget. False if it needs none.
     fn charge(&self, shard: &Shard) -> bool {
-        let bytes = (self.queue.get().shared_bytes() + self.encrypted_bytes.get()) as u64;
+        let bytes =
+            (self.queue.get().shared_bytes(page_bytes()) + self.encrypted_bytes.get()) as u64;
         self.memory.take();
         if bytes > 0 {
             self.memory
@@ -155,19 +187,68 @@ fn send_start(
     }
 }
 
-/// Gives back the budget of sockets that have drained without a further write.
-async fn sweep(shard: Rc<Shard>) {
-    let charged = &ClientState::of(&shard).charged_sockets.0;
-    while !charged.borrow().is_empty() {
-        task::sleep(MQTT_SOCKET_SWEEP_INTERVAL).await;
-        let mut sockets = charged.borrow_mut();
+impl ChargedSockets {
+    fn add(shard: &Rc<Shard>, socket: &Rc<Socket>) {
+        let charged = &ClientState::of(shard).charged_sockets;
+        if !socket.is_listed.replace(true) {
+            charged.sockets.borrow_mut().push_back(Rc::clone(socket));
+        }
+        if charged.needs_sweep(shard) && !charged.is_sweeping.replace(true) {
+            charged.settle(shard);
+            task::spawn(sweep(Rc::clone(shard)));
+        }
+    }
+
+    fn has_free_page(&self, shard: &Shard) -> bool {
+        // A full pool still leaves as much as a quarter of the budget.
+        let spare_bytes = usize::try_from(shard.budgets().mqtt_sockets.limit_bytes() >> 2);
+        let spare_count = spare_bytes.unwrap_or(0).div_euclid(page_bytes());
+        let count_max = MQTT_UNCHECKED_SOCKETS_MAX + spare_count + self.page_count.get();
+        self.sockets.borrow().len() <= count_max
+    }
+
+    fn needs_sweep(&self, shard: &Shard) -> bool {
+        self.sockets.borrow().len() > MQTT_UNCHECKED_SOCKETS_MAX
+            || shard.budgets().mqtt_sockets.used_bytes() > 0
+    }
+
+    /// Charges the pool for the pages that wait, and finds how many more it has for this shard.
+    fn settle(&self, shard: &Shard) {
+        let count = (self.waiting_count.get()).saturating_sub(MQTT_UNCHECKED_SOCKETS_MAX);
+        shard.set_table_bytes(Kind::Unsent, (count * page_bytes()) as u64);
+        let unused_bytes = shard.pool().ledger().unused_bytes();
+        let own_bytes = usize::try_from(unused_bytes.div_euclid(shard.shard_count().into()));
+        let free_count = own_bytes.unwrap_or(usize::MAX).div_euclid(page_bytes());
+        self.page_count.set(count + free_count);
+    }
+
+    /// Checks the sockets whose turn it is, and drops those that are empty.
+    fn check_some(&self, shard: &Shard) {
+        let mut sockets = self.sockets.borrow_mut();
         for _ in 0..sockets.len().min(MQTT_SOCKETS_PER_SWEEP) {
             let Some(socket) = sockets.pop_front() else {
                 break;
             };
             socket.measure();
-            socket.is_listed.set(socket.charge(&shard));
-            sockets.extend(socket.is_listed.get().then_some(socket));
+            let is_waiting = socket.charge(shard) || socket.queue.get().total_bytes > 0;
+            let was_waiting = socket.is_waiting.replace(is_waiting);
+            (self.waiting_count)
+                .update(|count| count + usize::from(is_waiting) - usize::from(was_waiting));
+            socket.is_listed.set(is_waiting);
+            socket.has_response.set(false);
+            sockets.extend(is_waiting.then_some(socket));
         }
     }
+}
+
+/// Gives back the memory of sockets that have drained without a further write.
+async fn sweep(shard: Rc<Shard>) {
+    let charged = &ClientState::of(&shard).charged_sockets;
+    while charged.needs_sweep(&shard) {
+        task::sleep(MQTT_SOCKET_SWEEP_INTERVAL).await;
+        charged.check_some(&shard);
+        charged.settle(&shard);
+        shard.look_at_memory();
+    }
+    charged.is_sweeping.set(false);
 }

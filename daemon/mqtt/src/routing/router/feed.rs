@@ -11,6 +11,7 @@ use mqtt::limits::{OFFLINE_CATCH_UP_RECORDS_MAX, OFFLINE_TIERED_CATCH_UP_RECORDS
 use mqtt::routing::ReadKind;
 use mqtt::session::PartitionName;
 use node::losses::Cause;
+use node::memory::{Charge, Kind, prices};
 use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::notify::Step;
@@ -32,6 +33,7 @@ pub(super) struct Feed {
     /// If another shard follows the end of the log for this one.
     pub(super) remote: Option<Box<Remote>>,
     pub(super) stopped: Step,
+    _memory: Charge,
 }
 
 pub(super) fn start(shard: &Rc<Shard>, place: PartitionRef) -> Rc<Feed> {
@@ -43,6 +45,7 @@ pub(super) fn start(shard: &Rc<Shard>, place: PartitionRef) -> Rc<Feed> {
         is_catching_up: Cell::new(false),
         remote: (dispatcher != shard.id()).then(|| Box::new(Remote::new(dispatcher))),
         stopped: Step::default(),
+        _memory: (shard.pool()).charge(Kind::MqttClients, prices::MQTT_FEED_BYTES),
     });
     let (shard, own) = (Rc::clone(shard), Rc::clone(&feed));
     task::spawn(async move {

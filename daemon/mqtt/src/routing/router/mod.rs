@@ -29,6 +29,7 @@ use mqtt::gaps::{self, Gap};
 use mqtt::record::StoredMessage;
 use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
 use mqtt::session::{Cursor, InFlight, PartitionName};
+use node::memory::Kind;
 use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
 use runtime::task;
@@ -137,16 +138,16 @@ impl Router {
         }
     }
 
-    /// Whether subscriptions take less than half of this shard's part of the memory.
-    pub(crate) fn accepts_subscriptions(&self, shard: &Shard) -> bool {
-        let used_bytes = u64::try_from(self.core.borrow().subscription_bytes());
-        let all_shards = |bytes| 2 * bytes * u64::from(shard.shard_count());
-        used_bytes.is_ok_and(|bytes| all_shards(bytes) < shard.process().memory_bytes)
+    /// Charges the pool for the subscriptions as they are now.
+    pub(crate) fn charge_subscriptions(&self, shard: &Shard) {
+        let bytes = self.core.borrow().subscription_bytes();
+        shard.set_table_bytes(Kind::MqttClients, bytes as u64);
     }
 
-    /// Whether a partition has a feed on this shard.
-    pub(crate) fn is_read(&self, name: PartitionName) -> bool {
-        self.core.borrow().is_read(name)
+    /// Whether the pool has space for another subscription.
+    pub(crate) fn accepts_subscriptions(&self, shard: &Shard) -> bool {
+        self.charge_subscriptions(shard);
+        shard.pool().free_bytes(Kind::MqttClients) > 0
     }
 
     /// See [`mqtt::routing::Router::visit_subscribers`].

@@ -12,22 +12,20 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
 use kafka_lite::order::CollectByInsert;
 use mqtt::gaps::Gap;
 use mqtt::routing::{Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::losses::Cause;
+use node::memory::{Charge, Kind, prices};
 use node::shard::Shard;
 use runtime::task;
 use storage::Urgency;
 
 use super::membership::{self, Found, Request};
 use super::{Backlog, Registration, misses, router, scanner};
-use crate::base::limits::{
-    MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
-};
+use crate::base::limits::{MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY};
 use crate::base::partitions::{PartitionRef, locate, name_of};
 use crate::base::{BaseState, role};
 use crate::log::{messages, rules};
@@ -44,7 +42,6 @@ pub(super) struct OfflineSessions {
     entries: RefCell<BTreeMap<Arc<str>, Entry>>,
     /// The entries with a subscription above QoS 0, which are owed messages.
     client_ids: RefCell<BTreeMap<SubscriberId, Arc<str>>>,
-    used_bytes: Cell<u64>,
     /// All offline sessions of the store were added since the last [`sweep`].
     is_complete: Cell<bool>,
 }
@@ -56,22 +53,12 @@ struct Entry {
     starts: Vec<Cursor>,
     /// The partitions that its filters reach, until it is a member of the scan.
     reached_count: usize,
-    bytes: u64,
+    memory: Charge,
 }
 
 impl OfflineSessions {
     pub(super) fn count(&self) -> usize {
         self.entries.borrow().len()
-    }
-
-    /// Counts memory against half of the shard's plan for MQTT; false if it does not fit.
-    fn reserve(&self, shard: &Shard, bytes: u64) -> bool {
-        let used_bytes = self.used_bytes.get() + bytes;
-        let fits = used_bytes <= shard.budgets().plan.mqtt_bytes >> 1;
-        if fits {
-            self.used_bytes.set(used_bytes);
-        }
-        fits
     }
 
     pub(super) fn client_id(&self, id: SubscriberId) -> Option<Arc<str>> {
@@ -81,7 +68,6 @@ impl OfflineSessions {
     fn remove(&self, client_id: &str) -> Option<(Vec<Cursor>, Known)> {
         let entry = self.entries.borrow_mut().remove(client_id)?;
         self.client_ids.borrow_mut().remove(&entry.registration.id);
-        self.used_bytes.set(self.used_bytes.get() - entry.bytes);
         Some((
             entry.starts,
             entry.registration.end().into_iter().collect_by_insert(),
@@ -91,11 +77,8 @@ impl OfflineSessions {
 
 impl Entry {
     fn attach(&mut self, shard: &Rc<Shard>, place: PartitionRef, offset: i64) {
-        let (router, name) = (router(shard), name_of(place));
-        let needs_feed = !router.core.borrow().is_read(name);
-        let bytes = MQTT_PARTITION_READER_BYTES + u64::from(needs_feed) * MQTT_SOURCE_BYTES;
-        if self.registration.cursor(name).is_none() && router.offline.reserve(shard, bytes) {
-            self.bytes += bytes;
+        let (name, bytes) = (name_of(place), prices::MQTT_PARTITION_READER_BYTES);
+        if self.registration.cursor(name).is_none() && self.memory.try_add(bytes) {
             self.starts.push(Cursor { name, offset });
             let progress = match StoredState::of(shard)
                 .sessions
@@ -208,18 +191,18 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
         return;
     }
     let (offline, catalog) = (&router(shard).offline, shard.catalog());
-    let length = |text: &str| u64::try_from(text.len()).unwrap_or(0) + MQTT_OFFLINE_ENTRY_BYTES;
-    let filter_bytes: u64 = own_filters(session).map(length).sum();
-    let bytes = filter_bytes + length(client_id);
-    if session.ended_at_ms.is_none() || filter_bytes == 0 || !offline.reserve(shard, bytes) {
+    if session.ended_at_ms.is_none() || own_filters(session).next().is_none() {
         return;
     }
+    // The router charges for the filters.
+    let reserved = (shard.pool()).try_reserve(Kind::Sessions, MQTT_OFFLINE_ENTRY_BYTES);
+    let Some(memory) = reserved else { return };
     let mut entry = Entry {
         client_id: Arc::clone(client_id),
         registration: Registration::new(shard, None),
         starts: Vec::new(),
         reached_count: session.cursors.len(),
-        bytes,
+        memory,
     };
     if session.subscriptions.iter().any(|one| one.qos > 0) {
         let mut client_ids = offline.client_ids.borrow_mut();

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use kafka_lite::catalog::CatalogSnapshot;
 use mqtt::routing::Spread;
-use node::shard::{Shard, ShardId};
+use node::shard::{Protocol, Shard, ShardId};
 use node::{controller, mqtt_partitions};
 
 use super::router;
@@ -23,7 +23,7 @@ pub fn shard_for_connection(shard: &Shard) -> ShardId {
     let process = shard.process();
     let counters = process.mqtt_connections.iter();
     let counts = Vec::from_iter(counters.map(|count| u64::from(count.load(Ordering::Relaxed))));
-    current(shard).shard_for_connection(counts, process.mqtt_connections_max)
+    current(shard).shard_for_connection(counts, process.connection_scale(Protocol::Mqtt))
 }
 
 pub(crate) fn current(shard: &Shard) -> Rc<Spread> {

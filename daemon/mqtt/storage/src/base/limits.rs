@@ -92,25 +92,15 @@ pub const MQTT_EMPTY_READ_PAUSE: Duration = Duration::from_millis(1);
 /// ends.
 pub const MQTT_OFFLINE_SCAN_DELAY: Duration = Duration::from_secs(1);
 
-/// Memory in bytes of an offline session in the router, and of each filter, beside the text.
-pub const MQTT_OFFLINE_ENTRY_BYTES: u64 = 200;
-
-/// Memory in bytes of each partition of a subscriber or an offline session, with all its ranges.
-pub const MQTT_PARTITION_READER_BYTES: u64 = 800;
+/// Memory in bytes of an offline session in the router, beside its filters and partitions.
+pub const MQTT_OFFLINE_ENTRY_BYTES: u64 = 400;
 
 /// Bytes of messages to one subscriber that are collected for one write.
 pub const MQTT_COALESCED_BYTES_MAX: usize = 16 * 1024;
 
-/// Subscriptions that each MQTT client may have, some 100 bytes each. Further ones are shared.
-pub const MQTT_SUBSCRIPTIONS_MAX: usize = 100;
-
-/// Further subscriptions of one client: Home Assistant has one or more for each entity, a sensor
-/// has none. More are refused in SUBACK.
-pub const MQTT_FURTHER_SUBSCRIPTIONS_MAX: usize = 10_000;
-
-/// Memory in bytes of such a subscription with a usual filter. All clients of a shard together have
-/// as many as fit its plan for MQTT, and at least those of one client.
-pub const MQTT_FURTHER_SUBSCRIPTION_BYTES: u64 = 300;
+/// Subscriptions of one client: Home Assistant has one or more for each entity. More are refused in
+/// SUBACK.
+pub const MQTT_SUBSCRIPTIONS_MAX: usize = 10_100;
 
 /// Filters of a SUBSCRIBE that are taken before other tasks run.
 pub const MQTT_FILTERS_PER_TURN: usize = 256;
@@ -168,6 +158,13 @@ pub const MQTT_SOCKET_SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// Sockets in one such check, at two system calls each. The others follow in turn.
 pub const MQTT_SOCKETS_PER_SWEEP: usize = 256;
 
+/// Sockets of a shard that may have a page of unsent bytes without being checked, or charged to the
+/// pool. So a small site makes no system call for that.
+pub const MQTT_UNCHECKED_SOCKETS_MAX: usize = 256;
+
+/// Time between two records of the memory that the MQTT home needs.
+pub const MQTT_MEMORY_RECORD_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Bytes that a relay leaves unsent in a client's socket, beside one write.
 pub const MQTT_RELAY_UNSENT_BYTES: usize = 16 * 1024;
 
@@ -204,8 +201,8 @@ pub const MQTT_LOGINS_AT_ONCE: u64 = 2;
 /// How often `mqtt.password.file` is checked for changes while clients are connected.
 pub const MQTT_PASSWORD_FILE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Partitions that are read for each MQTT subscriber whatever the others have. Further ones come
-/// out of a budget.
+/// Partitions that are read for each MQTT subscriber whatever the others have. Further ones need
+/// space in the pool.
 pub const MQTT_OWN_SOURCES_MAX: usize = 4;
 
 /// Bytes of messages that wait for a subscriber that is slow, or one message that is larger.

@@ -76,15 +76,15 @@ limits! {
         "too many MQTT filters to index for other shards: messages cost more CPU",
         "raise memory, or lower shards";
     SESSIONS = "mqtt_sessions", "refusing an MQTT client: too many persistent sessions",
-        "use clean sessions or a session expiry, or raise shards";
+        "use clean sessions or a session expiry, or raise `memory`";
     SESSION_EVICTED = "mqtt_session_evicted",
         "too many persistent MQTT sessions: deleting one that has been offline for over 7 days",
-        "give clients fixed identifiers or clean sessions, or raise shards";
+        "give clients fixed identifiers or clean sessions";
     SESSIONS_PER_USER = "mqtt_sessions_per_user",
         "refusing an MQTT client: its user has too many persistent sessions",
         "raise mqtt.sessions.per.user.max, or run `sluice user disconnect`";
     SUBSCRIPTIONS = "mqtt_subscriptions", "refusing an MQTT subscription: too many",
-        "use wildcard filters, or raise shards and `memory`";
+        "use wildcard filters, or raise `memory`";
     SHARED_SUBSCRIPTIONS = "mqtt_shared_subscriptions", "too many shared subscriptions",
         "use fewer groups, or raise shards";
     SUBSCRIBED_PARTITIONS = "mqtt_subscribed_partitions",

@@ -141,7 +141,9 @@ async fn create(
         let mut planner = Planner::new(catalog, layers);
         // Where messages go that have no other place is made whatever there is.
         if name != CATCH_ALL_TOPIC {
-            planner = planner.with_partitions_max(context.partitions_max);
+            planner = planner
+                .with_partitions_max(context.partitions_max)
+                .with_metadata_scale(context.metadata_scale);
         }
         match planner.create_topic(&new, topic_id) {
             Ok(command) => (vec![command], Ok(())),

@@ -33,7 +33,7 @@ impl StoredState {
     pub fn new(shard: &Shard, session_events: &'static dyn SessionEvents) -> Self {
         Self {
             sessions: Sessions::default(),
-            retained: RetainedIndex::new(shard.process().memory_bytes),
+            retained: RetainedIndex::new(),
             desired: DesiredIndex::new(shard.process().memory_bytes),
             packer: RefCell::default(),
             session_events,

@@ -20,11 +20,12 @@ use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::gaps::Gap;
-use mqtt::limits::SESSIONS_MAX;
+use mqtt::limits::SESSION_BYTES;
 use mqtt::ordering::recovery;
 use mqtt::session::{Session, SessionFormatError, SessionKey};
 use mqtt::store::{Change, Intents, Resumed, SessionStore, TooManySessions};
 use node::append::Location;
+use node::memory::Kind;
 use node::shard::{Shard, ShardId};
 use node::state::StateLog;
 use runtime::notify::Step;
@@ -95,6 +96,11 @@ fn events(shard: &Shard) -> &'static dyn SessionEvents {
 
 fn sessions(shard: &Shard) -> &Sessions {
     &StoredState::of(shard).sessions
+}
+
+/// Charges the pool for the sessions as they are now.
+fn charge(shard: &Shard, store: &SessionStore) {
+    shard.set_table_bytes(Kind::Sessions, store.memory_bytes() as u64);
 }
 
 /// Where the sessions are stored; `None` before the first one.
@@ -198,6 +204,7 @@ pub fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
 pub fn unload(shard: &Rc<Shard>) {
     sessions(shard).is_loaded.set(false);
     sessions(shard).store.take();
+    shard.set_table_bytes(Kind::Sessions, 0);
     events(shard).handle_unloaded(shard);
 }
 
@@ -208,6 +215,7 @@ pub fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
             warn!(?key, %error, "skipping an unreadable MQTT session record");
         }
     }
+    charge(shard, &sessions(shard).store.borrow());
 }
 
 fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
@@ -258,6 +266,9 @@ pub async fn open(
         return Err(ErrorCode::KafkaStorageError);
     }
     let open = |store: &mut SessionStore| {
+        // With its first subscriptions.
+        let bytes = 2 * SESSION_BYTES + client_id.len();
+        store.set_full(shard.pool().free_bytes(Kind::Sessions) < bytes as u64);
         let opened = store.open(
             (client_id, user),
             clean_start,
@@ -265,8 +276,7 @@ pub async fn open(
             shard.expiry_clock(),
         );
         let (mut resumed, mut change) = opened.map_err(|TooManySessions| {
-            let detail = format!("client {client_id:?}: a shard holds at most {SESSIONS_MAX}");
-            refusals::SESSIONS.reached(detail);
+            refusals::SESSIONS.reached(format_args!("client {client_id:?}: the memory is full"));
             ErrorCode::PolicyViolation
         })?;
         if let Some((evicted, session)) = resumed.evicted.take().as_deref() {
@@ -281,6 +291,7 @@ pub async fn open(
             let saved = store.save(client_id, session.clone());
             change.records.extend(saved.records);
         }
+        charge(shard, store);
         Ok((resumed, change))
     };
     recovery::open_session(
@@ -345,6 +356,7 @@ pub fn commit(
     change: Change,
     urgency: Urgency,
 ) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    charge(shard, &sessions(shard).store.borrow());
     let (written, shard) = (
         write_with(shard, &change.records, urgency),
         Rc::clone(shard),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kafka_lite::catalog::{Topic, TopicId};
 use mqtt::retained::{Desired, DesiredCache, DesiredValue};
 use mqtt::session::PartitionName;
+use node::memory::Kind;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::MemoryBudget;
 
@@ -21,10 +22,10 @@ use crate::state::StoredState;
 
 pub(super) const INDEX_SHARD: ShardId = 0;
 
-/// The index may take the process's memory divided by this.
-const MEMORY_DIVISOR: u64 = 7;
+/// Least capacity of the cache, which a subscriber's page of values needs.
+const CACHE_BYTES_MIN: usize = 512 * 1024;
 
-/// The same for the cache of its messages.
+/// The cache of messages may take the process's memory divided by this, while the pool has space.
 const CACHE_MEMORY_DIVISOR: u64 = 10;
 
 /// Empty on all shards but [`INDEX_SHARD`].
@@ -41,6 +42,8 @@ pub(crate) struct DesiredIndex {
     pub(super) generation: Cell<u64>,
     /// The version of the rules that have named the entries.
     rules_version: Cell<u64>,
+    /// The pool had no space for a value.
+    is_incomplete: Cell<bool>,
     /// The number of the last query, and of the last one that a finished update has covered.
     last_query: Cell<u64>,
     covered_query: Cell<u64>,
@@ -79,6 +82,7 @@ impl DesiredIndex {
             ends: RefCell::default(),
             generation: Cell::new(0),
             rules_version: Cell::new(0),
+            is_incomplete: Cell::new(false),
             last_query: Cell::new(0),
             covered_query: Cell::new(0),
             turn: MemoryBudget::new("turn", 1),
@@ -92,9 +96,13 @@ impl DesiredIndex {
             .borrow()
             .partitions()
             .any(|name| shard.catalog().topic_by_id(&name.topic_id).is_none());
-        if self.rules_version.replace(version) != version || has_deleted_topic {
+        let pool_bytes = shard.pool().ledger().pool_bytes();
+        let has_space = self.settle(shard) as u64 > pool_bytes >> 6;
+        let may_complete = has_space && self.is_incomplete.get();
+        if self.rules_version.replace(version) != version || has_deleted_topic || may_complete {
             self.core.take();
             self.cache.borrow_mut().clear();
+            self.is_incomplete.set(false);
         }
         self.ends.take();
         let mut unavailable = BTreeSet::new();
@@ -107,6 +115,20 @@ impl DesiredIndex {
             self.generation.update(|generation| generation + 1);
         }
         self.unavailable.replace(unavailable);
+        self.settle(shard);
+    }
+
+    /// Charges the pool for the index and the cache. Returns what the index may add.
+    fn settle(&self, shard: &Shard) -> usize {
+        let mut cache = self.cache.borrow_mut();
+        let bytes = self.core.borrow().bytes() + cache.bytes();
+        shard.set_table_bytes(Kind::Desired, bytes as u64);
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let free_bytes = size(shard.pool().free_bytes(Kind::Desired));
+        let cache_bytes_max = (shard.process().memory_bytes).div_euclid(CACHE_MEMORY_DIVISOR);
+        let cache_bytes = (cache.bytes() + (free_bytes >> 1)).min(size(cache_bytes_max));
+        cache.set_bytes_max(cache_bytes.max(CACHE_BYTES_MIN));
+        free_bytes
     }
 
     async fn read_topic(&self, shard: &Rc<Shard>, topic: &Topic) -> Result<(), Unreadable> {
@@ -132,8 +154,6 @@ impl DesiredIndex {
         end: i64,
     ) -> Result<(), Unreadable> {
         let partition = name_of(place);
-        let bytes_max = shard.process().memory_bytes.div_euclid(MEMORY_DIVISOR);
-        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let mut from = self.core.borrow().position(partition);
         if from > end {
             // The log has lost its end.
@@ -145,7 +165,9 @@ impl DesiredIndex {
             if read.end <= from {
                 break;
             }
+            let free_bytes = self.settle(shard);
             let mut core = self.core.borrow_mut();
+            let bytes_max = core.bytes().saturating_add(free_bytes);
             for (offset, message) in read.range(from..read.end) {
                 let stored = &message.stored;
                 if !stored.is_desired() {
@@ -161,6 +183,7 @@ impl DesiredIndex {
                 if core.apply(topic, value, bytes_max).is_ok() {
                     self.cache.borrow_mut().offer(topic, value, message);
                 } else {
+                    self.is_incomplete.set(true);
                     refusals::DESIRED
                         .reached(format_args!("limit {bytes_max} bytes; topic {topic:?}"));
                 }

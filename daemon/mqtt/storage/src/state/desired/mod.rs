@@ -89,6 +89,11 @@ fn may_be_outdated(shard: &Shard, topic: &Topic) -> bool {
         && (0..).take(topic.partitions.len()).any(is_outdated)
 }
 
+/// Indexes the values that nobody has asked for yet, and charges the pool for index and cache.
+pub async fn load(shard: &Rc<Shard>) {
+    query(shard, |_| ()).await;
+}
+
 /// It rises when withheld values have become available.
 pub async fn generation(shard: &Rc<Shard>) -> u64 {
     query(shard, |index| index.generation.get()).await

@@ -7,6 +7,7 @@
 //! is nearly full. In a cluster it lives on shard 0 of the home node, wherever the partition is
 //! led.
 
+mod memory;
 mod pages;
 mod publisher;
 mod reader;
@@ -85,9 +86,9 @@ pub enum Admission {
 }
 
 impl RetainedIndex {
-    pub(crate) fn new(memory_bytes: u64) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            core: RefCell::new(Retained::new(RetainedLimits::of_process(memory_bytes))),
+            core: RefCell::new(Retained::new(RetainedLimits::default())),
             tickets: OnceCell::new(),
             log: Cell::new(None),
             is_loaded: Cell::new(false),
@@ -139,6 +140,12 @@ pub fn flush(shard: &Rc<Shard>) {
         publisher::send_reports(shard);
     }
     writer::flush(shard);
+    memory::charge(shard, &mut index(shard).core());
+}
+
+/// Brings the charge of this shard's index and its limits up to date.
+pub fn settle_memory(shard: &Shard) {
+    memory::settle(shard, &mut index(shard).core());
 }
 
 fn pack(shard: &Shard, stored: &StoredMessage) -> PackedMessage {
@@ -208,6 +215,7 @@ fn apply(shard: &Shard, record: &Record<'_>) {
     };
     let message = record.value.and_then(|_| StoredMessage::read(record));
     let (mut core, clock) = (index(shard).core(), shard.expiry_clock());
+    memory::prepare(shard, &mut core, topic.as_bytes());
     let reason = match core.load(topic, message.as_ref(), record.offset, clock) {
         Err(IndexFull) => "the index is full",
         Ok(()) if message.is_none() && record.value.is_some() => "invalid topic name",
@@ -237,6 +245,7 @@ pub async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
 fn finish_loading(shard: &Shard) {
     index(shard).core().handle_loaded();
     index(shard).is_loaded.set(true);
+    settle_memory(shard);
     index(shard).loaded.take();
 }
 
@@ -245,6 +254,7 @@ pub fn unload(shard: &Shard) {
     let index = index(shard);
     index.core().clear();
     index.is_loaded.set(false);
+    settle_memory(shard);
     index.finished.notify();
 }
 
@@ -274,6 +284,7 @@ pub fn try_admit(shard: &Rc<Shard>, message: &MessageView<'_>) -> Option<Admissi
 /// Whether the index, which is on this shard, admits a publish. A refusal is logged.
 fn decide(shard: &Shard, ticket: Ticket, topic: &Bytes, clears: bool) -> bool {
     let mut core = index(shard).core();
+    memory::prepare(shard, &mut core, topic);
     let admitted = core.admit_ticket(ticket, topic, clears, shard.expiry_clock());
     let (count, limit) = (core.count(), core.limits().index_bytes);
     drop(core);

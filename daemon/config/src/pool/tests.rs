@@ -1,0 +1,161 @@
+//! The rules of the pool.
+
+use super::forwarding::{Demand, budget_bytes, fitting_counts};
+use super::prices::{
+    KAFKA_CONNECTION_BYTES, MIRRORED_PARTITION_BYTES, MQTT_DEVICE_BYTES, PARTITION_BYTES,
+    SOCKET_BYTES, TOPIC_BYTES,
+};
+use super::record::{Clients, HomeRecord};
+use super::{Kind, Ledger};
+use crate::plan::{ShardPlan, pool_bytes};
+
+const MB: u64 = 1_000_000;
+const DAY_MS: i64 = 24 * 3600 * 1000;
+
+fn fill(ledger: &mut Ledger, kind: Kind, bytes: u64) -> u64 {
+    let mut count = 0;
+    while ledger.try_reserve(kind, bytes) {
+        count += 1;
+    }
+    count
+}
+
+#[test]
+fn each_documented_capacity_fits_on_its_own() {
+    let count = |kind, bytes, uplink_bytes| {
+        let mut ledger = Ledger::new(pool_bytes(130 * MB, 1));
+        ledger.replace(Kind::Uplinks, 0, uplink_bytes);
+        fill(&mut ledger, kind, bytes)
+    };
+    let partition_bytes = TOPIC_BYTES + PARTITION_BYTES;
+    let kept_bytes = ShardPlan::new(130 * MB, 1, true).mirror_kept_bytes();
+    let mirrored_bytes = partition_bytes + MIRRORED_PARTITION_BYTES;
+    let kafka_bytes = SOCKET_BYTES + KAFKA_CONNECTION_BYTES;
+    assert!(count(Kind::Partitions, partition_bytes, 0) >= 10_000);
+    assert!(count(Kind::Partitions, mirrored_bytes, kept_bytes) >= 7_700);
+    assert!(count(Kind::MqttClients, MQTT_DEVICE_BYTES, 0) >= 10_000);
+    assert!(count(Kind::KafkaConnections, kafka_bytes, 0) >= 2_200);
+}
+
+#[test]
+fn reservations_stay_within_the_pool_and_clients_can_always_return() {
+    for seed in 0..50_u64 {
+        let mut state = seed;
+        let mut below = |end: u64| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 33) % end
+        };
+        let (mut ledger, mut held) = (Ledger::new(100 * MB), Vec::new());
+        let mut peak_bytes = 0;
+        for _ in 0..2_000 {
+            let kind = Kind::ALL[usize::try_from(below(13)).unwrap()];
+            let bytes = below(MB);
+            if below(3) > 0 && ledger.try_reserve(kind, bytes) {
+                held.push((kind, bytes));
+            } else if !held.is_empty() {
+                let index = usize::try_from(below(held.len() as u64)).unwrap();
+                let (kind, bytes) = held.swap_remove(index);
+                ledger.remember_clients(0);
+                ledger.replace(kind, bytes, 0);
+            }
+            let used_bytes = ledger.used_bytes(Kind::MqttClients);
+            peak_bytes = used_bytes.max(peak_bytes);
+            let claims = Kind::ALL.map(|kind| ledger.claimed_bytes(kind));
+            assert!(claims.iter().sum::<u64>() <= 100 * MB, "seed {seed}");
+            let free_bytes = ledger.free_bytes(Kind::MqttClients);
+            assert!(used_bytes + free_bytes >= peak_bytes, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_site_beyond_the_pool_still_has_its_reserves() {
+    let mut ledger = Ledger::new(100 * MB);
+    ledger.replace(Kind::Partitions, 0, 150 * MB);
+    ledger.keep(Kind::MqttClients, 20 * MB);
+    assert_eq!(fill(&mut ledger, Kind::MqttClients, MB), 20);
+    assert!(fill(&mut ledger, Kind::Administration, 11_000) >= 32);
+    assert!(fill(&mut ledger, Kind::Sessions, 2_000) >= 100);
+    assert!(!ledger.try_reserve(Kind::Partitions, 1));
+    assert_eq!(
+        ledger.largest_users(),
+        [Kind::Partitions, Kind::MqttClients]
+    );
+}
+
+#[test]
+fn connections_without_a_login_are_not_remembered() {
+    let mut ledger = Ledger::new(128 * MB);
+    assert!(ledger.try_reserve(Kind::MqttClients, 50 * MB));
+    assert_eq!(ledger.remember_clients(40 * MB), 11 * MB);
+}
+
+#[test]
+fn forwarding_gives_way_only_in_a_site_that_does_not_fit() {
+    let mut ledger = Ledger::new(128 * MB);
+    ledger.replace(Kind::Partitions, 0, 60 * MB);
+    // Slow clients stop no lane.
+    ledger.replace(Kind::Unsent, 0, 50 * MB);
+    assert_eq!(budget_bytes(&ledger, 75 * MB, None, false), None);
+    let budget = budget_bytes(&ledger, 80 * MB, None, false);
+    assert_eq!(budget, Some(52 * MB));
+    ledger.replace(Kind::MqttClients, 0, 3 * MB);
+    assert_eq!(budget_bytes(&ledger, 80 * MB, budget, false), budget);
+    ledger.replace(Kind::MqttClients, 0, 90 * MB);
+    assert_eq!(budget_bytes(&ledger, 80 * MB, budget, false), Some(4 * MB));
+}
+
+#[test]
+fn only_clients_get_the_memory_that_forwarding_has_left() {
+    let mut ledger = Ledger::new(100 * MB);
+    ledger.set_forwarding_limited(true);
+    assert!(!ledger.try_reserve(Kind::Partitions, 1));
+    assert!(ledger.try_reserve(Kind::MqttClients, 50 * MB));
+}
+
+#[test]
+fn commands_and_urgent_topics_are_forwarded_first() {
+    let demand = |priority, partition_count| Demand {
+        priority,
+        partition_count,
+        bytes: 10,
+    };
+    let demands = [
+        demand(Some(1), 100),
+        demand(Some(1), 2),
+        demand(Some(0), 5),
+        demand(None, 3),
+    ];
+    assert_eq!(fitting_counts(&demands, 2_000), [100, 2, 5, 3]);
+    assert_eq!(fitting_counts(&demands, 145), [4, 2, 5, 3]);
+    assert_eq!(fitting_counts(&demands, 0), [0, 0, 0, 3]);
+}
+
+#[test]
+fn the_record_follows_large_changes_and_forgets_clients_after_a_week() {
+    let mut ledger = Ledger::new(128 * MB);
+    let clients = |present, peak| Clients {
+        present_bytes: present * MB,
+        peak_bytes: peak * MB,
+    };
+    ledger.replace(Kind::Sessions, 0, MB - 1);
+    let none = HomeRecord::default();
+    assert_eq!(none.next(&ledger, clients(2, 4), (5, 99 * DAY_MS)), None);
+    let record = none.next(&ledger, clients(2, 40), (5, 5)).unwrap();
+    assert_eq!((record.client_bytes, record.connected_at_ms), (40 * MB, 5));
+    assert_eq!(HomeRecord::decode(&record.encode()), Some(record));
+    assert_eq!(HomeRecord::decode(&[0; 39]), None);
+
+    let after = |ledger: &Ledger, present, days| {
+        let next = record.next(ledger, clients(present, 40), (9, days * DAY_MS));
+        next.map(|next| (next.client_bytes, next.connected_at_ms))
+    };
+    assert_eq!(after(&ledger, 2, 6), None);
+    assert_eq!(after(&ledger, 38, 0), None);
+    assert_eq!(after(&ledger, 38, 1), Some((40 * MB, 9)));
+    assert_eq!(after(&ledger, 2, 7), Some((2 * MB, 9)));
+    ledger.replace(Kind::Retained, 0, MB);
+    assert_eq!(after(&ledger, 2, 0), Some((40 * MB, 5)));
+}

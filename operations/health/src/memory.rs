@@ -1,0 +1,110 @@
+//! The check of a node's memory: what uses the pool, and what does not fit into it.
+
+use storage::readers::{Reader, ReaderKind};
+
+use crate::text::{count, size};
+use crate::{Facts, Finding};
+
+/// Users of the pool that a finding names.
+const NAMED_USERS_MAX: usize = 3;
+
+/// The memory for everything that stays.
+#[derive(Clone, Debug, Default)]
+pub struct Pool {
+    /// Its size.
+    pub bytes: u64,
+    /// What is neither used nor kept in reserve.
+    pub free_bytes: u64,
+    /// The largest first.
+    pub users: Vec<User>,
+    /// The uplinks that lack the memory for some partitions.
+    pub left_out: Vec<LeftOut>,
+}
+
+/// One kind of object.
+#[derive(Clone, Debug)]
+pub struct User {
+    /// Such as "retained topics".
+    pub name: &'static str,
+    /// For those that exist on this node.
+    pub used_bytes: u64,
+    /// With what is kept for clients that reconnect, or for a failover.
+    pub claimed_bytes: u64,
+}
+
+/// What one uplink does not forward.
+#[derive(Clone, Debug)]
+pub struct LeftOut {
+    /// The mirror or bridge.
+    pub reader: Reader,
+    /// How many partitions.
+    pub partition_count: u64,
+    /// Of how many topics.
+    pub topic_count: u64,
+    /// Some of their names.
+    pub first_topics: Vec<String>,
+}
+
+impl Pool {
+    /// Such as "50 MB for partitions, 21 MB for MQTT clients (20 MB in reserve)".
+    #[must_use]
+    pub fn largest_users(&self) -> String {
+        let describe = |user: &User| {
+            let text = format!("{} for {}", size(user.claimed_bytes), user.name);
+            let kept_bytes = user.claimed_bytes - user.used_bytes;
+            match kept_bytes > self.bytes >> 5 {
+                true => format!("{text} ({} in reserve)", size(kept_bytes)),
+                false => text,
+            }
+        };
+        let largest = self.users.iter().take(NAMED_USERS_MAX);
+        Vec::from_iter(largest.map(describe)).join(", ")
+    }
+}
+
+impl LeftOut {
+    fn describe(&self) -> String {
+        let kind = match self.reader.kind {
+            ReaderKind::Bridge => "bridge",
+            ReaderKind::Mirror | ReaderKind::Upload | ReaderKind::Transform => "mirror",
+        };
+        let mut topics = self.first_topics.join(", ");
+        let further = (self.topic_count).saturating_sub(self.first_topics.len() as u64);
+        if further > 0 {
+            topics = format!("{topics} and {}", count(further, "other topic"));
+        }
+        let (name, partitions) = (&self.reader.name, count(self.partition_count, "partition"));
+        format!("{kind} {name} does not forward {partitions} of {topics}")
+    }
+}
+
+pub(crate) fn examine(facts: &Facts) -> Finding {
+    let mut detail = format!("{} resident", size(facts.process.resident_bytes));
+    if let Some(limit) = facts.setting("memory") {
+        let shards = facts.shards.len() + facts.silent_shards.len();
+        let (shards, driver) = (count(shards as u64, "shard"), facts.process.driver);
+        detail = format!("{detail} of {limit}; {shards} on {driver}");
+    }
+    if let Some(pool) = facts.shards.iter().find_map(|shard| shard.pool.as_ref()) {
+        let users = pool.largest_users();
+        if !pool.left_out.is_empty() {
+            let uplinks = Vec::from_iter(pool.left_out.iter().map(LeftOut::describe)).join("; ");
+            let detail = format!("the site does not fit into memory: {uplinks}; {users}");
+            let advice = "raise `memory`, delete topics, or forward fewer of them";
+            return Finding::warning("memory", detail).advise(advice);
+        }
+        if pool.free_bytes < pool.bytes >> 8 {
+            let detail = format!("memory is full, so new topics and clients are refused: {users}");
+            let advice = "raise `memory`, or remove what the site does not need";
+            return Finding::warning("memory", detail).advise(advice);
+        }
+        if pool.free_bytes < pool.bytes - (pool.bytes >> 2) {
+            detail = format!("{detail}; {users}, {} free", size(pool.free_bytes));
+        }
+    }
+    if facts.shards.iter().any(|shard| shard.is_memory_tight) {
+        let detail = format!("memory is short, so requests are throttled: {detail}");
+        return Finding::warning("memory", detail).advise("raise `memory`");
+    }
+    Finding::ok("memory", detail)
+}
