@@ -41,7 +41,16 @@ pub(crate) const MQTT_FORWARD_READ_BYTES: usize = 128 * 1024;
 /// How long a bridge's read waits for a leader. Short, since the other partitions wait meanwhile.
 pub(crate) const MQTT_FORWARD_LEADER_WAIT: Duration = Duration::from_millis(250);
 
-/// Pause of a bridge between two checks of a growing partition: one check covers many commits.
+/// Partitions that a shard reports to a bridge at once. The others follow with the next check.
+pub(crate) const MQTT_FORWARD_CHANGES_AT_ONCE: usize = 2_000;
+
+/// Queries that a bridge sends to leaders at once, at about 16 kB each. The others wait.
+pub(crate) const MQTT_FORWARD_QUERIES_MAX: usize = 32;
+
+/// Pause after so many queries about partitions that have no replica on the bridge's node.
+pub(crate) const MQTT_FORWARD_POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// Pause of a bridge between two checks of a shard's partitions: one check covers many commits.
 pub(crate) const MQTT_FORWARD_WATCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// Pause before a bridge repeats a read or a write of the gateway's own logs that has failed.

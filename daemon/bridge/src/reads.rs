@@ -89,7 +89,7 @@ impl ReadQuery for Query {
     }
 }
 
-fn bounds(partition: &Partition) -> LogBounds {
+pub(super) fn bounds(partition: &Partition) -> LogBounds {
     LogBounds {
         log_start_offset: partition.first_offset(),
         stable_offset: partition.readable_end(Isolation::ReadCommitted),

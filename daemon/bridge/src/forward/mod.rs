@@ -1,10 +1,11 @@
-//! The tasks of a bridge that forwards, beside its connection. They find and watch the
-//! [`partitions`], read their [`messages`] and store the [`cursors`]. The rules are in the crate
+//! The tasks of a bridge that forwards, beside its connection. They find the [`partitions`],
+//! [`watch`] them, read their [`messages`] and store the [`cursors`]. The rules are in the crate
 //! `bridge`.
 
 mod cursors;
 mod messages;
 mod partitions;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -55,6 +56,10 @@ pub(super) struct Forward {
     /// How many partitions are read, once that is known.
     source_count: Mutex<Option<usize>>,
     followed: Mutex<Followed>,
+    /// The partitions that the core does not have yet. It is locked before the core.
+    opening: Mutex<BTreeMap<SourceKey, partitions::Opening>>,
+    opening_added: Notify,
+    remote: watch::Remote,
     shard: ShardId,
     core: Mutex<Forwarder>,
     faults: Mutex<BTreeMap<Task, String>>,
@@ -80,6 +85,20 @@ fn reads_centre_clock(shard: &Shard) -> bool {
         .any(|mirror| mirror.status_interval.is_some())
 }
 
+/// Runs a task on a shard, for as long as it takes.
+async fn on_shard<T: Send + 'static, F: Future<Output = Result<T, String>> + 'static>(
+    control: &Control,
+    shard: ShardId,
+    task: impl FnOnce(Rc<Shard>) -> F + Send + 'static,
+) -> Result<T, String> {
+    let called = control.call(shard, |shard, answer| {
+        let task = task(Rc::clone(shard));
+        // The bridge may have ended meanwhile.
+        task::spawn(async move { drop(answer.send(task.await)) });
+    });
+    called.await.map_err(|error| error.to_string())?
+}
+
 impl Forward {
     pub(super) fn new(config: &BridgeConfig, own_clients: Vec<String>, shard: ShardId) -> Self {
         Self {
@@ -91,6 +110,9 @@ impl Forward {
             notice: Mutex::default(),
             source_count: Mutex::default(),
             followed: Mutex::default(),
+            opening: Mutex::default(),
+            opening_added: Notify::new(),
+            remote: watch::Remote::default(),
             shard,
             core: Mutex::new(Forwarder::new(
                 config.forward.options,
@@ -267,8 +289,12 @@ impl Forward {
         own_clients.extend_from_slice(&self.own_clients);
         let selector = Arc::new(Selector::new(&self.config, own_clients, self.started));
         let routes = history::read(&stored, ROUTES);
+        *lock(&self.followed) = Followed::default();
+        lock(&self.opening).clear();
         tokio::join!(
             self.follow_catalog(control, stored),
+            self.keep_opening(control),
+            Box::pin(self.watch(control)),
             self.read(control, selector, routes),
             self.write_letters(control),
             self.keep_saving(control, resend),
@@ -276,18 +302,13 @@ impl Forward {
         );
     }
 
-    /// Runs a task on the bridge's shard, for as long as it takes.
+    /// Runs a task on the bridge's shard.
     async fn on_shard<T: Send + 'static, F: Future<Output = Result<T, String>> + 'static>(
         &self,
         control: &Control,
         task: impl FnOnce(Rc<Shard>) -> F + Send + 'static,
     ) -> Result<T, String> {
-        let called = control.call(self.shard, |shard, answer| {
-            let task = task(Rc::clone(shard));
-            // The bridge may have ended meanwhile.
-            task::spawn(async move { drop(answer.send(task.await)) });
-        });
-        called.await.map_err(|error| error.to_string())?
+        on_shard(control, self.shard, task).await
     }
 
     /// Keeps the fault of a task for the status, and logs a new one.

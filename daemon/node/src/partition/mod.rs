@@ -6,6 +6,7 @@
 //! Reading order     [`Partition::append`], then `leadership`, then [`set`].
 
 mod append;
+mod changes;
 mod codec;
 mod engine;
 pub(crate) mod join;
@@ -41,6 +42,7 @@ use runtime::memory_budget::MemoryBudget;
 use runtime::task;
 use storage::{AppendError, ChangeError};
 
+pub use self::changes::changed_since;
 pub use self::local_log::{CompactionPermit, LocalLog};
 pub(crate) use self::log_config::log_config;
 pub(crate) use self::observe::ShardHost;
@@ -72,6 +74,8 @@ pub struct Partition {
     config: RefCell<Arc<TopicConfig>>,
     decompress_limits: DecompressLimits,
     readers: RefCell<Vec<Weak<ReadSignal>>>,
+    /// Its place in the shard's list of changes; 0 if it has none.
+    change_number: Cell<u64>,
     pub(crate) registered: PartitionReaders,
     queue: RefCell<VecDeque<WaitingAppend>>,
     /// The wall clock at the last append as the leader, or 0.
@@ -196,6 +200,7 @@ impl Partition {
                 output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
             },
             readers: RefCell::default(),
+            change_number: Cell::new(0),
             registered: PartitionReaders::default(),
             queue: RefCell::default(),
             last_append_ms: Cell::new(0),
@@ -319,6 +324,9 @@ impl Partition {
         let readers = std::mem::take(&mut *self.readers.borrow_mut());
         for reader in readers.iter().filter_map(Weak::upgrade) {
             reader.signal();
+        }
+        if let Some(shard) = self.shard.upgrade().filter(|_| !self.is_deleted()) {
+            shard.state().partitions().changes.note(self);
         }
     }
 

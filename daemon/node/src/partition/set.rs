@@ -11,6 +11,7 @@ use replication::NodeId;
 use storage::{AppendError, LogEvents};
 use tracing::error;
 
+use super::changes::Changes;
 use super::{Groups, Partition, Replica, ShardHost};
 use crate::shard::{Process, Shard, ShardId};
 
@@ -23,6 +24,7 @@ pub struct PartitionSet {
     shard: ShardId,
     groups: Rc<Groups>,
     by_name: RefCell<BTreeMap<Name, Rc<Partition>>>,
+    pub(super) changes: Changes,
 }
 
 impl PartitionSet {
@@ -38,6 +40,7 @@ impl PartitionSet {
             shard: shard.id(),
             groups: Groups::new(ShardHost, shard.clock(), settings),
             by_name: RefCell::default(),
+            changes: Changes::default(),
         })
     }
 
@@ -57,6 +60,7 @@ impl PartitionSet {
         let partition = self.by_name.borrow_mut().remove(&(topic_id.0, index))?;
         self.groups.close(partition.log().key());
         partition.handle_closed();
+        self.changes.remove(&partition);
         Some(partition)
     }
 
@@ -93,6 +97,15 @@ impl PartitionSet {
 impl LogEvents for PartitionSet {
     fn handle_persisted(&self, slot: u32, last_index: u64, term: u32) {
         self.groups.handle_persisted(slot, last_index, term);
+        // A follower hears of a commit only with the next append, so its readers are not woken.
+        if self.changes.is_watched()
+            && let Some(replica) = self.groups.of_slot(slot)
+            && replica.leadership().is_none()
+            && let key = replica.log().key()
+            && let Some(partition) = self.get(Uuid(key.topic_id), key.partition)
+        {
+            self.changes.note(&partition);
+        }
     }
 
     fn handle_hard_state_persisted(&self, slot: u32, term: u32, vote: Option<i32>) {
