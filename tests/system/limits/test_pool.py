@@ -1,0 +1,235 @@
+"""Everything that stays shares one pool of memory. A small `memory` keeps these cases short."""
+
+import itertools
+import socket
+
+import pytest
+
+from support import Broker, free_port, pool, run_sluice, wait_until
+from support.cluster import Cluster
+from support.desired_state import TOPIC, write_table
+from support.forwarding import LimitedBroker, bridge_table
+from support.mqtt5_client import Client5
+from support.mqtt_client import PINGRESP, PUBACK, Client
+from support.readers import mirror_table
+from support.transforms import deploy_builtin, read, texts
+
+SMALL = {"memory": "48Mi", "mqtt.rules": ["plant/+/# -> device.{1}"]}
+
+
+@pytest.fixture(autouse=True)
+def _many_files():
+    with pool.many_files():
+        yield
+
+
+def fill_with_partitions(broker, prefix="wide"):
+    """Returns the topics, of which the first is the largest."""
+    created = []
+    for count in (4096, 2048, 1024, 512, 256, 128, 64, 32, 16, 8, 4, 2, 1):
+        created += pool.create_topics(broker, [f"{prefix}.{count}"], count)
+    assert not pool.create_topics(broker, [f"{prefix}.last"], 2)
+    return created
+
+
+def names(count, prefix="sensor"):
+    return [f"{prefix}-{number}" for number in range(count)]
+
+
+def wait_for_no_clients(broker):
+    wait_until(lambda: broker.metrics().total("sluice_mqtt_connections") == 0, "the clients' ends")
+
+
+@pytest.mark.default
+def test_a_full_pool_refuses_newcomers_and_serves_known_sensors(tmp_path):
+    with Broker(tmp_path, SMALL) as broker:
+        sensors = pool.connect_devices(broker, names(400), clean=False)
+        assert len(sensors) == 400
+        pool.close_all(sensors.values())
+        wait_for_no_clients(broker)
+        largest, *_ = fill_with_partitions(broker)
+        assert 0 < pool.retain(broker, [f"{n}/".ljust(500, "x") for n in range(600)]) < 600
+        detail = pool.finding(broker)
+        assert "memory is full" in detail and "MB for partitions, " in detail, detail
+
+        sensors = pool.connect_devices(broker, names(400), clean=False)
+        assert len(sensors) == 400
+        newcomers = pool.connect_devices(broker, names(200, "new"))
+        assert len(newcomers) < 200
+        # The reading has no topic of its own, and is stored all the same.
+        sensors["sensor-0"].publish("plant/a/t", "21.5", 1, 1)
+        sensors["sensor-0"].expect(PUBACK, 1)
+        assert texts(read(broker, "mqtt"))[-1] == "21.5"
+
+        broker.cli("topic", "alter", largest, "-c", "retention.ms=3600000")
+        broker.cli("topic", "delete", largest)
+        assert len(pool.connect_devices(broker, names(200, "later"))) == 200
+        assert "full" not in pool.finding(broker)
+
+
+def test_the_memory_of_sensors_is_kept_across_a_restart(tmp_path):
+    with Broker(tmp_path, SMALL) as broker:
+        sensors = pool.connect_devices(broker, names(1_500))
+        kept_free = pool.free(broker)
+
+        catalog = broker.data_dir / "sluice.catalog"
+        wait_until(lambda: b"\x06memory" in catalog.read_bytes(), "the record")
+        broker.kill()
+        pool.close_all(sensors.values())
+        broker.start()
+        assert pool.free(broker) <= kept_free
+        fill_with_partitions(broker)
+        assert "in reserve" in pool.finding(broker)
+        assert len(pool.connect_devices(broker, names(1_500))) == 1_500
+
+
+def test_the_owner_gets_in_when_programs_have_filled_the_pool(tmp_path):
+    with Broker(tmp_path, SMALL) as broker:
+        largest, *_ = fill_with_partitions(broker)
+        programs = pool.connect_programs(broker, 200)
+        assert 16 <= len(programs) < 200
+        variables = {
+            "SLUICE_DATA_DIR": str(broker.data_dir),
+            "SLUICE_KAFKA_LISTEN": broker.bootstrap,
+        }
+        run_sluice("topic", "delete", largest, "-b", broker.bootstrap, variables=variables)
+        assert pool.connect_programs(broker, 1)
+
+
+def test_desired_values_that_did_not_fit_are_served_once_they_do(tmp_path):
+    rules = {"mqtt.publish.rules": [f"{TOPIC} -> setpoint/{{key}} retain=true"]}
+    with Broker(tmp_path, SMALL | rules) as broker:
+        broker.cli("topic", "create", TOPIC, "-c", "cleanup.policy=compact")
+        largest, *_ = fill_with_partitions(broker)
+        write_table(broker, {f"key-{number}": b"1" for number in range(5_000)}, 500)
+        limit = {"limit": "mqtt_desired"}
+        wait_until(
+            lambda: broker.metrics().total("sluice_limit_reached_total", **limit), "a refusal"
+        )
+        broker.cli("topic", "delete", largest)
+        panel = pool.connect_devices(broker, ["panel"], ["setpoint/key-4999"])["panel"]
+        assert panel.message()[1] == b"1"
+
+
+@pytest.mark.default
+def test_a_site_that_does_not_fit_forwards_the_urgent_topics(tmp_path):
+    with Broker(tmp_path / "centre") as centre, Broker(tmp_path / "gateway", SMALL) as gateway:
+        pool.create_topics(gateway, ["bulk"], 5_000)
+        pool.create_topics(gateway, ["device.alarm"])
+        with pool.Connection(gateway.bootstrap) as connection:
+            connection.produce("bulk", 4_999, pool.batch([pool.Record(None, b"last", 1)]))
+        gateway.kill()
+        gateway.tables = (
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
+            'topics = ["device.alarm", "bulk"]\ntarget = "{topic}"\n'
+            '[[transform]]\nname = "private"\nbuiltin = "redact"\non = "mirror"\nmirror = "hq"\n'
+            'input.topic = "device.alarm"\nvar.FIELDS = "name"\n'
+        )
+        gateway.start()
+        sensor = Client(gateway.mqtt_port, "sensor", clean=False)
+        sensor.publish("plant/alarm/fire", '{"name":"ada"}', 1, 1)
+        sensor.expect(PUBACK, 1)
+        forwarded = "sluice_mirror_records_total"
+        wait_until(lambda: gateway.metrics().total(forwarded) == 1, "the alarm")
+        assert texts(read(centre, "device.alarm")) == ['{"name":null}']
+        detail = pool.finding(gateway)
+        assert "mirror hq does not forward" in detail and "partitions of bulk;" in detail, detail
+        assert gateway.metrics().total("sluice_mirror_lag_records") == 1
+        assert not pool.create_topics(gateway, ["more"])
+        gateway.cli("topic", "delete", "bulk")
+        wait_until(lambda: "does not fit" not in pool.finding(gateway), "the site to fit")
+
+
+def test_partitions_that_were_left_out_follow_when_they_fit(tmp_path):
+    with LimitedBroker() as cloud, Broker(tmp_path, SMALL) as gateway:
+        pool.create_topics(gateway, ["ballast"], 4_000)
+        assert pool.create_topics(gateway, ["device.a"], 2_500)
+        pool.produce_to_all(gateway, ["device.a"], 2_500)
+        gateway.kill()
+        gateway.tables = bridge_table(cloud.port) + bridge_table(free_port(), name="second")
+        gateway.start()
+        wait_until(lambda: cloud.arrivals, "the first partitions")
+        assert "does not forward" in pool.finding(gateway) and len(cloud.arrivals) < 2_500
+        gateway.cli("topic", "delete", "ballast")
+        wait_until(lambda: len(cloud.arrivals) == 2_500, "the other partitions")
+
+
+def test_a_new_partition_pays_for_its_readers(tmp_path):
+    counts = []
+    for tables in ("", mirror_table(topic="*")):
+        with Broker(tmp_path / str(len(tables)), SMALL, tables) as broker:
+            counts.append(sum(int(name[5:]) for name in fill_with_partitions(broker)))
+            assert "does not forward" not in pool.finding(broker)
+    assert counts[1] < counts[0] / 2
+
+
+def test_a_transform_is_refused_until_the_pool_has_its_memory(tmp_path):
+    flags = "-i raw --on ingest --var DEADBAND=1 --memory 4Mi"
+    with Broker(tmp_path, SMALL) as broker:
+        pool.create_topics(broker, ["raw"])
+        largest, *_ = fill_with_partitions(broker)
+        refused = deploy_builtin(broker, "t", "deadband", flags, check=False).stderr
+        assert "MB for partitions" in refused and "raise `memory`" in refused, refused
+        broker.cli("topic", "delete", largest)
+        deploy_builtin(broker, "t", "deadband", flags)
+        wait_until(lambda: pool.used(broker, kind="transforms") == 4 << 20, "the reservation")
+        broker.cli("transform", "delete", "t")
+        wait_until(lambda: pool.used(broker, kind="transforms") == 0, "its end")
+
+
+def test_only_sockets_with_unsent_bytes_are_charged_a_page(tmp_path):
+    with Broker(tmp_path, SMALL) as broker:
+        devices = pool.connect_devices(broker, names(600), ["news"])
+        for device in devices.values():
+            device.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
+        assert pool.used(broker, kind="unsent") == 0
+        publisher = Client5(broker.mqtt_port, "publisher")
+        for number in range(1, 5):
+            publisher.publish("news", bytes(60_000), 1, number)
+            publisher.expect(PUBACK, number)
+        wait_until(lambda: pool.used(broker, kind="unsent") >= 300 * 4096, "the charge")
+        publisher.ping()
+        assert publisher.receive()[0] == PINGRESP
+        for device, _ in itertools.product(devices.values(), range(4)):
+            assert len(device.message()[1]) == 60_000
+        wait_until(lambda: pool.used(broker, kind="unsent") == 0, "the pages to return")
+
+
+def test_each_node_keeps_the_memory_of_the_mqtt_home(tmp_path):
+    with Cluster(tmp_path, settings={"memory": "64M"}) as cluster:
+        first = cluster.nodes[0]
+        topics = [f"{number}/".ljust(500, "x") for number in range(15_000)]
+        assert pool.retain(first, topics) == len(topics)
+        home = cluster.leader("__mqtt_sessions")
+        others = cluster.others(home)
+        size = home.metrics().total("sluice_memory_pool_bytes")
+        left = size - pool.used(home, kind="retained")
+        wait_until(lambda: all(pool.free(node) < left for node in others), "the reserves")
+        programs = [pool.connect_programs(node, 3_500) for node in others]
+        assert all(len(accepted) < 3_500 for accepted in programs)
+        home.kill()
+
+        def retained_count():
+            return sum(node.metrics().total("sluice_mqtt_retained_messages") for node in others)
+
+        wait_until(lambda: retained_count() == len(topics), "the next home")
+        assert not any("does not fit" in pool.finding(node) for node in others)
+
+
+@pytest.mark.parametrize("replicas", [pytest.param(3, marks=pytest.mark.default), 1])
+def test_a_bridge_follows_partitions_that_other_nodes_lead(make_cluster, replicas):
+    with LimitedBroker() as cloud:
+        cluster = make_cluster(
+            settings={"mqtt.rules": SMALL["mqtt.rules"], "shards": 2}, start=False
+        )
+        for node in cluster.nodes:
+            node.tables = bridge_table(cloud.port)
+        cluster.start()
+        topics = [f"device.{number}" for number in range(6)]
+        assert pool.create_topics(cluster.nodes[0], topics, replicas=replicas) == topics
+        sensor = Client(cluster.nodes[0].mqtt_port, "sensor")
+        # The poll of all partitions would find these too, but only one in 20 seconds.
+        for number in range(1, 25):
+            sensor.publish(f"plant/{number % 6}/t", str(number), 1, number)
+            sensor.expect(PUBACK, number)
+            wait_until(lambda count=number: len(cloud.first_copies()) == count, "the message")

@@ -1,0 +1,215 @@
+"""Each kind of lasting object takes no more memory than it reserves from the pool.
+
+A case adds objects twice, and measures the second time. It compares the growth of the anonymous
+memory and of the sockets with that of the pool. `pytest -s` prints the figures.
+"""
+
+import time
+
+import pytest
+
+from support import Broker, free_port, pool, wait_until
+from support.cluster import Cluster
+from support.crowds import anonymous_bytes
+from support.desired_state import TOPIC, write_table
+from support.forwarding import LimitedBroker, bridge_table
+from support.secure import SecureMqtt, Site
+from support.transforms import deploy, deploy_builtin
+
+SOCKET_BYTES = 4_000
+COUNT = 2_000
+SITE = {
+    "mqtt.rules": ["plant/+/# -> device.{1}"],
+    "mqtt.publish.rules": [f"{TOPIC} -> setpoint/{{key}} retain=true"],
+}
+
+
+@pytest.fixture(autouse=True)
+def _many_files():
+    with pool.many_files():
+        yield
+
+
+def check(name, brokers, add, count=COUNT, sockets=0):
+    """`add` takes numbers, and returns what keeps their objects alive."""
+    kept = [add(range(count))]
+    before = [(pool.used(broker), anonymous_bytes(broker)) for broker in brokers]
+    kept.append(add(range(count, 2 * count)))
+    excesses = []
+    for broker, (used_bytes, taken_bytes) in zip(brokers, before, strict=True):
+        taken = (anonymous_bytes(broker) - taken_bytes) / count + sockets * SOCKET_BYTES
+        reserved = (pool.used(broker) - used_bytes) / count
+        print(f"\n{name}: takes {taken:.0f} bytes, reserves {reserved:.0f}")
+        excesses.append(taken - reserved)
+    assert max(excesses) <= 0
+
+
+def fill_topics(broker, numbers):
+    names = [f"device.{number:05}" for number in numbers]
+    assert pool.create_topics(broker, names) == names
+    pool.produce_to_all(broker, names)
+
+
+def fill_wide_topics(broker, numbers):
+    names = [f"device.{number:05}" for number in numbers[::100]]
+    assert pool.create_topics(broker, names, 100) == names
+    pool.produce_to_all(broker, names, 100)
+
+
+@pytest.mark.parametrize("fill", [fill_topics, fill_wide_topics])
+def test_partitions(tmp_path, fill):
+    with Broker(tmp_path, SITE) as broker:
+        check(fill.__name__, [broker], lambda numbers: fill(broker, numbers))
+
+
+def test_mirrored_partitions(tmp_path):
+    with Broker(tmp_path / "centre", {"memory": "400M"}) as centre:
+        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = "device.*"\n'
+        with Broker(tmp_path / "gateway", SITE, table + "linger.ms = 0\n") as gateway:
+
+            def add(numbers):
+                fill_topics(gateway, numbers)
+                total = "sluice_mirror_records_total"
+                wait_until(lambda: gateway.metrics().total(total) == numbers.stop, "the mirror")
+
+            check("mirrored topic", [gateway], add)
+
+
+def test_bridged_partitions(tmp_path):
+    with LimitedBroker() as cloud, Broker(tmp_path, SITE, bridge_table(cloud.port)) as gateway:
+
+        def add(numbers):
+            fill_topics(gateway, numbers)
+            wait_until(lambda: len(cloud.arrivals) >= numbers.stop, "the bridge")
+            # Until the cursors are stored.
+            time.sleep(2)
+
+        check("bridged topic", [gateway], add)
+
+
+def test_transformed_partitions(tmp_path):
+    with Broker(tmp_path) as broker:
+        pool.create_topics(broker, ["in"])
+        deploy_builtin(broker, "t", "redact", "--var FIELDS=a -i in -o out")
+
+        def add(numbers):
+            broker.cli("topic", "alter", "in", "--partitions", numbers.stop)
+            pool.produce_to_all(broker, ["in"], numbers.stop)
+            time.sleep(5)
+
+        check("transformed partition", [broker], add, 1_000)
+
+
+def test_modules(tmp_path):
+    with Broker(tmp_path) as broker:
+
+        def add(numbers):
+            for number in numbers:
+                deploy(broker, f"t{number}", "identity", f"-i in{number} --on ingest --memory 2Mi")
+                pool.produce_to_all(broker, [f"in{number}"])
+
+        check("module", [broker], add, 4)
+
+
+def test_replicas(tmp_path):
+    with Cluster(tmp_path) as cluster:
+
+        def add(numbers):
+            for number in numbers[::100]:
+                cluster.create_topic(f"t{number}", 100)
+                record = pool.batch([pool.Record(None, b"21.5", int(time.time() * 1000))])
+                for index, state in enumerate(cluster.partitions(f"t{number}")):
+                    with pool.Connection(cluster.node(state.leader).bootstrap) as connection:
+                        connection.produce(f"t{number}", index, record)
+
+        check("replica", cluster.nodes, add, 1_000)
+
+
+@pytest.mark.parametrize(
+    ("name", "options"),
+    [
+        ("publisher", {"filters": []}),
+        ("publisher with a will", {"filters": [], "will": ("state/offline", "x" * 100, 1, True)}),
+        ("subscriber", {}),
+        ("persistent subscriber", {"clean": False}),
+        ("subscriber with ten filters", {"filters": [f"cmd/{{}}/{n}" for n in range(10)]}),
+    ],
+)
+def test_mqtt_clients(tmp_path, name, options):
+    with Broker(tmp_path) as broker:
+        pool.retain(broker, ["first"])
+
+        def add(numbers):
+            clients = pool.connect_devices(broker, [f"device-{n:05}" for n in numbers], **options)
+            assert len(clients) == len(numbers)
+            return clients
+
+        check(name, [broker], add, sockets=1)
+
+
+def test_subscribers_of_their_own_partitions(tmp_path):
+    with Broker(tmp_path, SITE) as broker:
+        fill_topics(broker, range(2 * COUNT))
+
+        def add(numbers):
+            return pool.connect_devices(broker, [f"{n:05}" for n in numbers], ["plant/{}/cmd"])
+
+        check("subscriber with a partition", [broker], add, sockets=1)
+
+
+def test_tls_clients(tmp_path):
+    with Site(tmp_path, {"max.connections.per.user": 10_000}) as site:
+
+        def add(numbers):
+            return [SecureMqtt(site, "root", f"c{n}", certified=True) for n in numbers]
+
+        check("TLS publisher", [site], add, 1_000, sockets=1)
+
+
+def test_offline_sessions(tmp_path):
+    with Broker(tmp_path) as broker:
+        pool.retain(broker, ["first"])
+
+        def add(numbers):
+            for first in numbers[::200]:
+                names = [f"device-{number:05}" for number in range(first, first + 200)]
+                pool.close_all(pool.connect_devices(broker, names, clean=False).values())
+            wait_until(lambda: broker.metrics().total("sluice_mqtt_connections") == 0, "the ends")
+
+        check("offline session", [broker], add, 3_000)
+
+
+def test_kafka_connections(tmp_path):
+    with Broker(tmp_path) as broker:
+        check("Kafka", [broker], lambda ns: pool.connect_programs(broker, len(ns)), sockets=1)
+
+
+def test_http_connections(tmp_path):
+    address, request = ("127.0.0.1", free_port()), b"GET /topics HTTP/1.1\r\nHost: x\r\n\r\n"
+    with Broker(tmp_path, {"http.listen": f"{address[0]}:{address[1]}"}) as broker:
+        check("HTTP", [broker], lambda ns: pool.connect_raw(address, len(ns), request), 1_000, 1)
+
+
+def test_retained_topics(tmp_path):
+    with Broker(tmp_path) as broker:
+
+        def add(numbers):
+            topics = [f"state/{number:06}/".ljust(120, "x") for number in numbers]
+            assert pool.retain(broker, topics) == len(topics)
+
+        check("retained topic", [broker], add, 30_000)
+
+
+def test_desired_values(tmp_path):
+    with Broker(tmp_path, SITE) as broker:
+        broker.cli("topic", "create", TOPIC, "-c", "cleanup.policy=compact")
+
+        def add(numbers):
+            table = {f"device-{n // 20:06}/limit{n % 20:02}": b'{"value":1}' for n in numbers}
+            write_table(broker, table, 500)
+            last = max(table)
+            panel = pool.connect_devices(broker, ["panel"], [f"setpoint/{last}"])["panel"]
+            assert panel.message()
+            panel.close()
+
+        check("desired value", [broker], add, 20_000)
