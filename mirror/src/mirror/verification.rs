@@ -230,9 +230,15 @@ impl Mirror {
                 response: None,
                 download: None,
             };
-            entries.insert(self.queries.next_id, entry);
+            let id = self.queries.next_id;
+            entries.insert(id, entry);
             self.queries.next_id += 1;
             self.drive(now);
+            let entry = self.queries.entries.get_mut(&id);
+            if let Some(response) = entry.and_then(|entry| entry.response.take()) {
+                self.queries.entries.remove(&id);
+                return response;
+            }
         }
         Response::Pending
     }

@@ -1,6 +1,7 @@
 //! `sluice mirror verify`: its arguments and its report.
 
 mod omitted;
+mod pass;
 mod run;
 mod session;
 

@@ -15,6 +15,7 @@ use mirror::verify::{
     Allowance, Comparison, Findings, Plan, Request, Response, SourceId, Subject, Verdict, passes,
 };
 
+use super::pass::{Download, Pass, length, plan_passes};
 use super::session::{Session, Source, StepError, failure, unexpected};
 use crate::command::client::CommandError;
 use crate::command::progress::{size, write_to_terminal};
@@ -22,21 +23,6 @@ use crate::command::terminal::confirm;
 
 /// Time between two lines of progress, and for which a fetch should delay the mirror at most.
 const INTERVAL: Duration = Duration::from_secs(2);
-
-/// A part of a target partition that is downloaded.
-struct Download {
-    partition: i32,
-    log_start_offset: i64,
-    offsets: Range<i64>,
-}
-
-struct Pass {
-    plans: Vec<Plan>,
-    /// The partition whose leader reads the centre.
-    reader: Source,
-    centre: String,
-    downloads: Vec<Download>,
-}
 
 pub(super) struct Run<'a> {
     session: &'a Session<'a>,
@@ -53,10 +39,6 @@ pub(super) struct Run<'a> {
     progress: (u64, u64),
     shown_at: Instant,
     fetch_bytes: i32,
-}
-
-fn length(offsets: &Range<i64>) -> u64 {
-    u64::try_from(offsets.end.saturating_sub(offsets.start)).unwrap_or(0)
 }
 
 impl<'a> Run<'a> {
@@ -101,11 +83,21 @@ impl<'a> Run<'a> {
             let target = by_target.entry(plan.target_topic.clone());
             target.or_insert_with(|| (source, Vec::new())).1.push(plan);
         }
+        let mut wanted = Vec::new();
         for (reader, plans) in by_target.into_values() {
-            for plans in passes(plans) {
-                let topics = run.topics_of(&plans);
-                let planned = run.plan_pass(reader.clone(), plans);
-                planned.or_else(|error| run.note_failure(topics, error))?;
+            wanted.extend(
+                passes(plans)
+                    .into_iter()
+                    .map(|plans| (reader.clone(), plans)),
+            );
+        }
+        for (index, planned) in plan_passes(session, &wanted) {
+            match planned {
+                Ok(pass) => run.add_pass(pass),
+                Err(error) => {
+                    let topics = wanted.get(index).map(|(_, plans)| run.topics_of(plans));
+                    run.note_failure(topics.unwrap_or_default(), error)?;
+                }
             }
         }
         Ok(run)
@@ -136,48 +128,12 @@ impl<'a> Run<'a> {
             || sources.any(|(source, _)| !self.failures.contains_key(&source.topic))
     }
 
-    fn plan_pass(&mut self, reader: Source, plans: Vec<Plan>) -> Result<(), StepError> {
-        let Response::Topic(centre, count) = self.session.query(&reader, 0, Subject::Topic)? else {
-            return Err(unexpected());
-        };
-        let mut downloads = Vec::new();
-        for partition in 0..count {
-            let firsts = plans
-                .iter()
-                .filter_map(|plan| plan.first_target_offset(partition));
-            let Some(first) = firsts.min() else { continue };
-            let log_start_offset = self.session.offset(&reader, partition, Subject::Start)?;
-            let end = self.session.offset(&reader, partition, Subject::End)?;
-            downloads.push(Download {
-                partition,
-                log_start_offset,
-                offsets: first.max(log_start_offset)..end,
-            });
-        }
-        let total: u64 = downloads.iter().map(|one| length(&one.offsets)).sum();
-        self.progress.1 += total;
-        let largest = downloads.iter().max_by_key(|one| length(&one.offsets));
-        if let Some(Download {
-            partition, offsets, ..
-        }) = largest.filter(|_| total > 0)
-        {
-            // Other sites and compression decide the size, so only a sample can tell.
-            let middle = Subject::Records(offsets.start.midpoint(offsets.end), VERIFY_FETCH_BYTES);
-            if let Response::Origins(sample) = self.session.query(&reader, *partition, middle)? {
-                let sampled = length(&(sample.first_offset..sample.next_offset)).max(1);
-                let bytes = total.saturating_mul(sample.bytes).div_euclid(sampled);
-                self.estimated_bytes += bytes;
-                self.allowance.handle_planned(total, bytes);
-                self.downloaded_bytes += sample.bytes;
-            }
-        }
-        self.passes.push(Pass {
-            plans,
-            reader,
-            centre,
-            downloads,
-        });
-        Ok(())
+    fn add_pass(&mut self, pass: Pass) {
+        self.progress.1 += pass.offset_count();
+        self.estimated_bytes += pass.estimated_bytes;
+        self.downloaded_bytes += pass.sample_bytes;
+        (self.allowance).handle_planned(pass.offset_count(), pass.estimated_bytes);
+        self.passes.push(pass);
     }
 
     pub(super) fn announcement(&self) -> String {
@@ -237,21 +193,19 @@ impl<'a> Run<'a> {
         let (partition, mut left, mut has_holes) =
             (download.partition, download.offsets.clone(), false);
         comparison.handle_target_start(partition, download.log_start_offset);
+        let mut sample = download.sample.clone();
         while !left.is_empty() {
             self.check_allowance()?;
-            let (began, subject) = (
-                Instant::now(),
-                Subject::Records(left.start, self.fetch_bytes),
-            );
-            let next = if let Response::Origins(origins) =
-                self.session.query(reader, partition, subject)?
-            {
+            let response = match sample.take() {
+                Some(origins) => Response::Origins(origins),
+                None => self.fetch(reader, partition, left.start)?,
+            };
+            let next = if let Response::Origins(origins) = response {
                 comparison.handle_centre(partition, &origins, |id, offsets| {
                     let (source, _) = self.sources.get(&id).ok_or_else(unexpected)?;
                     self.session.fingerprints(source, offsets)
                 })?;
                 has_holes |= origins.record_count < origins.next_offset - left.start;
-                self.downloaded_bytes += origins.bytes;
                 let offset_count = length(&(left.start..origins.next_offset));
                 self.allowance.handle_fetched(offset_count, origins.bytes);
                 origins.next_offset
@@ -259,10 +213,6 @@ impl<'a> Run<'a> {
                 let start = self.session.offset(reader, partition, Subject::Start)?;
                 comparison.handle_target_start(partition, start);
                 start
-            };
-            self.fetch_bytes = match began.elapsed() < INTERVAL {
-                true => (self.fetch_bytes * 2).min(TAIL_FETCH_BYTES),
-                false => (self.fetch_bytes >> 1).max(VERIFY_FETCH_BYTES),
             };
             self.advance(&mut left, next)?;
         }
@@ -272,6 +222,25 @@ impl<'a> Run<'a> {
             comparison.handle_compacted(partition);
         }
         Ok(())
+    }
+
+    /// Fetches from `offset` on, and adapts the size of the next fetch to the time that it took.
+    fn fetch(
+        &mut self,
+        reader: &Source,
+        partition: i32,
+        offset: i64,
+    ) -> Result<Response, StepError> {
+        let (began, subject) = (Instant::now(), Subject::Records(offset, self.fetch_bytes));
+        let response = self.session.query(reader, partition, subject)?;
+        if let Response::Origins(origins) = &response {
+            self.downloaded_bytes += origins.bytes;
+        }
+        self.fetch_bytes = match began.elapsed() < INTERVAL {
+            true => (self.fetch_bytes * 2).min(TAIL_FETCH_BYTES),
+            false => (self.fetch_bytes >> 1).max(VERIFY_FETCH_BYTES),
+        };
+        Ok(response)
     }
 
     fn check_allowance(&mut self) -> Result<(), StepError> {

@@ -1,8 +1,8 @@
 //! The steps of a verification as requests to the admin listener, repeated across failovers.
 
-use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use mirror::verify::{Fingerprints, Plan, Query, Request, Response, Subject};
@@ -33,7 +33,7 @@ pub(super) struct Session<'a> {
     mirror: &'a str,
     run: u64,
     /// Only the first step that stays unavailable is waited for: an outage affects all topics.
-    has_timed_out: Cell<bool>,
+    has_timed_out: AtomicBool,
 }
 
 /// Why a step has failed.
@@ -68,7 +68,7 @@ impl<'a> Session<'a> {
             admin,
             mirror,
             run: RandomState::new().hash_one(mirror),
-            has_timed_out: Cell::new(false),
+            has_timed_out: AtomicBool::new(false),
         }
     }
 
@@ -178,8 +178,10 @@ impl<'a> Session<'a> {
                     write_to_terminal(&format!("waiting for {topic}/{partition}: {reason}\n"));
                     Instant::now()
                 });
-                if self.has_timed_out.get() || since.elapsed() > UNAVAILABLE_TIMEOUT {
-                    self.has_timed_out.set(true);
+                if self.has_timed_out.load(Ordering::Relaxed)
+                    || since.elapsed() > UNAVAILABLE_TIMEOUT
+                {
+                    self.has_timed_out.store(true, Ordering::Relaxed);
                     break reason;
                 }
                 std::thread::sleep(RETRY_PAUSE);
