@@ -124,7 +124,8 @@ def test_any_node_finds_and_disconnects_a_client_and_lists_its_refusals(tmp_path
             assert get(other, "/ui/mqtt", client=name).rows[0][0] == name
             assert get(other, "/ui/mqtt/client", id=name).rows == [["commands/#", "1"]]
             assert get(other, "/ui/refused-logins").rows[0][:2] == ["pump", f"pump-{index}"]
-            assert disconnect(other, name).status == 200
+            assert disconnect(other, name).status == 403
+            assert other.admin("POST", f"/ui/actions/disconnect-client?name={name}", b"")[0] == 200
             assert client.ends_with() == ADMINISTRATIVE_ACTION
 
 
