@@ -23,6 +23,7 @@ def record(directory):
         wait_for_mark(gateway)
         report(gateway)
         gateway.cli("topic", "trim", "readings", "--offset", "4")
+        gateway.stop()
     with tarfile.open(ARCHIVE, "w:xz") as archive:
         archive.add(gateway.data_dir, "data")
 
