@@ -14,15 +14,24 @@ use crate::command::show;
 /// Stands for the name of the project in the templates.
 const NAME: &str = "PROJECT";
 
-const SAMPLES: (&str, &str) = ("samples.jsonl", include_str!("templates/samples.jsonl"));
+const SAMPLES: (&str, &str) = (
+    "samples.jsonl",
+    include_str!("../../../templates/samples.jsonl"),
+);
 
 const RUST_FILES: [(&str, &str); 5] = [
-    ("Cargo.toml", include_str!("templates/Cargo.toml.txt")),
+    (
+        "Cargo.toml",
+        include_str!("../../../templates/Cargo.toml.txt"),
+    ),
     (
         ".cargo/config.toml",
-        include_str!("templates/config.toml.txt"),
+        include_str!("../../../templates/config.toml.txt"),
     ),
-    ("src/main.rs", include_str!("templates/main.rs.txt")),
+    (
+        "src/main.rs",
+        include_str!("../../../templates/main.rs.txt"),
+    ),
     (".gitignore", "/target\n"),
     SAMPLES,
 ];
@@ -35,9 +44,12 @@ const RUST_STEPS: &str = "\
 ";
 
 const GO_FILES: [(&str, &str); 5] = [
-    ("go.mod", include_str!("templates/go.mod.txt")),
-    ("main.go", include_str!("templates/main.go.txt")),
-    ("main_test.go", include_str!("templates/main_test.go.txt")),
+    ("go.mod", include_str!("../../../templates/go.mod.txt")),
+    ("main.go", include_str!("../../../templates/main.go.txt")),
+    (
+        "main_test.go",
+        include_str!("../../../templates/main_test.go.txt"),
+    ),
     (".gitignore", "/PROJECT.wasm\n"),
     SAMPLES,
 ];
