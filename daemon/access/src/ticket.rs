@@ -148,7 +148,14 @@ impl ConnectionTicket {
             return Err((limit, count_max));
         }
         let (kind, bytes) = price(protocol, transport);
-        let memory = process.memory.pool.try_reserve(kind, bytes);
+        let pool = &process.memory.pool;
+        let memory = pool.try_reserve(kind, bytes).or_else(|| {
+            // Without logins there is no socket for the owner, whose commands come from loopback.
+            let may_be_owner = kind == Kind::KafkaConnections
+                && address.to_canonical().is_loopback()
+                && !super::proof::has_logins();
+            may_be_owner.then(|| pool.try_reserve(Kind::Administration, bytes))?
+        });
         let memory = memory.ok_or((limit, count))?;
         // The other half of the descriptors is for the logs.
         let [kafka, mqtt, http] = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http]

@@ -52,7 +52,7 @@ pub(crate) const WILL_PATIENCE_MS: u64 = 8_000;
 pub const SESSIONS_KEPT: usize = 10_000;
 
 /// Memory in bytes of a persistent session, beside its client identifier, subscriptions and cursors.
-pub const SESSION_BYTES: usize = 900;
+pub const SESSION_BYTES: usize = 600;
 
 /// Time offline, in ms, after which a session gives way to a new one on a full shard: 7 days.
 pub const SESSION_ABANDONED_MS: i64 = 7 * 86_400_000;
@@ -81,7 +81,7 @@ pub const UNINDEXED_SUBSCRIPTIONS_MAX: usize = 100;
 
 /// Memory in bytes of one subscription at its client and in the router, beside two copies of its
 /// filter.
-pub const SUBSCRIPTION_BYTES: usize = 170;
+pub const SUBSCRIPTION_BYTES: usize = 225;
 
 /// Bytes of the log after which the cursors of sessions are stored although nothing matched. It
 /// bounds what is read for them after a crash.

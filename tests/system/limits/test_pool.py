@@ -10,8 +10,9 @@ from support.cluster import Cluster
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
 from support.mqtt5_client import Client5
-from support.mqtt_client import PINGRESP, PUBACK, Client
+from support.mqtt_client import CONNACK, PINGRESP, PUBACK, Client, connect_packet
 from support.readers import mirror_table
+from support.secure import MOSQUITTO_HASHES, secret_file
 from support.transforms import deploy_builtin, read, texts
 
 SMALL = {"memory": "48Mi", "mqtt.rules": ["plant/+/# -> device.{1}"]}
@@ -23,12 +24,12 @@ def _many_files():
         yield
 
 
-def fill_with_partitions(broker, prefix="wide"):
-    """Returns the topics, of which the first is the largest."""
+def fill_with_partitions(broker):
+    """Returns the topics, of which the first is the largest. Each name ends with its size."""
     created = []
-    for count in (4096, 2048, 1024, 512, 256, 128, 64, 32, 16, 8, 4, 2, 1):
-        created += pool.create_topics(broker, [f"{prefix}.{count}"], count)
-    assert not pool.create_topics(broker, [f"{prefix}.last"], 2)
+    for count in (2048, 256, 16, 1):
+        while added := pool.create_topics(broker, [f"wide{len(created)}.{count}"], count):
+            created += added
     return created
 
 
@@ -84,7 +85,8 @@ def test_the_memory_of_sensors_is_kept_across_a_restart(tmp_path):
 
 
 def test_the_owner_gets_in_when_programs_have_filled_the_pool(tmp_path):
-    with Broker(tmp_path, SMALL) as broker:
+    passwords = secret_file(tmp_path / "passwords", f"ada:{MOSQUITTO_HASHES['sha512']}")
+    with Broker(tmp_path, SMALL | {"mqtt.password.file": str(passwords)}) as broker:
         largest, *_ = fill_with_partitions(broker)
         programs = pool.connect_programs(broker, 200)
         assert 16 <= len(programs) < 200
@@ -158,7 +160,7 @@ def test_a_new_partition_pays_for_its_readers(tmp_path):
     counts = []
     for tables in ("", mirror_table(topic="*")):
         with Broker(tmp_path / str(len(tables)), SMALL, tables) as broker:
-            counts.append(sum(int(name[5:]) for name in fill_with_partitions(broker)))
+            counts.append(sum(int(name.split(".")[1]) for name in fill_with_partitions(broker)))
             assert "does not forward" not in pool.finding(broker)
     assert counts[1] < counts[0] / 2
 
@@ -177,21 +179,31 @@ def test_a_transform_is_refused_until_the_pool_has_its_memory(tmp_path):
         wait_until(lambda: pool.used(broker, kind="transforms") == 0, "its end")
 
 
+def small_subscriber(broker, name):
+    """It has the receive buffer and the segment size of a microcontroller."""
+    client = Client.__new__(Client)
+    client.socket, client.buffer = socket.socket(), b""
+    client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
+    client.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+    client.socket.connect((broker.host, broker.mqtt_port))
+    client.send(connect_packet(name, keep_alive=0))
+    assert client.receive()[0] == CONNACK and client.subscribe(1, ("news", 0)) == [0]
+    return client
+
+
 def test_only_sockets_with_unsent_bytes_are_charged_a_page(tmp_path):
     with Broker(tmp_path, SMALL) as broker:
-        devices = pool.connect_devices(broker, names(600), ["news"])
-        for device in devices.values():
-            device.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
+        devices = [small_subscriber(broker, name) for name in names(600)]
         assert pool.used(broker, kind="unsent") == 0
         publisher = Client5(broker.mqtt_port, "publisher")
-        for number in range(1, 5):
-            publisher.publish("news", bytes(60_000), 1, number)
+        for number in range(1, 3):
+            publisher.publish("news", bytes(8_000), 1, number)
             publisher.expect(PUBACK, number)
         wait_until(lambda: pool.used(broker, kind="unsent") >= 300 * 4096, "the charge")
         publisher.ping()
         assert publisher.receive()[0] == PINGRESP
-        for device, _ in itertools.product(devices.values(), range(4)):
-            assert len(device.message()[1]) == 60_000
+        for _, device in itertools.product(range(2), devices):
+            assert len(device.message()[1]) == 8_000
         wait_until(lambda: pool.used(broker, kind="unsent") == 0, "the pages to return")
 
 

@@ -105,6 +105,7 @@ def test_modules(tmp_path):
 
         def add(numbers):
             for number in numbers:
+                pool.create_topics(broker, [f"in{number}"])
                 deploy(broker, f"t{number}", "identity", f"-i in{number} --on ingest --memory 2Mi")
                 pool.produce_to_all(broker, [f"in{number}"])
 
@@ -149,12 +150,12 @@ def test_mqtt_clients(tmp_path, name, options):
 
 def test_subscribers_of_their_own_partitions(tmp_path):
     with Broker(tmp_path, SITE) as broker:
-        fill_topics(broker, range(2 * COUNT))
+        fill_topics(broker, range(1_000))
 
         def add(numbers):
             return pool.connect_devices(broker, [f"{n:05}" for n in numbers], ["plant/{}/cmd"])
 
-        check("subscriber with a partition", [broker], add, sockets=1)
+        check("subscriber with a partition", [broker], add, 500, sockets=1)
 
 
 def test_tls_clients(tmp_path):
@@ -164,6 +165,19 @@ def test_tls_clients(tmp_path):
             return [SecureMqtt(site, "root", f"c{n}", certified=True) for n in numbers]
 
         check("TLS publisher", [site], add, 1_000, sockets=1)
+
+
+@pytest.mark.parametrize(("side", "sockets"), [("home", 1), ("relay", 2)])
+def test_relayed_clients(tmp_path, side, sockets):
+    with Cluster(tmp_path) as cluster:
+        pool.retain(cluster.nodes[0], ["first"])
+        home = cluster.leader("__mqtt_sessions")
+        relay = cluster.others(home)[0]
+
+        def add(numbers):
+            return pool.connect_devices(relay, [f"device-{n:05}" for n in numbers], [])
+
+        check(f"client at its {side}", [home if side == "home" else relay], add, 300, sockets)
 
 
 def test_offline_sessions(tmp_path):

@@ -40,7 +40,7 @@ pub enum Kind {
     KafkaConnections,
     /// With their sockets.
     HttpConnections,
-    /// The Kafka connections of the local socket.
+    /// The Kafka connections of the owner's commands.
     Administration,
     /// Persistent MQTT sessions.
     Sessions,

@@ -29,7 +29,7 @@ pub const LANE_BYTES: u64 = 3_000;
 pub const BRIDGED_PARTITION_BYTES: u64 = 1_000;
 
 /// A partition of the input of a transform between topics.
-pub const TRANSFORMED_PARTITION_BYTES: u64 = 4_000;
+pub const TRANSFORMED_PARTITION_BYTES: u64 = 18_000;
 
 /// The queue of a bridge that forwards, its last read and its echoes.
 const BRIDGE_QUEUE_BYTES: u64 = 3 << 20;
@@ -37,8 +37,8 @@ const BRIDGE_QUEUE_BYTES: u64 = 3 << 20;
 /// What the kernel charges to the service for a socket whose buffers are empty.
 pub const SOCKET_BYTES: u64 = 4_000;
 
-/// What TLS adds to a connection.
-pub const TLS_BYTES: u64 = 4_500;
+/// What TLS adds to a connection, with a client certificate.
+pub const TLS_BYTES: u64 = 10_200;
 
 /// A Kafka connection with the small read buffer, without its socket.
 pub const KAFKA_CONNECTION_BYTES: u64 = 7_000;
@@ -47,13 +47,13 @@ pub const KAFKA_CONNECTION_BYTES: u64 = 7_000;
 pub const HTTP_CONNECTION_BYTES: u64 = 32 * 1024;
 
 /// An MQTT connection that only publishes, without its socket.
-pub const MQTT_CONNECTION_BYTES: u64 = 2_600;
+pub const MQTT_CONNECTION_BYTES: u64 = 3_400;
 
 /// A last will, beside three copies of its topic, payload and properties.
-pub const MQTT_WILL_BYTES: u64 = 500;
+pub const MQTT_WILL_BYTES: u64 = 300;
 
 /// What an MQTT connection adds once it has subscribed.
-pub const MQTT_SUBSCRIBER_BYTES: u64 = 1_200;
+pub const MQTT_SUBSCRIBER_BYTES: u64 = 1_450;
 
 /// Each partition that a subscriber or an offline session reads.
 pub const MQTT_PARTITION_READER_BYTES: u64 = 600;

@@ -30,11 +30,11 @@ impl Runner {
         };
         let runner = Rc::clone(self);
         task::spawn(async move {
+            let turn = runner.claim_turns.reserve(1).await;
             // Boxed, so that the task of an idle partition stays small.
-            if Box::pin(runner.take_over(&source, priority))
-                .await
-                .is_some()
-            {
+            let taken = Box::pin(runner.take_over(&source, priority)).await;
+            drop(turn);
+            if taken.is_some() {
                 runner.watch(&source).await;
                 runner.remove_source(&source);
             }
@@ -43,6 +43,9 @@ impl Runner {
     }
 
     async fn take_over(self: &Rc<Self>, source: &Source, priority: u8) -> Option<()> {
+        if source.is_deposed() {
+            return None;
+        }
         let claimed = self.claim(source).await?;
         self.add_source(source, self.start_of(source, claimed, priority)?);
         Some(())

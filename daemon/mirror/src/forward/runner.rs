@@ -22,6 +22,7 @@ use node::partition::Partition;
 use node::readers::{Lag, ReaderKind, Report};
 use node::shard::Shard;
 use node::shard::service::SharedLink;
+use runtime::memory_budget::MemoryBudget;
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::task;
@@ -30,6 +31,7 @@ use storage::disk::Clock;
 use storage::notify::unless;
 use tracing::{debug, warn};
 
+use crate::base::limits::MIRROR_CLAIMS_MAX;
 use crate::base::limits::MIRROR_STATE_RETRY;
 use crate::base::now;
 use crate::base::sources::Sources;
@@ -59,6 +61,8 @@ pub(crate) struct Runner {
     /// Its part of the memory for batches that the centre has not acknowledged.
     pub(crate) kept_bytes_max: Cell<usize>,
     /// Its part of the shard's count of lanes.
+    /// Counts the partitions that are being claimed, not bytes.
+    pub(crate) claim_turns: Rc<MemoryBudget>,
     further_lanes: Charge,
     /// Its lanes and sources at the last [`Runner::update_limits`].
     counts: Cell<(usize, usize)>,
@@ -109,6 +113,7 @@ impl Runner {
             is_reloaded: Cell::new(false),
             takes_sources: Cell::new(true),
             kept_bytes_max: Cell::new(0),
+            claim_turns: MemoryBudget::new("mirror claims", MIRROR_CLAIMS_MAX),
             further_lanes: shard.pool().charge(Kind::Uplinks, 0),
             counts: Cell::default(),
             writes: Cell::new(0),

@@ -18,7 +18,7 @@ fn recorded(shard: &Shard) -> HomeRecord {
 /// No more is kept than the configured number of clients can need, with TLS and a will.
 fn keep_for_clients(shard: &Shard, bytes: u64) {
     let count_max = shard.config().mqtt_connections_max.unwrap_or(u64::MAX);
-    let bytes = bytes.min(count_max.saturating_mul(2 * prices::MQTT_DEVICE_BYTES));
+    let bytes = bytes.min(count_max.saturating_mul(3 * prices::MQTT_DEVICE_BYTES));
     shard.pool().ledger().keep(Kind::MqttClients, bytes);
 }
 

@@ -121,7 +121,8 @@ impl DesiredIndex {
     /// Charges the pool for the index and the cache. Returns what the index may add.
     fn settle(&self, shard: &Shard) -> usize {
         let mut cache = self.cache.borrow_mut();
-        let bytes = self.core.borrow().bytes() + cache.bytes();
+        // The allocations of a decoded message take half as much again as the cache counts.
+        let bytes = self.core.borrow().bytes() + cache.bytes() + (cache.bytes() >> 1);
         shard.set_table_bytes(Kind::Desired, bytes as u64);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         let free_bytes = size(shard.pool().free_bytes(Kind::Desired));
