@@ -83,6 +83,13 @@ impl<D: Ord> Gate<D> {
         true
     }
 
+    /// A module for this destination's records is on its way, so a wait has its whole time again.
+    pub fn extend_wait(&mut self, destination: &D) {
+        if let Some(Wait::Running { waited, .. }) = self.waits.get_mut(destination) {
+            *waited = Duration::ZERO;
+        }
+    }
+
     /// The settings are those that the topic of orders asked for at `began`, or later.
     pub fn handle_orders_read(&mut self, began: Duration) {
         self.waits.retain(|_, wait| match wait {

@@ -10,7 +10,7 @@ use crate::{Order, PublicKey, SigningKey};
 
 const SITE: &str = "plant-7";
 
-fn key(seed: u8) -> SigningKey {
+pub(crate) fn key(seed: u8) -> SigningKey {
     SigningKey::from_pkcs8(&SigningKey::pkcs8_of(&[seed; 32])).unwrap()
 }
 

@@ -189,17 +189,49 @@ def test_a_module_that_cannot_run_at_the_site_is_refused(operator):
     with operator.gateway(SITE) as gateway:
         wanted = provide(operator.directory, variant(1))
         assert operator.apply(SITE, text)[0] == "applied"
-        for contents, keys, words in (
-            (variant(2)[:20_000], {}, "invalid"),
-            (variant(2, 4 * CHUNK_BYTES), {"memory": "94Mi"}, "`memory`"),
-        ):
-            provide(operator.directory, contents)
-            state, details = operator.apply(SITE, operator.mirror(SITE) + declaration(**keys))
-            assert state == "refused" and words in details
-            assert running_hash(gateway) == wanted
-    for contents, words in ((b"text", "not a WebAssembly"), (variant(1, 10 << 20), "private.wasm")):
+        provide(operator.directory, variant(2, 4 * CHUNK_BYTES))
+        state, details = operator.apply(SITE, operator.mirror(SITE) + declaration(memory="94Mi"))
+        assert state == "refused" and "`memory`" in details
+        assert running_hash(gateway) == wanted
+    for contents, words in (
+        (b"text", "not a WebAssembly"),
+        (variant(2)[:20_000], "invalid"),
+        (variant(1, 10 << 20), "private.wasm"),
+    ):
         provide(operator.directory, contents)
-        assert words in leave_order(operator, SITE, text)
+        assert words in leave_order(operator, SITE, text, "--dry-run")
+
+
+def test_no_other_module_takes_the_place_of_the_intended_one(operator):
+    text = operator.mirror(SITE) + declaration()
+    provide(operator.directory, variant(1))
+    namesake = declaration(name="other", file="/opt/private.wasm")
+    assert "different files" in leave_order(operator, SITE, text + namesake)
+    leave_order(operator, SITE, text)
+    shutil.rmtree(operator.directory / "site-files")
+    assert "add --overwrite" in leave_order(operator, SITE, text)
+    for allowed, flags in ((text, ["--overwrite"]), (operator.mirror(SITE), [])):
+        count = len(operator.records(SITE))
+        leave_order(operator, SITE, allowed, *flags)
+        assert len(operator.records(SITE)) > count
+
+
+def test_a_backlog_waits_for_a_slow_download_and_a_second_run_does_not_repeat_it(operator):
+    contents = variant(1, 140_000)
+    provide(operator.directory, contents)
+    with operator.gateway(SITE, rate_bytes_per_second=4000) as gateway:
+        operator.run("pause", SITE, "hq")
+        store(gateway)
+        text = gateway.tables + declaration()
+        leave_order(operator, SITE, text)
+        wait_for_finding(gateway, "is paused")
+        operator.run("resume", SITE, "hq")
+        wait_until(lambda: "waits for module" in site_page(operator), "the fleet's page")
+        pieces = read(operator.centre, TOPIC, 1)
+        leave_order(operator, SITE, text)
+        assert read(operator.centre, TOPIC, 1) == pieces
+        wait_until(lambda: received_bytes(gateway) > 100_000, "most of the module")
+        assert texts(wait_until(lambda: read(operator.centre, TARGET), "the backlog")) == [REDACTED]
 
 
 def test_a_rollout_takes_a_download_for_no_problem(operator):

@@ -45,6 +45,8 @@ pub(super) struct Source {
 #[derive(Clone)]
 pub(super) enum State {
     Running(String),
+    /// The centre or the site's store fails, and it tries again.
+    Stalled(String),
     /// It goes on when the centre has another index of the module.
     Failed(String),
     Done,
@@ -56,7 +58,7 @@ pub(super) struct Downloader {
     pub(super) meter: Meter,
     pub(super) source: watch::Receiver<Source>,
     pub(super) state: watch::Sender<State>,
-    /// Notified when the state is no longer `Running`.
+    /// Notified when the state becomes `Failed` or `Done`.
     pub(super) ended: Arc<Notify>,
 }
 
@@ -107,8 +109,8 @@ impl Downloader {
         self.source.borrow().indexes.get(&hash.to_string()).cloned()
     }
 
-    fn report(&self, subject: &str, progress: &str) {
-        (self.state).send_replace(State::Running(format!("{subject}: {progress}")));
+    fn report(&self, state: fn(String) -> State, subject: &str, progress: &str) {
+        (self.state).send_replace(state(format!("{subject}: {progress}")));
     }
 
     /// Returns when the site has the module, or the present index does not lead to it.
@@ -128,7 +130,7 @@ impl Downloader {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(reason) => {
-                    self.report(subject, &reason);
+                    self.report(State::Stalled, subject, &reason);
                     sleep(DOWNLOAD_PAUSE.0).await;
                     continue;
                 }
@@ -164,19 +166,24 @@ impl Downloader {
         let longest_pause = DOWNLOAD_PAUSE.1.min(config.fleet.interval);
         let mut backoff = Backoff::default();
         loop {
-            let step = self.step(&mut attempt).await.unwrap_or_else(Step::Waits);
+            let step = self.step(&mut attempt).await;
+            let state = if step.is_ok() {
+                State::Running
+            } else {
+                State::Stalled
+            };
             if self.index(hash).as_ref() != Some(&index) {
                 return None;
             }
             let progress = format!("{} % has arrived", attempt.download.percent());
-            match step {
+            match step.unwrap_or_else(Step::Waits) {
                 Step::Ended(result) => return Some(result),
                 Step::Advanced => {
                     backoff.reset();
-                    self.report(subject, &progress);
+                    self.report(state, subject, &progress);
                 }
                 Step::Waits(reason) => {
-                    self.report(subject, &format!("{progress}; {reason}"));
+                    self.report(state, subject, &format!("{progress}; {reason}"));
                     let pause = backoff.fail_without_jitter(DOWNLOAD_PAUSE.0, longest_pause);
                     let _elapsed = timeout(pause, self.source.changed()).await;
                 }
@@ -264,6 +271,7 @@ impl Downloader {
                 return;
             };
             self.report(
+                State::Stalled,
                 &format!("an order waits for module {}", hash.short()),
                 &reason,
             );

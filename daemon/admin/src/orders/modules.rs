@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use admin_api::site::ApplyRequest;
 use config::load::parse_site;
-use config::transform::MODULE_NOT_STORED;
+use config::transform::{MODULE_NOT_STORED, TransformConfig};
 use fleet::{Order, OrderHold, Slot};
 use health::Finding;
+use node::site::routes::Destination;
 use runtime::lock::lock;
 use site_service::ledger::Ticket;
 use tokio::sync::watch;
@@ -23,6 +24,8 @@ use crate::access::Caller;
 pub(super) struct Job {
     /// The hash of each module, with the name of its transform.
     modules: Vec<(ModuleHash, String)>,
+    /// The mirrors on which one of them runs.
+    mirrors: Vec<Destination>,
     /// The orders that are tried again when it has ended.
     serials: Vec<u64>,
     /// It was started for the order in force, which this node has lost.
@@ -34,14 +37,14 @@ pub(super) struct Job {
 
 impl Job {
     fn is_running(&self) -> bool {
-        matches!(*self.state.borrow(), State::Running(_))
+        matches!(*self.state.borrow(), State::Running(_) | State::Stalled(_))
     }
 }
 
 /// What `sluice status` and the fleet's page say while an order waits.
 pub(super) fn finding(state: &State, is_holding: bool) -> Option<Finding> {
     let (detail, advice) = match state {
-        State::Running(detail) => (
+        State::Running(detail) | State::Stalled(detail) => (
             detail,
             "the order takes effect when its modules have arrived; a newer order does not wait",
         ),
@@ -58,14 +61,25 @@ pub(super) fn finding(state: &State, is_holding: bool) -> Option<Finding> {
     Some(Finding::warning(fleet::modules::CHECK, detail).advise(advice))
 }
 
-fn modules_of(order: &Order) -> Option<Vec<(ModuleHash, String)>> {
-    let request: ApplyRequest = serde_json::from_str(&order.body).ok()?;
-    let tables = parse_site("order", request.text.as_bytes())
-        .ok()?
-        .transforms;
-    let modules =
-        (tables.into_iter()).filter_map(|table| Some((table.sha256?, table.definition.name)));
-    Some(modules.collect())
+/// The transforms of an order that name their module by its hash.
+fn pinned_transforms(order: &Order) -> Vec<TransformConfig> {
+    let request = serde_json::from_str::<ApplyRequest>(&order.body).ok();
+    let settings = request.and_then(|request| parse_site("order", request.text.as_bytes()).ok());
+    let mut tables = settings
+        .map(|settings| settings.transforms)
+        .unwrap_or_default();
+    tables.retain(|table| table.sha256.is_some());
+    tables
+}
+
+fn modules_of(order: &Order) -> Vec<(ModuleHash, String)> {
+    let tables = pinned_transforms(order).into_iter();
+    Vec::from_iter(tables.filter_map(|table| Some((table.sha256?, table.definition.name))))
+}
+
+fn mirrors_of(order: &Order) -> impl Iterator<Item = Destination> + use<> {
+    let tables = pinned_transforms(order).into_iter();
+    tables.filter_map(|table| table.definition.mirror.map(Destination::Mirror))
 }
 
 impl Task {
@@ -80,7 +94,7 @@ impl Task {
             |job: &&Job| order.slot == Slot::Settings && job.serials.contains(&order.serial);
         let state = (self.download.as_ref().filter(is_own)).map(|job| job.state.borrow().clone());
         match state {
-            Some(State::Running(_)) => return None,
+            Some(State::Running(_) | State::Stalled(_)) => return None,
             Some(State::Failed(reason)) => return Some((503, reason)),
             Some(State::Done) => self.download = None,
             None => {}
@@ -105,7 +119,7 @@ impl Task {
         let lacks_module = status == 503 && body.contains(MODULE_NOT_STORED);
         // If a module is missing even after its download, the usual pause follows.
         let modules = (lacks_module && state.is_none()).then(|| modules_of(order));
-        let Some(modules) = modules.flatten() else {
+        let Some(modules) = modules else {
             self.download.take_if(|_| !is_restore);
             return Some((status, body));
         };
@@ -141,6 +155,7 @@ impl Task {
         task.spawn(downloader.run(modules.clone()));
         Job {
             modules,
+            mirrors: mirrors_of(order).collect(),
             serials: vec![order.serial],
             is_for_restore,
             source,
@@ -149,9 +164,14 @@ impl Task {
         }
     }
 
-    /// Tells the download what the last read of the orders has found.
+    /// Tells the download what the last read of the orders has found. While it makes progress, a
+    /// backlog that waits for the orders keeps waiting for the modules that will transform it.
     pub(super) fn update_download(&self) {
         if let Some(job) = &self.download {
+            if matches!(*job.state.borrow(), State::Running(_)) {
+                let site = &self.admin.process.site;
+                (job.mirrors.iter()).for_each(|mirror| site.extend_wait_for_orders(mirror));
+            }
             let source = self.source();
             if *job.source.borrow() != source {
                 job.source.send_replace(source);

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use fleet::Slot;
 use fleet::modules::Compressed;
-use transform::{Module, ModuleHash, Place};
+use fleet::rollout::Site;
+use transform::{MemoryPool, Module, ModuleHash, Place};
 
 use crate::Config;
 use crate::fleet::site_name;
@@ -23,6 +25,8 @@ pub struct SiteFile {
     pub modules: Vec<(String, String)>,
     /// The transforms on ingest among those.
     pub ingest_transforms: Vec<String>,
+    /// The transforms whose module is the file at the site.
+    unsent_transforms: Vec<String>,
     /// The names under which its mirrors send.
     pub mirror_sites: Vec<String>,
     /// Whether `windows` can keep its status records from arriving.
@@ -56,12 +60,30 @@ impl SiteFile {
             .map_err(|reason| format!("{name}: {reason}"))?;
         let directory = file.parent().unwrap_or(file);
         let (mut modules, mut ingest_transforms) = (Vec::new(), Vec::new());
+        let mut unsent_transforms = Vec::new();
         for table in &settings.transforms {
             let transform = &table.definition.name;
             let added = local.add(directory, table);
             let added =
                 added.map_err(|reason| format!("{name}: transform {transform}: {reason}"))?;
+            let is_ambiguous = |other: &&TransformConfig| {
+                other.file != table.file && other.local_copy() == table.local_copy()
+            };
+            if let Some(other) = added.and_then(|_| settings.transforms.iter().find(is_ambiguous)) {
+                return Err(format!(
+                    "{name}: transforms {transform} and {} have different files, but one copy in \
+                     site-files; give the files different names",
+                    other.definition.name
+                ));
+            }
             let Some(hash) = added.or(table.sha256).map(String::from) else {
+                unsent_transforms.extend(
+                    table
+                        .definition
+                        .builtin
+                        .is_none()
+                        .then(|| transform.clone()),
+                );
                 continue;
             };
             settings.site_text.set_module_hash(transform, &hash);
@@ -80,12 +102,39 @@ impl SiteFile {
             text,
             modules,
             ingest_transforms,
+            unsent_transforms,
             mirror_sites: mirrors
                 .clone()
                 .filter_map(|mirror| mirror.site.clone())
                 .collect(),
             reports_in_windows: mirrors
                 .any(|mirror| mirror.status_interval.is_some() && !mirror.windows.is_empty()),
+        })
+    }
+
+    /// Checks that no ordered module gives way to an older file at the site, as it would if the
+    /// local copy were missing by mistake.
+    ///
+    /// # Errors
+    /// One line that names the transform.
+    pub fn check_keeps_modules(&self, site: &Site) -> Result<(), String> {
+        let inventory = &site.modules;
+        let waiting = site
+            .result(Slot::Settings)
+            .is_none()
+            .then_some(&inventory.newest_text);
+        let texts = waiting.into_iter().chain([&inventory.text_in_force]);
+        let earlier = texts.filter_map(|text| parse_site("order", text.as_bytes()).ok());
+        let mut tables = earlier.flat_map(|settings| settings.transforms);
+        let dropped = tables.find(|table| {
+            table.sha256.is_some() && self.unsent_transforms.contains(&table.definition.name)
+        });
+        dropped.map_or(Ok(()), |table| {
+            Err(format!(
+                "{}: an earlier order has sent the module of transform {}, and site-files beside \
+                 this file lacks it; put it there, or add --overwrite to run the site's own file",
+                self.name, table.definition.name
+            ))
         })
     }
 }
@@ -119,7 +168,8 @@ impl LocalModules {
         }
         let bytes = read_module(&file)?;
         let failed = |reason: String| format!("{}: {reason}", file.display());
-        Module::check_header(&bytes).map_err(|error| failed(error.to_string()))?;
+        let compiled = Module::compile(&bytes, &MemoryPool::new(usize::MAX));
+        compiled.map_err(|error| failed(error.to_string()))?;
         let compressed = Compressed::new(&bytes).map_err(|error| failed(error.to_string()))?;
         let hash = ModuleHash::of(&bytes);
         if let Some(named) = table.sha256.filter(|named| *named != hash) {

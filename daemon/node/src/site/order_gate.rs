@@ -91,6 +91,11 @@ impl SiteState {
         true
     }
 
+    /// See [`Gate::extend_wait`].
+    pub fn extend_wait_for_orders(&self, destination: &Destination) {
+        lock(&self.order_gate.gate).extend_wait(destination);
+    }
+
     /// Whether a destination waits for the orders to be read.
     pub fn are_orders_wanted(&self) -> bool {
         let orders = &self.order_gate;

@@ -18,6 +18,14 @@ pub enum Fault {
     Corrupt,
 }
 
+impl Fault {
+    /// Whether a site's finding or result reports either fault.
+    pub fn is_reported_in(text: &str) -> bool {
+        let faults = [Self::Missing, Self::Corrupt];
+        faults.iter().any(|fault| text.contains(&fault.to_string()))
+    }
+}
+
 /// How far a download is. The site stores whole chunks, so a restart costs at most one.
 #[derive(Debug)]
 pub struct Download {

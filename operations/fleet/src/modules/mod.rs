@@ -16,11 +16,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
+use admin_api::site::ApplyRequest;
 use serde::{Deserialize, Serialize};
 
 pub use self::download::{Download, Fault, Turn};
 use crate::limits::{MODULE_BYTES_MAX, MODULE_CHUNK_BYTES, MODULE_INDEXES_MAX, MODULE_PIECE_BYTES};
-use crate::order::{OrderResult, Slot};
+use crate::order::{Order, OrderResult, Slot, split_signature};
 
 /// The partition of a topic of orders that has the pieces.
 pub const PARTITION: i32 = 1;
@@ -150,28 +151,35 @@ impl Indexes {
 pub struct Inventory {
     /// Where they are.
     pub indexes: Indexes,
-    /// The record of the newest order for settings, whoever has signed it.
-    newest_order: String,
-    /// The record of the order in force, which a new card restores.
-    order_in_force: String,
+    /// The file in the newest order for settings, whoever has signed it.
+    pub newest_text: String,
+    /// The file in the order in force, which a new card restores.
+    pub text_in_force: String,
+}
+
+/// The file in the record of an order. The signature is not checked.
+fn text_of(value: &[u8]) -> Option<String> {
+    let order: Order = serde_json::from_slice(split_signature(value)?.1).ok()?;
+    let request: ApplyRequest = serde_json::from_str(&order.body).ok()?;
+    Some(request.text)
 }
 
 impl Inventory {
     pub(crate) fn handle_record(&mut self, key: &[u8], value: &[u8]) {
         self.indexes.handle_record(key, Some(value));
         if key == Slot::Settings.key().as_bytes() {
-            self.newest_order = String::from_utf8_lossy(value).into_owned();
+            self.newest_text = text_of(value).unwrap_or_default();
         } else if key == Slot::Settings.result_key().as_bytes()
             && let Some(result) = OrderResult::decode(value)
             && let Some(order) = result.in_force.and_then(|report| report.order_value())
         {
-            self.order_in_force = String::from_utf8_lossy(&order).into_owned();
+            self.text_in_force = text_of(&order).unwrap_or_default();
         }
     }
 
-    /// The modules that the site cannot need once it gets an order with `next_body`.
-    pub fn unused(&self, next_body: &str) -> Vec<(String, Index)> {
-        let orders = [next_body, &self.newest_order, &self.order_in_force];
+    /// The modules that the site cannot need once it gets an order with `next_text`.
+    pub fn unused(&self, next_text: &str) -> Vec<(String, Index)> {
+        let orders = [next_text, &self.newest_text, &self.text_in_force];
         let mut unused = self.indexes.0.clone();
         unused.retain(|hash, _| !orders.iter().any(|order| order.contains(hash)));
         unused.into_iter().collect()

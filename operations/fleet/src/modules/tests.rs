@@ -7,7 +7,8 @@ use kafka_lite::random::Random;
 
 use super::{Compressed, Download, Fault, Index, Indexes, Inventory, Turn, piece_key};
 use crate::limits::{MODULE_BYTES_MAX, MODULE_CHUNK_BYTES};
-use crate::{LocalChanges, OrderResult, SettingsReport};
+use crate::tests::key;
+use crate::{LocalChanges, Order, OrderResult, SettingsReport};
 
 const OFFSET: u32 = 70;
 
@@ -130,12 +131,13 @@ fn the_centre_keeps_the_modules_of_the_next_the_newest_and_the_applied_order() {
     for digit in ['a', 'b', 'c', 'd'] {
         inventory.handle_record(Index::key(&hash(digit)).as_bytes(), &index);
     }
-    let applied = hash('a').into_bytes();
+    let order = |digit| Order::apply("a", &hash(digit), false, false).sign(&key(1));
+    let applied = order('a');
     let report = SettingsReport::new(1, Some(&applied), LocalChanges::default());
     let mut result = OrderResult::new(2, 400, "");
     result.in_force = Some(report);
     inventory.handle_record(b"settings.result", &result.encode());
-    inventory.handle_record(b"settings", hash('b').as_bytes());
+    inventory.handle_record(b"settings", &order('b'));
     let unused = inventory.unused(&hash('c')).into_iter();
     assert!(unused.map(|(hash, _)| hash).eq([hash('d')]));
 }

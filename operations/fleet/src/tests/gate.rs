@@ -58,3 +58,20 @@ fn the_first_orders_hold_every_destination_and_a_connection_only_its_own() {
         assert_eq!(gate.hold(&destination), Some(OrderHold::FirstOrders));
     }
 }
+
+#[test]
+fn a_download_extends_only_a_wait_that_has_begun() {
+    let (mut gate, seconds) = (Gate::default(), Duration::from_secs);
+    gate.extend_wait(&"hq");
+    assert!(gate.poll(seconds(0), &"hq"));
+    for destination in ["hq", "other"] {
+        gate.handle_connected(seconds(0), destination);
+    }
+    for now in 0..200 {
+        if now <= 100 {
+            gate.extend_wait(&"hq");
+        }
+        assert_eq!(gate.poll(seconds(now), &"hq"), now >= 129, "{now}");
+        assert_eq!(gate.poll(seconds(now), &"other"), now >= 30, "{now}");
+    }
+}

@@ -119,6 +119,10 @@ impl ApplyArguments {
         centre.read_status(&self.topic)?;
         for (site, file) in centre.sites.iter().zip(&files) {
             check_site_names(&centre, site, file).map_err(CommandError::Usage)?;
+            if !self.overwrite {
+                file.check_keeps_modules(site)
+                    .map_err(CommandError::Usage)?;
+            }
         }
         for (site, file) in centre.sites.iter_mut().zip(&files) {
             site.has_windows = file.reports_in_windows;

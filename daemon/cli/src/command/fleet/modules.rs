@@ -6,7 +6,7 @@ use std::time::Instant;
 use config::fleet::order_topic;
 use config::site::ordered_file::{LocalModules, SiteFile};
 use fleet::Slot;
-use fleet::modules::{Compressed, Index, PARTITION, piece_key};
+use fleet::modules::{Compressed, Fault, Index, PARTITION, piece_key};
 use fleet::rollout::Site;
 
 use super::centre::{Centre, POLL_INTERVAL};
@@ -20,11 +20,16 @@ use crate::command::progress::write_to_terminal;
 use crate::command::time::now_ms;
 use crate::command::topic::create_partitions;
 
-/// Whether the site may have found the centre's copy of a module corrupt or incomplete.
-fn may_need_repair(site: &Site) -> bool {
-    site.result(Slot::Settings)
-        .is_some_and(|result| result.retrying)
-        || site.awaited_module().is_some()
+/// Whether the site has found the centre's copy of a module corrupt or incomplete. Otherwise a new
+/// copy would only make a download repeat its last chunk.
+fn needs_repair(site: &Site) -> bool {
+    let result = site
+        .result(Slot::Settings)
+        .map(|result| result.body.as_str());
+    result
+        .into_iter()
+        .chain(site.awaited_module())
+        .any(Fault::is_reported_in)
 }
 
 impl Centre {
@@ -39,7 +44,7 @@ impl Centre {
         let Some(site) = self.sites.get(index) else {
             return Ok(());
         };
-        let (inventory, needs_repair) = (site.modules.clone(), may_need_repair(site));
+        let (inventory, needs_repair) = (site.modules.clone(), needs_repair(site));
         let topic = order_topic(&file.site);
         let mut modules = file.modules.clone();
         modules.sort_unstable();
