@@ -36,14 +36,25 @@ impl Unreceived {
 
 /// The last filters that the ACLs have refused on one shard, the oldest first.
 #[derive(Debug, Default)]
-pub struct RefusedFilters(VecDeque<(String, Duration)>);
+pub struct RefusedFilters(VecDeque<Refused>);
+
+#[derive(Debug)]
+struct Refused {
+    user: String,
+    filter: String,
+    time: Duration,
+}
 
 impl RefusedFilters {
-    /// A client has asked for a filter, without `$share/GROUP/`.
-    pub fn handle_subscribe(&mut self, now: Duration, filter: &str, is_allowed: bool) {
-        self.0.retain(|(known, _)| known != filter);
+    /// A user has asked for a filter, without `$share/GROUP/`.
+    pub fn handle_subscribe(&mut self, now: Duration, user: &str, filter: &str, is_allowed: bool) {
+        (self.0).retain(|known| known.user != user || known.filter != filter);
         if !is_allowed {
-            self.0.push_back((filter.to_owned(), now));
+            self.0.push_back(Refused {
+                user: user.to_owned(),
+                filter: filter.to_owned(),
+                time: now,
+            });
         }
         if self.0.len() > REFUSED_FILTERS_MAX {
             self.0.pop_front();
@@ -55,7 +66,7 @@ impl RefusedFilters {
         let recent = self
             .0
             .iter()
-            .filter(|(_, time)| now < *time + REFUSED_FILTER_TIME);
-        recent.map(|(filter, _)| filter.clone()).collect()
+            .filter(|it| now < it.time + REFUSED_FILTER_TIME);
+        recent.map(|refused| refused.filter.clone()).collect()
     }
 }

@@ -233,6 +233,7 @@ fn a_source_that_may_come_later_is_quiet() {
         (&[(Transform, "error>a"), (Transform, "errors>b")], "errors"),
         (&[(Publish, "line-1.*")], "line-10.power"),
         (&[(Publish, "line*")], "linux"),
+        (&[(Publish, "alarms.*")], "alarm-thresholds"),
         (&[(Publish, "order")], "order orders"),
         (&[(Publish, "order"), (Downlink, "order>order")], "orders"),
         (&[(Mirror, "*")], "readings!"),
@@ -267,6 +268,7 @@ fn a_source_in_another_spelling_warns() {
         (&[(Transform, "readigns>clean")], "readings"),
         (&[(Transform, "readigns>clean")], "readigns! readings"),
         (&[(Publish, "Temp*")], "temperature"),
+        (&[(Publish, "alarms.*")], "alarms_hall"),
         (&[(Mirror, "sensr.*"), (Mirror, "mqtt")], "mqtt sensor.7"),
         (
             &[(Mirror, "plant.nroth"), (Rule, "+/#>plant.*")],
@@ -315,6 +317,17 @@ fn a_redaction_warns_if_nothing_has_or_will_make_its_input() {
             warns,
             "{rule}, {topics}"
         );
+    }
+}
+
+#[test]
+fn only_a_redaction_takes_the_topic_of_a_misspelt_redaction() {
+    for is_redaction in [false, true] {
+        let mut all = flows(&[(Transform, "reading"), (Transform, "readings>alarms")]);
+        all[0].is_redaction = is_redaction;
+        let row = first_row(all, &site("reading! readings"));
+        assert_eq!(row.is_warning(), is_redaction);
+        assert!(row.detail.unwrap().ends_with("closest name is readings"));
     }
 }
 
@@ -397,9 +410,10 @@ fn a_publish_rule_warns_only_of_a_refused_topic_that_has_a_record() {
 fn the_last_refused_filters_are_kept_for_a_day_or_until_they_are_granted() {
     let (mut refused, day) = (RefusedFilters::default(), Duration::from_secs(86_400));
     for number in (0..20).chain([19; 50]) {
-        refused.handle_subscribe(day, &number.to_string(), false);
+        refused.handle_subscribe(day, "boiler", &number.to_string(), false);
     }
-    refused.handle_subscribe(day, "4", true);
+    refused.handle_subscribe(day, "boiler", "4", true);
+    refused.handle_subscribe(day, "installer", "5", true);
     let expected = Vec::from_iter((5..20).map(|number| number.to_string()));
     assert_eq!(refused.recent(day), expected);
     assert!(refused.recent(2 * day).is_empty());

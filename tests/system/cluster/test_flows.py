@@ -28,10 +28,10 @@ def test_each_node_knows_whether_a_publish_rule_has_a_subscriber(make_cluster):
     wait_for_version(cluster, 3)
     cluster.create_topic("orders", partitions=1)
     cluster.produce("orders", 0, batch(records_of(["purge"], b"boiler")))
-    boiler = Client(cluster.nodes[1].mqtt_port, "boiler")
-    remark = "no subscription or bridge matches cmd/boiler"
+    remark = "no bridge or allowed subscription matches cmd/boiler"
     for node in cluster.nodes:
         wait_for_flow(node, "publish", "orders", detail=remark)
+    boiler = Client(cluster.nodes[1].mqtt_port, "boiler")
     boiler.subscribe(1, ("cmd/+", 1))
     for node in cluster.nodes:
         wait_for_flow(node, "publish", "orders", detail=None)

@@ -47,6 +47,18 @@ def test_the_first_message_of_each_connection_counts(tmp_path):
         wait_for_flow(gateway, "rule", "meters", missed=100, state="warning")
 
 
+def test_a_time_that_has_worked_only_with_a_zone_warns_without_it(tmp_path):
+    rule = "plugs/# -> readings time={json:t}"
+    message = ("plugs/7", time.strftime('{"t":"%Y-%m-%dT%H:%M:%S"}', time.gmtime()))
+    with Broker(tmp_path, {"mqtt.rules": f"{rule} zone=UTC"}) as gateway:
+        publish(gateway.mqtt_port, [message])
+        wait_for_mark(gateway)
+        gateway.settings["mqtt.rules"] = rule
+        restart(gateway)
+        publish(gateway.mqtt_port, [message] * 100)
+        wait_for_flow(gateway, "rule", "plugs", state="warning")
+
+
 def test_a_member_that_no_setting_names_is_a_remark(tmp_path):
     keys = {"name": "now", "builtin": "deadband", "input.topic": "mqtt", "output.topics": ["now"]}
     with Broker(tmp_path, {}, table("transform", keys | {"var.DEADBAND": "0"})) as gateway:
@@ -91,11 +103,15 @@ def test_a_refused_subscription_to_commands_warns_until_it_is_granted(tmp_path, 
         gateway.cli(*allow, "write", "--mqtt=plant/#")
         boiler = Client(port, "boiler", user="boiler", password=PASSWORD)
         assert boiler.subscribe(1, ("cmd/boiler", 1)) == [0x80]
-        remark = "no subscription or bridge matches cmd/#"
+        remark = "no bridge or allowed subscription matches cmd/#"
         wait_for_flow(gateway, "publish", "orders", state="idle", detail=remark)
         produce(gateway, "orders", ["purge"], key=b"boiler")
         row = wait_for_flow(gateway, "publish", "orders", state="warning")
         assert row["detail"].endswith("cmd/boiler")
+        # This grants the filter, and withholds the command.
+        gateway.cli(*allow, "read", "--mqtt=cmd/boiler/set")
+        assert boiler.subscribe(3, ("cmd/boiler/#", 1)) == [1]
+        assert flow(gateway, "publish", "orders")["state"] == "warning"
         gateway.cli(*allow, "read", "--mqtt=cmd/boiler")
         assert boiler.subscribe(2, ("cmd/boiler", 1)) == [1]
         wait_for_flow(gateway, "publish", "orders", state="ok", detail=None)

@@ -220,7 +220,9 @@ impl Request {
         let is_allowed = self.connection.may_subscribe(&self.shard, filter);
         let unshared = split_shared(filter).map_or(filter, |(_, unshared)| unshared);
         let mut refused = ClientState::of(&self.shard).refused_filters.borrow_mut();
-        refused.handle_subscribe(self.shard.clock().now(), unshared, is_allowed);
+        let user = self.connection.user();
+        let user = user.as_deref().unwrap_or_default();
+        refused.handle_subscribe(self.shard.clock().now(), user, unshared, is_allowed);
         is_allowed
     }
 

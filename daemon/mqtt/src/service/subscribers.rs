@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use health::subscribers::Unreceived;
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use node::shard::Shard;
 use storage::disk::Clock as _;
 
@@ -13,7 +14,9 @@ use crate::routing::RoutingState;
 /// The filters that the ACLs have refused lately; `None` if another node has the subscriptions.
 pub fn refused_filters(shard: &Shard) -> Option<Vec<String>> {
     let refused = ClientState::of(shard).refused_filters.borrow();
-    role::is_here(shard).then(|| refused.recent(shard.clock().now()))
+    // A cluster has no home before its first client.
+    let has_no_home = shard.catalog().topic(MQTT_SESSIONS_TOPIC).is_none();
+    (has_no_home || role::is_here(shard)).then(|| refused.recent(shard.clock().now()))
 }
 
 /// Those of the candidates that no connection, group or offline session of this shard matches.
@@ -22,7 +25,7 @@ pub async fn unreceived(shard: Rc<Shard>, candidates: Vec<Unreceived>) -> Vec<Un
     for candidate in candidates {
         shard.yield_if_due().await;
         let router = &RoutingState::of(&shard).router;
-        if !router.is_subscribed(&candidate.name) {
+        if !router.is_subscribed(&shard, &candidate.name) {
             remaining.push(candidate);
         }
     }

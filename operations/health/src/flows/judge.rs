@@ -165,5 +165,5 @@ fn of_subscribers(flow: &Flow, flows: &[Flow], site: &Site) -> Option<Note> {
     }
     let mut bridges = flows.iter().filter(|flow| flow.kind == Kind::BridgeForward);
     let is_forwarded = bridges.any(|bridge| (site.overlaps)(&bridge.source, &unreceived.name));
-    (!is_forwarded).then(|| Note::new("no subscription or bridge matches", topic))
+    (!is_forwarded).then(|| Note::new("no bridge or allowed subscription matches", topic))
 }

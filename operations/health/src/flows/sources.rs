@@ -125,16 +125,22 @@ impl<'a> Sources<'a> {
         let named = |name: &str| Some(Topic::Kafka(name.to_owned()));
         let topics = site.topics.iter().filter(|topic| !topic.is_internal);
         let mut readable = (topics.map(|topic| &*topic.name)).filter(|it| !self.is_loop(flow, it));
-        let is_misspelt = |name: &&str| {
-            is_same_as_pattern(source, name)
-                && !(self.of_kind(flow.kind)).any(|other| (site.matches)(&other.source, name))
+        let mut misspelt = (readable.clone()).filter(|name| is_same_as_pattern(source, name));
+        // Only another redaction can do the work of a redaction.
+        let is_taken = |name: &str| {
+            self.of_kind(flow.kind).any(|other| {
+                (other.is_redaction || !flow.is_redaction) && (site.matches)(&other.source, name)
+            })
+        };
+        let closest = |name: &str| {
+            let clause = format!("{source} has had no record, and the closest name is");
+            Note::new(clause, named(name))
         };
         if !self.is_written(source)
-            && let Some(name) = readable.clone().find(is_misspelt)
+            && let Some(name) = misspelt.clone().find(|name| !is_taken(name))
         {
-            let clause = format!("{source} has had no record, and the closest name is");
             let advice = "correct one of the two names: this one, or the other where it is written";
-            return Some(Note::new(clause, named(name)).advise(advice));
+            return Some(closest(name).advise(advice));
         }
         let may_have_source = |other: &Flow| {
             let fits_template = |target: &String| (site.matches)(target, &other.source);
@@ -155,6 +161,9 @@ impl<'a> Sources<'a> {
             let clause = format!("no topic matches {source}, and it does not {verb} topic");
             let advice = "correct the name in the settings, or where the records are written";
             return Some(Note::new(clause, named(name)).advise(advice));
+        }
+        if let Some(name) = misspelt.find(|name| !(site.matches)(source, name)) {
+            return Some(closest(name));
         }
         (!site.has_topic(source)).then(|| Note::new(format!("no topic matches {source} yet"), None))
     }

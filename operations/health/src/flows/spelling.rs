@@ -20,10 +20,15 @@ pub(super) fn is_same_as_pattern(pattern: &str, topic: &str) -> bool {
     let Some(prefix) = pattern.strip_suffix('*') else {
         return is_same(pattern, topic);
     };
+    // The rest of the name is free, so a typing error counts only before the pattern's separator.
+    let fits = |(end, separator): (usize, &str)| {
+        let start = topic.get(..end).unwrap_or_default();
+        let may_have_error = prefix.ends_with(separator) || prefix.ends_with(char::is_alphanumeric);
+        is_same(prefix, start) && (may_have_error || letters(prefix).eq(letters(start)))
+    };
     let word_ends = topic.match_indices(|character: char| !character.is_alphanumeric());
-    let starts = word_ends.filter_map(|(end, _)| topic.get(..end));
     (topic.get(..prefix.len())).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
-        || starts.chain([topic]).any(|start| is_same(prefix, start))
+        || word_ends.chain([(topic.len(), "")]).any(fits)
 }
 
 /// The same for an MQTT topic and a filter. Empty levels do not count.

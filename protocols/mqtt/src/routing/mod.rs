@@ -393,16 +393,11 @@ impl Router {
         self.index.visit(topic, &mut visit);
     }
 
-    /// Whether a subscription matches this topic, or some topic of this filter.
+    /// Whether a subscription matches some topic of this filter.
     #[must_use]
-    pub fn is_subscribed(&self, name: &str) -> bool {
-        if name.contains(['+', '#']) {
-            let mut filters = self.subscribers.values().flat_map(|it| it.filters.keys());
-            return filters.any(|filter| mqtt_wire::filter::overlap(filter, name));
-        }
-        let mut is_found = false;
-        self.visit_subscribers(name, &mut |ids| is_found |= !ids.is_empty());
-        is_found
+    pub fn is_subscribed(&self, filter: &str) -> bool {
+        let mut filters = self.subscribers.values().flat_map(|it| it.filters.keys());
+        filters.any(|known| mqtt_wire::filter::overlap(known, filter))
     }
 
     /// Lookups in the index and subscribers touched by [`Router::route`], in total.

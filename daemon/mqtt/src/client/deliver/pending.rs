@@ -92,6 +92,10 @@ impl Subscriber for MqttConnection {
         Some(self.client_id())
     }
 
+    fn receives(&self, shard: &Shard, topic: &str) -> bool {
+        self.may_receive(shard, topic)
+    }
+
     fn handle_deleted(&self, name: PartitionName) {
         if let Some(deliveries) = self.deliveries_if_any() {
             deliveries.sources.borrow_mut().remove(&name);

@@ -78,6 +78,11 @@ pub(crate) trait Subscriber {
     /// Its name in the verdict; `None` for a shared subscription without a connected member.
     fn connected_name(&self) -> Option<Arc<str>>;
 
+    /// Whether it would send a matching message of this topic to a client.
+    fn receives(&self, _shard: &Shard, _topic: &str) -> bool {
+        true
+    }
+
     /// Offsets below its cursor that it has to send again.
     fn returned(&self, _name: PartitionName) -> Vec<i64> {
         Vec::new()
@@ -155,9 +160,18 @@ impl Router {
         self.core.borrow().visit_subscribers(topic, visit);
     }
 
-    /// See [`mqtt::routing::Router::is_subscribed`].
-    pub(crate) fn is_subscribed(&self, name: &str) -> bool {
-        self.core.borrow().is_subscribed(name)
+    /// Whether a subscriber would get a message of this topic, or matches a part of this filter.
+    pub(crate) fn is_subscribed(&self, shard: &Shard, name: &str) -> bool {
+        if name.contains(['+', '#']) {
+            return self.core.borrow().is_subscribed(name);
+        }
+        let mut ids = Vec::new();
+        self.visit_subscribers(name, &mut |matched| ids.extend_from_slice(matched));
+        let receives = |id| {
+            self.subscriber(id)
+                .is_none_or(|it| it.receives(shard, name))
+        };
+        ids.into_iter().any(receives)
     }
 
     /// See [`mqtt::routing::Interests::visit`].

@@ -490,6 +490,10 @@ fn openings(
 }
 
 impl Subscriber for Scanner {
+    fn receives(&self, _shard: &Shard, _topic: &str) -> bool {
+        false
+    }
+
     fn handle_matched(
         self: Rc<Self>,
         shard: &Rc<Shard>,

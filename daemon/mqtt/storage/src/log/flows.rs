@@ -105,7 +105,10 @@ fn of_rule(rule: &Rule, counts: &mut RuleCounts, now: Duration) -> Flow {
         flow.add_tally(Cause::KeyField, &paths.join("` or `"), tally);
     }
     if let Some(path) = rule.time_path() {
-        flow.add_tally(Cause::TimeField, path, tally(&mut counts.times, now));
+        // Whether a time is usable depends on the zone, so another zone makes another field.
+        let zone = rule.zone_name().map(|zone| format!("` with `zone={zone}"));
+        let field = format!("{path}{}", zone.unwrap_or_default());
+        flow.add_tally(Cause::TimeField, &field, tally(&mut counts.times, now));
     }
     flow
 }

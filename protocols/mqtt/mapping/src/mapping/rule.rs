@@ -244,6 +244,14 @@ impl Rule {
         paths.map(Path::as_str)
     }
 
+    /// The value of its `zone=`, as it was written.
+    #[must_use]
+    pub fn zone_name(&self) -> Option<&str> {
+        let (_, options) = self.text.split_once("->")?;
+        let mut words = options.split_whitespace();
+        words.find_map(|word| word.strip_prefix("zone="))
+    }
+
     /// Those of the key.
     pub fn key_paths(&self) -> impl Iterator<Item = &str> {
         self.key.payload_paths().map(Path::as_str)
