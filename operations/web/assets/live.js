@@ -12,6 +12,7 @@ const offline = document.getElementById("offline");
 const result = document.getElementById("result");
 let seconds = Number(document.body.dataset.refresh);
 let isPaused = false;
+let isHeldBySelection = false;
 let updatedAt = new Date();
 let timer;
 let resultTimer;
@@ -45,6 +46,7 @@ function localizeForms(root) {
     const date = new Date(`${input.defaultValue}Z`);
     if (!Number.isNaN(date.getTime())) {
       input.defaultValue = localText(date).slice(0, 19);
+      input.dataset.utc = date.toISOString();
     }
   }
 }
@@ -63,7 +65,11 @@ function linkLastNight(link) {
 function replace(old, fresh) {
   const selection = getSelection();
   const isSelected = !selection.isCollapsed && old.contains(selection.anchorNode);
-  if (old.isEqualNode(fresh) || isSelected || old.open) {
+  if (old.isEqualNode(fresh) || old.open) {
+    return;
+  }
+  if (isSelected) {
+    isHeldBySelection = true;
     return;
   }
   const focused = document.activeElement;
@@ -96,6 +102,7 @@ async function update() {
     }
     localizeTimes(page);
     localizeForms(page);
+    isHeldBySelection = false;
     for (const old of document.querySelectorAll("[data-live]")) {
       const fresh = page.getElementById(old.id);
       if (fresh) {
@@ -118,8 +125,9 @@ async function update() {
 function schedule() {
   clearTimeout(timer);
   toggle.hidden = seconds === 0;
-  toggle.textContent = isPaused ? "Paused" : "Live";
-  toggle.classList.toggle("paused", isPaused);
+  const running = isHeldBySelection ? "Paused: text is selected" : "Live";
+  toggle.textContent = isPaused ? "Paused" : running;
+  toggle.classList.toggle("paused", isPaused || isHeldBySelection);
   if (seconds > 0 && !isPaused && !document.hidden) {
     timer = setTimeout(update, seconds * 1000);
   }
@@ -149,7 +157,11 @@ async function post(form) {
 }
 
 toggle.addEventListener("click", () => {
-  isPaused = !isPaused;
+  isPaused = !isPaused && !isHeldBySelection;
+  if (isHeldBySelection) {
+    getSelection().removeAllRanges();
+    isHeldBySelection = false;
+  }
   resume();
 });
 document.addEventListener("visibilitychange", resume);
@@ -181,7 +193,9 @@ document.addEventListener("formdata", (event) => {
   for (const input of event.target.querySelectorAll(TIME_INPUTS)) {
     const date = new Date(input.value);
     if (!Number.isNaN(date.getTime())) {
-      event.formData.set(input.name, date.toISOString());
+      // A local time in the repeated hour of autumn stands for two instants.
+      const isUnchanged = date.getTime() === new Date(input.defaultValue).getTime();
+      event.formData.set(input.name, isUnchanged ? input.dataset.utc : date.toISOString());
     }
   }
 }, true);

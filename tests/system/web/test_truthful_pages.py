@@ -1,5 +1,6 @@
 """In a real browser, no page shows stale or incomplete readings without saying so."""
 
+import calendar
 import contextlib
 import csv
 import json
@@ -100,6 +101,31 @@ def test_the_download_has_the_rows_that_are_shown(broker, page):
     assert download(page) == ["21.5;-3.2", "'=A1", "5"]
     page.goto(f"http://{broker.admin_address}/ui/records?topic=mqtt&partition=0&before=2")
     assert download(page) == ["21.5;-3.2", "2"]
+
+
+def test_the_download_has_rows_of_the_repeated_hour_and_rows_without_a_time(broker, page):
+    zone = {"timezoneId": "Europe/Berlin"}
+    page.context.new_cdp_session(page).send("Emulation.setTimezoneOverride", zone)
+    second_half_past_two_ms = calendar.timegm((2026, 10, 25, 1, 30, 0)) * 1000
+    for topic, time_ms in [("autumn", second_half_past_two_ms), ("timeless", -1)]:
+        broker.cli("topic", "create", topic)
+        with Connection(broker.bootstrap) as connection:
+            connection.produce(topic, 0, batch([Record(None, b"1", time_ms)]))
+        page.goto(f"http://{broker.admin_address}/ui/records?topic={topic}&partition=0&before=1")
+        expect(page.locator(".zone").first).to_have_text("Europe/Berlin")
+        assert download(page) == ["1"]
+
+
+def test_a_plot_says_that_selected_text_holds_it(broker, page):
+    broker.cli("topic", "create", "mqtt")
+    store(broker, [("tank", "ERR", 9)])
+    page.goto(f"http://{broker.admin_address}/ui/records?topic=mqtt&field=.")
+    expect(page.locator("#records")).to_contain_text("has a number in its value")
+    page.locator("td.value").select_text()
+    store(broker, [("tank", "1", 2), ("tank", "2", 1)])
+    page.get_by_role("button", name="Paused: text is selected").click()
+    expect(page.locator(".extremes b")).to_have_text(["2", "1"])
+    expect(page.locator("#live")).to_have_text("Live")
 
 
 def test_the_download_of_a_plot_has_the_key_of_its_line(broker, page):

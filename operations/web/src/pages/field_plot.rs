@@ -110,9 +110,16 @@ pub(super) fn of_rows<'a>(query: &Query, rows: impl Iterator<Item = &'a Row> + C
     let mut series = Series::new(last_ms.saturating_sub(first_ms), key);
     rows.for_each(|row| series.add(row));
     let field = query.text("field");
-    figure(field, &series, &(first_ms..=last_ms)).unwrap_or_else(|| html! {
-        p.banner.warning { "No record that was searched has a number in “" (shortened(field)) "”." }
+    figure(field, &series, &(first_ms..=last_ms)).unwrap_or_else(|| {
+        html! {
+            p.banner.warning { "No record that was searched has a number in " (place(field)) "." }
+        }
     })
+}
+
+/// Where a plot looks for its numbers, for a sentence.
+fn place(field: &str) -> Markup {
+    html! { @if field == "." { "its value" } @else { "“" (shortened(field)) "”" } }
 }
 
 /// Says how many records match the search and are not in the plot.
@@ -154,7 +161,7 @@ pub(super) fn of_range(query: &Query, plot: &RangePlot) -> Markup {
         @if let Some(figure) = figure(field, &plot.series, &plot.times) {
             (figure)
         } @else if progress.is_none() {
-            p.banner.warning { "No record in this range has a number in “" (shortened(field)) "”." }
+            p.banner.warning { "No record in this range has a number in " (place(field)) "." }
         }
         p.pager { a href=(records) { "Records from the start of this range" } }
     }
@@ -273,7 +280,8 @@ fn draw(line: &Line, position: &dyn Fn(Point) -> String) -> Markup {
         g {
             @for segment in &line.segments {
                 @let is_dot = segment.len() <= 2 && segment.first() == segment.last();
-                polyline.dot[is_dot] points=(String::from_iter(segment.iter().copied().map(position))) {}
+                @let points = String::from_iter(segment.iter().copied().map(position));
+                polyline.dot[is_dot] points=(points) {}
             }
         }
     }

@@ -277,6 +277,8 @@ fn local_time(time_ms: i64, pattern: &str) -> Markup {
 
 /// A field for a time in UTC. The script converts it to the browser's time zone, and back.
 fn time_field(label: &str, name: &str, time_ms: Option<i64>) -> Markup {
+    // A record without a timestamp has -1, which only an open range includes.
+    let time_ms = time_ms.filter(|time_ms| *time_ms >= 0);
     let value = time_ms.map(|time_ms| units::time(time_ms, "%Y-%m-%dT%H:%M:%S"));
     html! {
         label.wide {

@@ -189,7 +189,8 @@ pub fn browser(
                     @if let Some(plotted) = plotted {
                         @let rows = plotted.rows.iter().map(|(_, row)| row);
                         (field_plot::of_rows(&context.query, rows))
-                        @for note in plotted.notes.iter().filter(|note| !list.notes.contains(note)) {
+                        @let notes = plotted.notes.iter();
+                        @for note in notes.filter(|note| !list.notes.contains(note)) {
                             p.banner.warning { (note) }
                         }
                     }
