@@ -141,8 +141,8 @@ pub(super) static QUOTA: Limit = Limit::new(
     "raise its producer_byte_rate or consumer_byte_rate",
 );
 
-/// Bytes of `memory` for each topic, and each quota of a user, that `/metrics` shows. While a scrape
-/// is built, a topic takes up to 3 KiB.
+/// Bytes of `memory` for each topic, and each quota of a user, that `/metrics` shows. While a
+/// scrape is built, a topic takes up to 3 KiB.
 const MEMORY_BYTES_PER_SERIES: u64 = 256 << 10;
 
 /// Series of one metric of topics or users. The smallest of any more are only counted.

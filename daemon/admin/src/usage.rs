@@ -1,5 +1,5 @@
-//! Who uses this node, for `/metrics`: the traffic and size of each topic, and the throttled time of
-//! each user.
+//! Who uses this node, for `/metrics`: the traffic and size of each topic, and the throttled time
+//! of each user.
 //!
 //! Each metric has its own largest series. So a new topic that floods the broker is shown although
 //! many others are larger.

@@ -254,7 +254,7 @@ const MEANINGS: [(ErrorCode, &str); 34] = [
     (ErrorCode::TopicAlreadyExists, "a topic of this name exists"),
     (
         ErrorCode::InvalidPartitions,
-        "the number of partitions is not valid",
+        "the number of partitions is not valid, or exceeds a limit of the broker or the user",
     ),
     (
         ErrorCode::InvalidReplicationFactor,

@@ -152,6 +152,26 @@ def test_every_way_to_create_partitions_counts_for_the_user_also_after_a_restart
         )
 
 
+def test_the_commands_of_a_site_name_the_limit_and_the_missing_right(tmp_path):
+    with Site(tmp_path / "centre", {"max.partitions.per.user": 1}) as centre:
+        add_site(centre, "ada")
+        address = centre.address("scram")
+        options = "--brokers", address, "--username", "ada", "--password-file", centre.password_file
+        centre.cli("produce", "ada.a", *options, stdin="x\n")
+        refused = centre.cli("produce", "ada.b", *options, stdin="x\n", check=False)
+        assert "exceeds a limit" in refused.stderr
+        assert "needs describe" in centre.cli("topic", "list", "--size", *options).stderr
+        mirror = (
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{address}"\ntarget = "ada.{{topic}}"\n'
+            'security.protocol = "SASL_PLAINTEXT"\nsasl.mechanism = "SCRAM-SHA-256"\n'
+            f'sasl.username = "ada"\nsasl.password.file = "{centre.password_file}"\n'
+        )
+        with Broker(tmp_path / "gateway", tables=mirror) as gateway:
+            gateway.cli("topic", "create", "b")
+            report = " ".join(gateway.cli("doctor", check=False).stdout.split())
+            assert "limited to 1 partitions" in report and "grant CREATE" not in report
+
+
 def test_all_nodes_know_what_a_user_has_created(tmp_path):
     with SecureCluster(tmp_path, settings={"max.partitions.per.user": 4, "shards": 2}) as cluster:
         add_site(cluster.nodes[0], "ada")

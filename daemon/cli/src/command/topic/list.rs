@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::sizes;
 use crate::command::client::{CommandError, TableOptions};
+use crate::command::complain;
 use crate::command::output::Table;
 
 const EXAMPLES: &str = "\
@@ -24,7 +25,7 @@ pub struct ListArguments {
     /// Include internal topics
     #[arg(short, long)]
     internal: bool,
-    /// Add the bytes of all replicas, and put the largest topic first; needs describe on the cluster
+    /// Add the bytes of all replicas, largest topic first; needs describe on the cluster
     #[arg(long)]
     size: bool,
     #[command(flatten)]
@@ -43,6 +44,9 @@ impl ListArguments {
             ),
             false => (&["NAME", "PARTITIONS", "REPLICAS"], BTreeMap::new()),
         };
+        if self.size && sizes.is_empty() && !topics.is_empty() {
+            complain("no broker reported a size; this needs describe on the cluster");
+        }
         let bytes = |name: &str| Some(sizes.get(name)?.values().sum::<i64>());
         topics.stable_sort_by_key(|topic| Reverse(bytes(&topic.name)));
         let mut table = Table::new(columns);

@@ -357,14 +357,21 @@ fn validate_creation(connection: &mut Connection, names: &[String]) -> Result<()
     let mut results = response.topics.iter();
     match results.find(|topic| !accepted.contains(&topic.error_code)) {
         None => Ok(()),
-        Some(topic) => Err(Problem::new(
-            format!(
-                "topic {} cannot be created: {}",
-                &*topic.name,
-                topic.error_code.name()
-            ),
-            "create it on the remote cluster, or grant CREATE to the mirror's user",
-        )),
+        Some(topic) => {
+            let (code, message) = (topic.error_code, topic.error_message.as_deref());
+            let (reason, advice) = match code == ErrorCode::InvalidPartitions {
+                true => (
+                    message.unwrap_or_else(|| code.name()),
+                    "create it on the remote cluster, or raise the limit on partitions there",
+                ),
+                false => (
+                    code.name(),
+                    "create it on the remote cluster, or grant CREATE to the mirror's user",
+                ),
+            };
+            let cause = format!("topic {} cannot be created: {reason}", &*topic.name);
+            Err(Problem::new(cause, advice))
+        }
     }
 }
 
