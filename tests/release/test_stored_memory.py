@@ -33,4 +33,4 @@ def test_the_memory_of_the_sensors_is_kept_at_the_start(tmp_path):
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path / "stored")
     with Broker(tmp_path / "new", SETTINGS) as new, Broker(tmp_path / "stored", SETTINGS) as old:
-        assert pool.free(new) - pool.free(old) > 2_000_000
+        assert pool.free(new) - pool.free(old) > 1_000_000

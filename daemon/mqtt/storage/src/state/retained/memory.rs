@@ -38,10 +38,11 @@ pub(super) fn settle(shard: &Shard, core: &mut Retained) {
     shard.set_table_bytes(Kind::Retained, charged_bytes);
     let ledger = shard.pool().ledger().clone();
     let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+    // Whole steps only, so that the charge for them stays within what is free.
     let free_bytes = ledger.free_bytes(Kind::Retained);
+    let free_bytes = free_bytes - free_bytes % STEP_BYTES as u64;
     let bytes_max = match index(shard).is_loaded.get() {
-        // Whole steps only, so that the charge for them stays within what is free.
-        true => size(charged_bytes + free_bytes - free_bytes % STEP_BYTES as u64),
+        true => size(charged_bytes + free_bytes),
         false => size(ledger.load_bytes_max(Kind::Retained)),
     };
     let cache_bytes_max = (shard.process().memory_bytes).div_euclid(CACHE_MEMORY_DIVISOR);
