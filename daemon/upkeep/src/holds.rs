@@ -19,7 +19,16 @@ pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i6
         let stored = || partition.position(&one.reader).map_or(0, |at| at.hold_from);
         (one.when_full.is_some() && super::is_follower(partition)).then(stored)
     });
+    let held = held.chain(desired_rule_end(shard, partition));
     held.chain(hold_from(shard, partition)).min()
+}
+
+/// From there on, devices may have missed tombstones because their rule was wrong.
+fn desired_rule_end(shard: &Shard, partition: &Partition) -> Option<i64> {
+    if shard.catalog().topic(partition.topic())?.is_internal() {
+        return None;
+    }
+    node::site::routes::current(shard).desired_rule_end(partition.topic(), partition.index())
 }
 
 /// Whether a tombstone may be all that hides a desired value of another partition.

@@ -223,6 +223,17 @@ impl Routes {
         self.site.settings.rules.has_extended_syntax() || self.site.history.has_extended_syntax()
     }
 
+    /// See [`mqtt_mapping::history::History::desired_rule_end`].
+    #[must_use]
+    pub fn desired_rule_end(&self, topic: &str, partition: i32) -> Option<i64> {
+        let topic_id = self.catalog().topic(topic)?.topic_id;
+        let name = mqtt_mapping::partition::PartitionName {
+            topic_id,
+            partition,
+        };
+        self.site.history.desired_rule_end(topic, name)
+    }
+
     /// The catalog that these routes are based on.
     #[must_use]
     pub fn catalog(&self) -> &CatalogSnapshot {
@@ -541,7 +552,7 @@ impl Routes {
         missed
     }
 
-    /// The standing warnings: topics that are held back, leave unredacted, or have lost a transform.
+    /// The standing warnings: topics that are held back, leave unredacted or have lost a transform.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
         let mut exposures = self.exposures();

@@ -404,3 +404,28 @@ def test_values_from_before_the_first_rule_reach_a_stored_session(tmp_path):
         write(broker, "boiler", "65")
         change(broker, SETTINGS, "restart")
         assert receive(session(broker, "boiler"), 1) == [("set/boiler", b"65")]
+
+
+def test_a_tombstone_outlasts_compaction_while_its_rule_is_wrong(tmp_path):
+    def has_compacted_control():
+        write(broker, "fan", "on")
+        deliver(broker, "control", [b"on"], key=b"fan")
+        with Connection(broker.bootstrap) as connection:
+            counts = [len(connection.read(topic)) for topic in (TOPIC, "control")]
+            values = [record.value for record in connection.read("control")]
+        return None not in values and counts[0] <= counts[1] + 1
+
+    configs = ["delete.retention.ms=1", "segment.ms=500", "min.cleanable.dirty.ratio=0.01"]
+    flags = [*COMPACT, *(word for config in configs for word in ("-c", config))]
+    with Gateway(tmp_path, SETTINGS) as broker:
+        for topic in (TOPIC, "control"):
+            broker.cli("topic", "create", topic, *flags)
+        pump = session(broker, "pump", "set/pump")
+        write(broker, "pump", "on")
+        assert receive(pump, 1) == [("set/pump", b"on")]
+        change(broker, TYPO)
+        write(broker, "pump", None)
+        deliver(broker, "control", [b"on", None], key=b"pump")
+        wait_until(has_compacted_control, "the end of the other topic's tombstone")
+        change(broker, SETTINGS)
+        assert receive(pump, 1) == [("set/pump", b"")]

@@ -39,9 +39,9 @@ impl History {
         assert!(version > self.version, "changes are ordered by version");
         for topic in topics {
             let (old, new) = (self.rules.meaning(&topic.name), next.meaning(&topic.name));
-            // The span tells subscribers that these values have got new MQTT topics.
-            let has_new_desired = old.publish_rule != new.publish_rule
-                && next.outgoing.retains(&topic.name)
+            // The span tells subscribers that these values have got other MQTT topics, or none.
+            let changes_desired = old.publish_rule != new.publish_rule
+                && (self.rules.outgoing.retains(&topic.name) || next.outgoing.retains(&topic.name))
                 && topic.ends.iter().any(|end| *end > 0);
             let basis = match (old.filters.is_empty(), self.version) {
                 (true, _) => Basis::Unnamed,
@@ -64,7 +64,7 @@ impl History {
                 self.lower_cuts(name, end);
                 has_grown |= end > self.last_cut(name);
             }
-            if has_grown || has_new_desired {
+            if has_grown || changes_desired {
                 self.topics.entry(topic.topic_id).or_default().push(span);
             }
         }

@@ -242,4 +242,5 @@ fn desired_values_are_missed_only_if_their_own_rule_has_changed() {
     assert_eq!(change(7, "a -> t1", right, 9), [0, 0]);
     let missed = |since| history.missed_desired_end(("t1", name("t1", 0)), (since, false));
     assert_eq!([1, 6].map(missed), [7, 0]);
+    assert_eq!(history.desired_rule_end("t1", name("t1", 0)), Some(4));
 }
