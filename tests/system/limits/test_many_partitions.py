@@ -90,8 +90,9 @@ def consume(broker, expected):
 def test_ten_thousand_partitions_stay_inside_the_memory_limit(start_broker, ending):
     broker = start_broker(flags=FLAGS)
     admin = create(broker)
-    # A topic that the memory does not hold is refused, and says why.
-    refused = admin.create_topics([NewTopic("too-many", 10_000, 1)])["too-many"]
+    # The memory does not hold two more of these: the second is refused, and says why.
+    wanted = [NewTopic(name, 10_000, 1) for name in ("many-more", "too-many")]
+    refused = admin.create_topics(wanted, validate_only=True)["too-many"]
     with pytest.raises(KafkaException) as error:
         refused.result()
     assert error.value.args[0].code() == KafkaError.INVALID_PARTITIONS
