@@ -30,6 +30,8 @@ pub struct User {
     pub used_bytes: u64,
     /// With what is kept for clients that reconnect, or for a failover.
     pub claimed_bytes: u64,
+    /// The kind is MQTT clients.
+    pub is_of_clients: bool,
 }
 
 /// What one uplink does not forward.
@@ -46,13 +48,17 @@ pub struct LeftOut {
 }
 
 impl Pool {
+    fn has_reserve(&self, user: &User) -> bool {
+        user.claimed_bytes - user.used_bytes > self.bytes >> 5
+    }
+
     /// Such as "50 MB for partitions, 21 MB for MQTT clients (20 MB in reserve)".
     #[must_use]
     pub fn largest_users(&self) -> String {
         let describe = |user: &User| {
             let text = format!("{} for {}", size(user.claimed_bytes), user.name);
             let kept_bytes = user.claimed_bytes - user.used_bytes;
-            match kept_bytes > self.bytes >> 5 {
+            match self.has_reserve(user) {
                 true => format!("{text} ({} in reserve)", size(kept_bytes)),
                 false => text,
             }
@@ -95,7 +101,13 @@ pub(crate) fn examine(facts: &Facts) -> Finding {
         }
         if pool.free_bytes < pool.bytes >> 8 {
             let detail = format!("memory is full, so new topics and clients are refused: {users}");
-            let advice = "raise `memory`, or remove what the site does not need";
+            let is_for_absent = |user: &User| user.is_of_clients && pool.has_reserve(user);
+            let advice = match pool.users.iter().any(is_for_absent) {
+                true => {
+                    "raise `memory`; if MQTT clients are gone for good, lower mqtt.connections.max"
+                }
+                false => "raise `memory`, or remove what the site does not need",
+            };
             return Finding::warning("memory", detail).advise(advice);
         }
         if pool.free_bytes < pool.bytes - (pool.bytes >> 2) {

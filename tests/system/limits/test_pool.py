@@ -82,6 +82,20 @@ def test_the_memory_of_sensors_is_kept_across_a_restart(tmp_path):
         fill_with_partitions(broker)
         assert "in reserve" in pool.finding(broker)
         assert len(pool.connect_devices(broker, names(1_500))) == 1_500
+        broker.kill()
+        broker.settings["mqtt.connections.max"] = 500
+        broker.start()
+        assert pool.free(broker) > 9_000_000
+
+
+def test_the_cache_of_offline_sessions_leaves_the_pool_to_others(tmp_path):
+    with Broker(tmp_path, SMALL) as broker:
+        sessions = pool.connect_devices(broker, names(300), ["plant/+/t"], clean=False)
+        pool.close_all(sessions.values())
+        wait_for_no_clients(broker)
+        topics = [f"device.{number}" for number in range(200)]
+        assert pool.create_topics(broker, topics) == topics
+        assert pool.used(broker, kind="sessions") < 3_000_000
 
 
 def test_the_owner_gets_in_when_programs_have_filled_the_pool(tmp_path):

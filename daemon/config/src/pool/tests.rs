@@ -1,5 +1,7 @@
 //! The rules of the pool.
 
+use std::time::Duration;
+
 use super::forwarding::{Demand, budget_bytes, fitting_counts};
 use super::prices::{
     KAFKA_CONNECTION_BYTES, MIRRORED_PARTITION_BYTES, MQTT_DEVICE_BYTES, PARTITION_BYTES,
@@ -134,28 +136,47 @@ fn commands_and_urgent_topics_are_forwarded_first() {
 }
 
 #[test]
-fn the_record_follows_large_changes_and_forgets_clients_after_a_week() {
+fn the_record_follows_large_changes_and_forgets_clients_that_are_gone() {
     let mut ledger = Ledger::new(128 * MB);
     let clients = |present, peak| Clients {
         present_bytes: present * MB,
         peak_bytes: peak * MB,
+        connections_max: u64::MAX,
+        uptime: Duration::MAX,
     };
     ledger.replace(Kind::Sessions, 0, MB - 1);
     let none = HomeRecord::default();
     assert_eq!(none.next(&ledger, clients(2, 4), (5, 99 * DAY_MS)), None);
-    let record = none.next(&ledger, clients(2, 40), (5, 5)).unwrap();
-    assert_eq!((record.client_bytes, record.connected_at_ms), (40 * MB, 5));
-    assert_eq!(HomeRecord::decode(&record.encode()), Some(record));
-    assert_eq!(HomeRecord::decode(&[0; 39]), None);
+    let burst = none.next(&ledger, clients(2, 40), (5, 5)).unwrap();
+    assert_eq!(HomeRecord::decode(&burst.encode()), Some(burst));
+    assert_eq!(HomeRecord::decode(&[0; 55]), None);
 
-    let after = |ledger: &Ledger, present, days| {
-        let next = record.next(ledger, clients(present, 40), (9, days * DAY_MS));
+    let after = |record: HomeRecord, clients, minutes: i64| {
+        let next = record.next(&ledger, clients, (9, minutes * 60_000));
         next.map(|next| (next.client_bytes, next.connected_at_ms))
     };
-    assert_eq!(after(&ledger, 2, 6), None);
-    assert_eq!(after(&ledger, 38, 0), None);
-    assert_eq!(after(&ledger, 38, 1), Some((40 * MB, 9)));
-    assert_eq!(after(&ledger, 2, 7), Some((2 * MB, 9)));
+    assert_eq!(after(burst, clients(2, 40), 59), None);
+    assert_eq!(after(burst, clients(2, 40), 60), Some((2 * MB, 9)));
+    assert_eq!(after(burst, clients(38, 40), 9), None);
+    let site = burst.next(&ledger, clients(38, 40), (7, 600_000)).unwrap();
+    let day = 24 * 60;
+    assert_eq!(after(site, clients(2, 40), 6 * day), None);
+    assert_eq!(after(site, clients(38, 40), day), Some((40 * MB, 9)));
+    assert_eq!(after(site, clients(2, 40), 7 * day), Some((2 * MB, 9)));
+    let just_started = Clients {
+        uptime: Duration::ZERO,
+        ..clients(2, 40)
+    };
+    assert_eq!(after(site, just_started, 99 * day), None);
+    let limited = Clients {
+        connections_max: 1_000,
+        ..clients(2, 9)
+    };
+    assert_eq!(
+        after(site, limited, 0),
+        Some((1_000 * MQTT_DEVICE_BYTES, 7))
+    );
     ledger.replace(Kind::Retained, 0, MB);
-    assert_eq!(after(&ledger, 2, 0), Some((40 * MB, 5)));
+    let next = site.next(&ledger, clients(2, 40), (9, 0)).unwrap();
+    assert_eq!(next.stored_bytes, [MB - 1, MB, 0]);
 }

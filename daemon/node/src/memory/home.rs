@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use config::pool::Kind;
 use config::pool::record::{Clients, HomeRecord, KEY, SPACE};
-use config::pool::{Kind, prices};
+use storage::disk::Clock;
 use tracing::debug;
 
 use crate::entries;
@@ -15,11 +16,8 @@ fn recorded(shard: &Shard) -> HomeRecord {
     record.unwrap_or_default()
 }
 
-/// No more is kept than the configured number of clients can need, with TLS and a will.
-fn keep_for_clients(shard: &Shard, bytes: u64) {
-    let count_max = shard.config().mqtt_connections_max.unwrap_or(u64::MAX);
-    let bytes = bytes.min(count_max.saturating_mul(3 * prices::MQTT_DEVICE_BYTES));
-    shard.pool().ledger().keep(Kind::MqttClients, bytes);
+fn connections_max(shard: &Shard) -> u64 {
+    shard.config().mqtt_connections_max.unwrap_or(u64::MAX)
 }
 
 /// Keeps what the last home has needed, if this node may become the next one.
@@ -29,8 +27,9 @@ pub(super) fn keep_recorded(shard: &Shard) {
         return;
     }
     let record = recorded(shard);
-    keep_for_clients(shard, record.client_bytes);
     let mut ledger = shard.pool().ledger();
+    let client_bytes = record.kept_client_bytes(connections_max(shard));
+    ledger.keep(Kind::MqttClients, client_bytes);
     for (kind, bytes) in HomeRecord::STORED_KINDS
         .into_iter()
         .zip(record.stored_bytes)
@@ -48,6 +47,7 @@ pub async fn record_mqtt_home(shard: &Rc<Shard>, is_loaded_home: bool, anonymous
     }
     let (record, clock) = (recorded(shard), shard.expiry_clock());
     let age_ms = clock.age_ms(record.connected_at_ms).unwrap_or(0);
+    let recorded_bytes = record.kept_client_bytes(connections_max(shard));
     let (clients, next) = {
         let mut ledger = shard.pool().ledger();
         for kind in HomeRecord::STORED_KINDS {
@@ -55,14 +55,16 @@ pub async fn record_mqtt_home(shard: &Rc<Shard>, is_loaded_home: bool, anonymous
         }
         let clients = Clients {
             present_bytes: ledger.reconnect_bytes(anonymous_bytes),
-            peak_bytes: (ledger.remember_clients(anonymous_bytes)).max(record.client_bytes),
+            peak_bytes: ledger.remember_clients(anonymous_bytes).max(recorded_bytes),
+            connections_max: connections_max(shard),
+            uptime: shard.clock().now(),
         };
         let next = record.next(&ledger, clients, (shard.wall_clock_ms(), age_ms));
         (clients, next)
     };
-    let lowered = next.filter(|next| next.client_bytes < record.client_bytes);
+    let lowered = next.filter(|next| next.client_bytes < recorded_bytes);
     let kept_bytes = lowered.map_or(clients.peak_bytes, |next| next.client_bytes);
-    keep_for_clients(shard, kept_bytes);
+    shard.pool().ledger().keep(Kind::MqttClients, kept_bytes);
     let Some(next) = next else { return };
     let update = Box::new(move |_: Option<&[u8]>| Some(next.encode()));
     if let Err(reason) = entries::update(shard, SPACE, KEY.to_owned(), update).await {

@@ -293,6 +293,7 @@ pub(crate) fn facts(shard: &Shard) -> health::memory::Pool {
         name: kind.names().1,
         used_bytes: ledger.used_bytes(kind),
         claimed_bytes: ledger.claimed_bytes(kind),
+        is_of_clients: kind == Kind::MqttClients,
     };
     health::memory::Pool {
         bytes: ledger.pool_bytes(),

@@ -42,6 +42,7 @@ pub(super) struct OfflineSessions {
     entries: RefCell<BTreeMap<Arc<str>, Entry>>,
     /// The entries with a subscription above QoS 0, which are owed messages.
     client_ids: RefCell<BTreeMap<SubscriberId, Arc<str>>>,
+    used_bytes: Cell<u64>,
     /// All offline sessions of the store were added since the last [`sweep`].
     is_complete: Cell<bool>,
 }
@@ -61,6 +62,17 @@ impl OfflineSessions {
         self.entries.borrow().len()
     }
 
+    /// Adds to the charge of an entry; false if that does not fit. As a cache it has a ceiling, half
+    /// of the shard's plan for MQTT, so that it never takes the pool from what cannot be done without.
+    fn reserve(&self, shard: &Shard, memory: &Charge, bytes: u64) -> bool {
+        let used_bytes = self.used_bytes.get() + bytes;
+        let fits = used_bytes <= shard.budgets().plan.mqtt_bytes >> 1 && memory.try_add(bytes);
+        if fits {
+            self.used_bytes.set(used_bytes);
+        }
+        fits
+    }
+
     pub(super) fn client_id(&self, id: SubscriberId) -> Option<Arc<str>> {
         self.client_ids.borrow().get(&id).cloned()
     }
@@ -68,6 +80,7 @@ impl OfflineSessions {
     fn remove(&self, client_id: &str) -> Option<(Vec<Cursor>, Known)> {
         let entry = self.entries.borrow_mut().remove(client_id)?;
         self.client_ids.borrow_mut().remove(&entry.registration.id);
+        self.used_bytes.update(|bytes| bytes - entry.memory.bytes());
         Some((
             entry.starts,
             entry.registration.end().into_iter().collect_by_insert(),
@@ -78,7 +91,8 @@ impl OfflineSessions {
 impl Entry {
     fn attach(&mut self, shard: &Rc<Shard>, place: PartitionRef, offset: i64) {
         let (name, bytes) = (name_of(place), prices::MQTT_PARTITION_READER_BYTES);
-        if self.registration.cursor(name).is_none() && self.memory.try_add(bytes) {
+        let offline = &router(shard).offline;
+        if self.registration.cursor(name).is_none() && offline.reserve(shard, &self.memory, bytes) {
             self.starts.push(Cursor { name, offset });
             let progress = match StoredState::of(shard)
                 .sessions
@@ -195,8 +209,10 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
         return;
     }
     // The router charges for the filters.
-    let reserved = (shard.pool()).try_reserve(Kind::Sessions, MQTT_OFFLINE_ENTRY_BYTES);
-    let Some(memory) = reserved else { return };
+    let memory = shard.pool().charge(Kind::Sessions, 0);
+    if !offline.reserve(shard, &memory, MQTT_OFFLINE_ENTRY_BYTES) {
+        return;
+    }
     let mut entry = Entry {
         client_id: Arc::clone(client_id),
         registration: Registration::new(shard, None),
