@@ -99,7 +99,7 @@ def test_the_cache_of_offline_sessions_leaves_the_pool_to_others(tmp_path):
 
 
 def test_the_owner_gets_in_when_programs_have_filled_the_pool(tmp_path):
-    passwords = secret_file(tmp_path / "passwords", f"ada:{MOSQUITTO_HASHES['sha512']}")
+    passwords = secret_file(tmp_path / "passwords", f"ada:{MOSQUITTO_HASHES['pbkdf2']}")
     with Broker(tmp_path, SMALL | {"mqtt.password.file": str(passwords)}) as broker:
         largest, *_ = fill_with_partitions(broker)
         programs = pool.connect_programs(broker, 200)
