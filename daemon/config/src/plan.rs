@@ -253,8 +253,8 @@ impl ShardPlan {
         percent_of(self.peers_bytes, PEER_CALLS_PERCENT)
     }
 
-    /// The partitions of a large site, about 10,000 at 130 MB. It sizes the tables and requests that
-    /// grow with partitions, and limits no partitions itself.
+    /// The partitions of a large site, about 10,000 at 130 MB. It sizes the tables and requests
+    /// that grow with partitions, and limits no partitions itself.
     pub fn partition_scale(&self) -> u64 {
         self.shard_bytes.div_euclid(BYTES_PER_PARTITION)
     }

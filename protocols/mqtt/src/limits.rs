@@ -51,7 +51,8 @@ pub(crate) const WILL_PATIENCE_MS: u64 = 8_000;
 /// there is memory for both.
 pub const SESSIONS_KEPT: usize = 10_000;
 
-/// Memory in bytes of a persistent session, beside its client identifier, subscriptions and cursors.
+/// Memory in bytes of a persistent session, beside its client identifier, subscriptions and
+/// cursors.
 pub const SESSION_BYTES: usize = 600;
 
 /// Time offline, in ms, after which a session gives way to a new one on a full shard: 7 days.

@@ -145,7 +145,7 @@ def test_mqtt_clients(tmp_path, name, options):
             assert len(clients) == len(numbers)
             return clients
 
-        check(name, [broker], add, sockets=1)
+        check(name, [broker], add, 4_000, sockets=1)
 
 
 def test_subscribers_of_their_own_partitions(tmp_path):

@@ -140,6 +140,6 @@ pub(crate) const LETTER_RUNS_MAX: usize = 4096;
 /// Pause before the addresses of the centre's brokers are written again, as on a full disk.
 pub(crate) const BROKERS_WRITE_RETRY: Duration = Duration::from_secs(300);
 
-/// Partitions that a mirror claims at once on a shard, so that a start takes little more memory than
-/// their lanes. The others wait for the next flush.
+/// Partitions that a mirror claims at once on a shard, so that a start takes little more memory
+/// than their lanes. The others wait for the next flush.
 pub(crate) const MIRROR_CLAIMS_MAX: u64 = 512;

@@ -55,8 +55,8 @@ pub struct ShardBudgets {
     /// What reads under way may find beyond what they asked for. Used up: the next read waits, for
     /// the disk and never for a client.
     first_batches: Rc<MemoryBudget>,
-    /// Partitions that are read for MQTT subscribers, beyond the first few of each. It only measures
-    /// them: the pool is their limit.
+    /// Partitions that are read for MQTT subscribers, beyond the first few of each. It only
+    /// measures them: the pool is their limit.
     pub mqtt_sources: Rc<MemoryBudget>,
     /// Reads for MQTT subscribers, under way or kept for others. Used up: the next read waits, for
     /// the disk and never for a client.
@@ -66,7 +66,8 @@ pub struct ShardBudgets {
     pub mqtt_read_ahead: Rc<MemoryBudget>,
     /// Payloads that wait for the sockets of MQTT subscribers. Used up: they come from the log.
     pub mqtt_unsent: Rc<MemoryBudget>,
-    /// What the kernel holds in the sockets of MQTT clients, beyond a first page. Used up: writes are smaller.
+    /// What the kernel holds in the sockets of MQTT clients, beyond a first page. Used up: writes
+    /// are smaller.
     pub mqtt_sockets: Rc<MemoryBudget>,
     /// Requests, not bytes, that search logs or delete records. Used up: the next waits.
     pub requests_at_disk: Rc<MemoryBudget>,

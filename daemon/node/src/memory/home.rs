@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use config::pool::Kind;
 use config::pool::record::{Clients, HomeRecord, KEY, SPACE};
+use runtime::task;
 use storage::disk::Clock;
 use tracing::debug;
 
@@ -41,7 +42,15 @@ pub(super) fn keep_recorded(shard: &Shard) {
 /// To be called now and then on shard 0. A home that has loaded its objects records what they and
 /// its clients need, and any other node keeps that much. `anonymous_bytes` is the price of the
 /// connections that have not logged in.
-pub async fn record_mqtt_home(shard: &Rc<Shard>, is_loaded_home: bool, anonymous_bytes: u64) {
+pub fn record_mqtt_home(
+    shard: &Rc<Shard>,
+    is_loaded_home: bool,
+    anonymous_bytes: u64,
+) -> impl Future<Output = ()> {
+    task::boxed(record(shard, is_loaded_home, anonymous_bytes))
+}
+
+async fn record(shard: &Rc<Shard>, is_loaded_home: bool, anonymous_bytes: u64) {
     if !is_loaded_home {
         return keep_recorded(shard);
     }

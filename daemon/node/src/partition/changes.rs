@@ -1,4 +1,5 @@
-//! The partitions of a shard in the order of their last change, so that one task can watch them all.
+//! The partitions of a shard in the order of their last change, so that one task can watch them
+//! all.
 //!
 //! The list is built for the first watcher, and keeps nothing for any of them.
 //!

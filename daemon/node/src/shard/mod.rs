@@ -659,7 +659,8 @@ impl Process {
         }
     }
 
-    /// The configured limit on the connections of a protocol. Without one, only the pool limits them.
+    /// The configured limit on the connections of a protocol. Without one, only the pool limits
+    /// them.
     pub fn connections_max(&self, protocol: Protocol) -> Option<u64> {
         match protocol {
             Protocol::Kafka => self.config.max_connections,
@@ -668,8 +669,8 @@ impl Process {
         }
     }
 
-    /// That limit, or else the connections of a large site: about 2,200, 5,300 and 400 at 130 MB. It
-    /// sizes the limits for each user and before a login.
+    /// That limit, or else the connections of a large site: about 2,200, 5,300 and 400 at 130 MB.
+    /// It sizes the limits for each user and before a login.
     pub fn connection_scale(&self, protocol: Protocol) -> u64 {
         let memory_bytes_each = match protocol {
             Protocol::Kafka => 58_500,

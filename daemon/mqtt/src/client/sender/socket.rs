@@ -1,8 +1,8 @@
 //! Writes to a socket within the budget of the kernel's buffers. The rule is [`SocketQueue`]'s.
 //!
-//! A socket counts as holding a page from a write until a check finds it empty. A message that needs
-//! a further such page waits while the pool has none unused. A response does not, since its client
-//! has just shown that it is there.
+//! A socket counts as holding a page from a write until a check finds it empty. A message that
+//! needs a further such page waits while the pool has none unused. A response does not, since its
+//! client has just shown that it is there.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -62,8 +62,9 @@ impl OfflineSessions {
         self.entries.borrow().len()
     }
 
-    /// Adds to the charge of an entry; false if that does not fit. As a cache it has a ceiling, half
-    /// of the shard's plan for MQTT, so that it never takes the pool from what cannot be done without.
+    /// Adds to the charge of an entry; false if that does not fit. As a cache it has a ceiling,
+    /// half of the shard's plan for MQTT, so that it never takes the pool from what cannot be done
+    /// without.
     fn reserve(&self, shard: &Shard, memory: &Charge, bytes: u64) -> bool {
         let used_bytes = self.used_bytes.get() + bytes;
         let fits = used_bytes <= shard.budgets().plan.mqtt_bytes >> 1 && memory.try_add(bytes);
