@@ -1,6 +1,7 @@
 """The metrics of topics and users, and the quota on partitions."""
 
 import base64
+import itertools
 import json
 import time
 
@@ -188,7 +189,9 @@ def test_by_default_a_site_leaves_partitions_for_the_next(tmp_path):
         for name in ("ada", "bob"):
             add_site(centre, name)
         with centre.kafka("ada") as ada, centre.kafka("bob") as bob:
+            names = (f"ada.{number}" for number in itertools.count())
             for exponent in reversed(range(14)):
-                create(ada, f"ada.{exponent}", 1 << exponent)
+                while create(ada, next(names), 1 << exponent).error_code == 0:
+                    pass
             assert "User 'ada' is limited" in create(ada, "ada.last", 1).error_message
             assert create(bob, "bob.a", 200).error_code == 0
