@@ -42,6 +42,9 @@ use crate::client::sender::start_probes;
 use crate::client::users::{self, Relayed};
 use crate::service::{MqttService, home};
 
+/// What a relay takes beyond a client that is served here, beside its tunnel.
+const RELAY_BYTES: u64 = 1_000;
+
 /// What the home receives about a client. Layout: docs/formats/cluster-links.md.
 #[derive(Serialize, Deserialize)]
 struct RelayedClient {
@@ -99,7 +102,7 @@ pub async fn serve(
     match Box::pin(find_home(&shard, &session, client)).await {
         Some(Found::Here) => reader::serve(shard, stream, session, id, framing).await,
         Some(Found::There(tunnel)) => {
-            let tunnel_bytes = prices::SOCKET_BYTES + prices::TLS_BYTES;
+            let tunnel_bytes = prices::SOCKET_BYTES + prices::TLS_BYTES + RELAY_BYTES;
             let _memory = shard.pool().charge(Kind::MqttClients, tunnel_bytes);
             let revocable = Relayed::new(&shard, id, &session, stream.descriptor());
             // This frees its login slot.
