@@ -67,7 +67,10 @@ impl OfflineSessions {
     /// without.
     fn reserve(&self, shard: &Shard, memory: &Charge, bytes: u64) -> bool {
         let used_bytes = self.used_bytes.get() + bytes;
-        let fits = used_bytes <= shard.budgets().plan.mqtt_bytes >> 1 && memory.try_add(bytes);
+        let ledger = shard.pool().ledger().clone();
+        let fits = used_bytes <= shard.budgets().plan.mqtt_bytes >> 1
+            && ledger.unclaimed_bytes() > ledger.pool_bytes() >> 4
+            && memory.try_add(bytes);
         if fits {
             self.used_bytes.set(used_bytes);
         }

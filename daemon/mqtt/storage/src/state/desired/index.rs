@@ -25,8 +25,8 @@ pub(super) const INDEX_SHARD: ShardId = 0;
 /// Least capacity of the cache, which a subscriber's page of values needs.
 const CACHE_BYTES_MIN: usize = 512 * 1024;
 
-/// The cache of messages may take the process's memory divided by this, while the pool has space.
-const CACHE_MEMORY_DIVISOR: u64 = 10;
+/// The cache counts up to the process's memory divided by this, and then takes a tenth of it.
+const CACHE_MEMORY_DIVISOR: u64 = 15;
 
 /// Empty on all shards but [`INDEX_SHARD`].
 pub(crate) struct DesiredIndex {
@@ -121,13 +121,19 @@ impl DesiredIndex {
     /// Charges the pool for the index and the cache. Returns what the index may add.
     fn settle(&self, shard: &Shard) -> usize {
         let mut cache = self.cache.borrow_mut();
+        let ledger = shard.pool().ledger().clone();
+        // The cache leaves the end of the pool to what cannot be done without.
+        let spare_bytes = (ledger.unclaimed_bytes()).saturating_sub(ledger.pool_bytes() >> 4);
+        if spare_bytes == 0 && cache.bytes() > CACHE_BYTES_MIN {
+            cache.clear();
+        }
         // The allocations of a decoded message take half as much again as the cache counts.
         let bytes = self.core.borrow().bytes() + cache.bytes() + (cache.bytes() >> 1);
         shard.set_table_bytes(Kind::Desired, bytes as u64);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         let free_bytes = size(shard.pool().free_bytes(Kind::Desired));
         let cache_bytes_max = (shard.process().memory_bytes).div_euclid(CACHE_MEMORY_DIVISOR);
-        let cache_bytes = (cache.bytes() + (free_bytes >> 1)).min(size(cache_bytes_max));
+        let cache_bytes = (cache.bytes() + size(spare_bytes >> 2)).min(size(cache_bytes_max));
         cache.set_bytes_max(cache_bytes.max(CACHE_BYTES_MIN));
         free_bytes
     }
