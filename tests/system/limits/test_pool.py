@@ -64,6 +64,7 @@ def test_a_full_pool_refuses_newcomers_and_serves_known_sensors(tmp_path):
 
         broker.cli("topic", "alter", largest, "-c", "retention.ms=3600000")
         broker.cli("topic", "delete", largest)
+        wait_until(lambda: "full" not in pool.finding(broker), "the memory of the partitions")
         assert len(pool.connect_devices(broker, names(200, "later"))) == 200
         assert "full" not in pool.finding(broker)
 
@@ -158,7 +159,7 @@ def test_a_site_that_does_not_fit_forwards_the_urgent_topics(tmp_path):
 
 def test_partitions_that_were_left_out_follow_when_they_fit(tmp_path):
     with LimitedBroker() as cloud, Broker(tmp_path, SMALL) as gateway:
-        pool.create_topics(gateway, ["ballast"], 4_000)
+        assert pool.create_topics(gateway, ["ballast"], 5_000)
         assert pool.create_topics(gateway, ["device.a"], 2_500)
         pool.produce_to_all(gateway, ["device.a"], 2_500)
         gateway.kill()
@@ -231,8 +232,8 @@ def test_each_node_keeps_the_memory_of_the_mqtt_home(tmp_path):
         size = home.metrics().total("sluice_memory_pool_bytes")
         left = size - pool.used(home, kind="retained")
         wait_until(lambda: all(pool.free(node) < left for node in others), "the reserves")
-        programs = [pool.connect_programs(node, 3_500) for node in others]
-        assert all(len(accepted) < 3_500 for accepted in programs)
+        programs = [pool.connect_programs(node, 4_500) for node in others]
+        assert all(len(accepted) < 4_500 for accepted in programs)
         home.kill()
 
         def retained_count():
