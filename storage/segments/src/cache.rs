@@ -80,9 +80,24 @@ impl BatchCache {
     /// not kept, so that one bulk load does not push everything else out. `bytes` should own little
     /// more memory than its length: a small slice of a large frame is to be copied by the caller.
     pub fn insert(&mut self, slot: LogSlot, base_offset: i64, next_offset: i64, bytes: Bytes) {
+        match bytes.len() as u64 + RANGE_OVERHEAD_BYTES > self.ranges.limit() >> 2 {
+            true => self.remove_overlapping(slot, base_offset, next_offset),
+            false => self.insert_paged(slot, base_offset, next_offset, bytes),
+        }
+    }
+
+    /// As [`BatchCache::insert`], for batches that a reader takes in several reads. They may fill
+    /// the whole cache, since each of those reads would otherwise get them from the disk again.
+    pub fn insert_paged(
+        &mut self,
+        slot: LogSlot,
+        base_offset: i64,
+        next_offset: i64,
+        bytes: Bytes,
+    ) {
         let cost = bytes.len() as u64 + RANGE_OVERHEAD_BYTES;
         self.remove_overlapping(slot, base_offset, next_offset);
-        if bytes.is_empty() || base_offset >= next_offset || cost > self.ranges.limit() >> 2 {
+        if bytes.is_empty() || base_offset >= next_offset || cost > self.ranges.limit() {
             return;
         }
         let range = Range { bytes, next_offset };
@@ -238,6 +253,20 @@ mod tests {
         cache.remove_log(7);
         assert_eq!(cache.figures().ranges, 1);
         cache.remove_log(8);
+        assert_eq!(cache.figures().bytes, 0);
+    }
+
+    #[test]
+    fn a_large_batch_is_kept_only_for_a_reader_of_pages_and_within_the_limit() {
+        let batch = plain_batch(0, 2, 5000, 1);
+        let cost = batch.len() as u64 + RANGE_OVERHEAD_BYTES;
+        let mut cache = BatchCache::new(cost);
+        cache.insert(7, 0, 2, batch.clone());
+        assert_eq!(cache.read(7, 1, 1, i64::MAX), None);
+        cache.insert_paged(7, 0, 2, batch.clone());
+        assert_eq!(cache.read(7, 1, 1, i64::MAX).unwrap().next_offset, 2);
+        cache.set_limit(cost - 1);
+        cache.insert_paged(7, 0, 2, batch);
         assert_eq!(cache.figures().bytes, 0);
     }
 

@@ -170,14 +170,19 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         self.shared.cache.borrow_mut().remove_log(self.log.slot);
     }
 
+    /// Whether the records from `offset` on are still in the append buffer.
+    pub fn is_buffered(&self, offset: i64) -> bool {
+        let start_offset = self.log.state.borrow().buffer.start_offset();
+        start_offset.is_some_and(|start_offset| offset >= start_offset)
+    }
+
     /// Where the record at `offset` is. Offsets below the end that neither a segment nor the buffer
     /// has are gone: whoever waits for them must be told.
     fn place_of(&self, offset: i64) -> Result<Place<D>, ReadError> {
         self.check_range(offset)?;
         let missing = {
             let state = self.log.state.borrow();
-            let is_buffered = state.buffer.start_offset().is_some_and(|at| offset >= at);
-            if is_buffered {
+            if self.is_buffered(offset) {
                 return Ok(Place::Buffer);
             }
             if offset >= state.log_end_offset {
@@ -291,7 +296,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         if self.steps_over_damage() {
             batches.bytes = self.with_known_epochs(batches.bytes);
         }
-        self.remember(readable, &batches, changes);
+        // Its reader takes less than a batch at a time, so it will come back for the rest.
+        let is_paged = batches.base_offset < offset || batches.bytes.len() > max_bytes;
+        self.remember(readable, &batches, changes, is_paged);
         if batches.bytes.is_empty() {
             return Ok(Segmented::TooLarge);
         }
@@ -317,7 +324,13 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Keeps what was read for others, and where the next read begins, unless positions have
     /// changed since the read began.
-    fn remember(&self, readable: &Readable<D>, batches: &ReadBatches, changes: u64) {
+    fn remember(
+        &self,
+        readable: &Readable<D>,
+        batches: &ReadBatches,
+        changes: u64,
+        is_paged: bool,
+    ) {
         let mut points = self.shared.read_points.borrow_mut();
         if points.changes() != changes {
             return;
@@ -332,7 +345,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         points.note(slot, after, point);
         let bytes = batches.bytes.clone();
         let mut cache = self.shared.cache.borrow_mut();
-        cache.insert(slot, batches.base_offset, after, bytes);
+        match is_paged {
+            true => cache.insert_paged(slot, batches.base_offset, after, bytes),
+            false => cache.insert(slot, batches.base_offset, after, bytes),
+        }
     }
 
     fn read_cache(&self, offset: i64, end_offset: i64, max_bytes: usize) -> Option<(Bytes, i64)> {

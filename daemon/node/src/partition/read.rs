@@ -111,6 +111,12 @@ impl Partition {
         }
     }
 
+    /// Whether the records from `offset` on are still in the append buffer.
+    #[inline(never)]
+    pub fn is_buffered(&self, offset: i64) -> bool {
+        self.log().is_buffered(offset)
+    }
+
     /// Reads the readable batches that hold `offsets`, about `bytes_max` of them and at least one.
     /// `None` if they have to be downloaded first, which this starts.
     ///

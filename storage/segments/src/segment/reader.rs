@@ -223,14 +223,21 @@ impl<D: Disk> SegmentReader<D> {
         if let Some(position) = wish.position {
             return Ok(self.read_exactly(position, wish).await?);
         }
-        if wish.bytes_max >= READ_EXACT_BYTES_MIN || !self.holes().is_empty() {
+        let entry = self.index.borrow().lookup(wish.offset);
+        let mut from = entry.map_or(0, |entry| entry.position);
+        // A lookup reads a window of its own, which would double the read of a short segment.
+        let is_long =
+            wish.bytes_max.min(self.end_position.saturating_sub(from)) >= READ_EXACT_BYTES_MIN;
+        let needs_lookup = is_long && wish.offset > self.source.base_offset;
+        if needs_lookup || !self.holes().is_empty() {
             let Some((position, _header)) = self.try_lookup(wish.offset).await? else {
                 return Ok(None);
             };
             return Ok(self.read_exactly(position, wish).await?);
         }
-        let entry = self.index.borrow().lookup(wish.offset);
-        let mut from = entry.map_or(0, |entry| entry.position);
+        if is_long {
+            return Ok(self.read_exactly(0, wish).await?);
+        }
         let read_max = wish.bytes_max.saturating_add(SEARCH_WINDOW_BYTES);
         while from < self.end_position {
             let bytes = self.read(from, read_max).await?;

@@ -95,9 +95,20 @@ impl ReadLimits {
             false => self.max_bytes.saturating_sub(found_bytes),
         }
     }
+
+    /// Whether a batch that does not fit ends the reads from the disk, after so many bytes.
+    fn may_stop(self, found_bytes: usize) -> bool {
+        // Half of a response is enough, whatever the client has asked for.
+        let enough_bytes = self.min_bytes.min(self.max_bytes >> 1).max(1);
+        // A fetch whose first batch does not fit begins again with more memory.
+        found_bytes >= enough_bytes || found_bytes == 0 && !self.at_least_one
+    }
 }
 
 /// Reads in the order of the request until a limit is reached.
+///
+/// The size of a batch on the disk is known only after a read. So once one has not fitted, further
+/// partitions get only what is in memory. Sessions and clients put them first in a later fetch.
 pub(super) async fn read_orders(
     shard: &Rc<Shard>,
     orders: &[(usize, ReadOrder)],
@@ -105,17 +116,25 @@ pub(super) async fn read_orders(
 ) -> Vec<(usize, PartitionRead)> {
     let began = shard.clock().now();
     let mut found_bytes = 0;
+    let mut is_full = false;
     let mut reads = Vec::with_capacity(orders.len());
     for (place, order) in orders {
         let left = limits.left_bytes(found_bytes, shard.clock().now().saturating_sub(began));
         let is_first = limits.at_least_one && found_bytes == 0;
         let read = match shard.state().partitions().get(order.topic_id, order.index) {
             None => PartitionRead::error(ErrorCode::NotLeaderOrFollower),
-            Some(partition) => read_records(shard, &partition, order, (left, is_first)).await,
+            Some(partition) => {
+                let is_passed_over = is_full && !partition.is_buffered(order.offset);
+                let left = if is_passed_over { 0 } else { left };
+                read_records(shard, &partition, order, (left, is_first)).await
+            }
         };
         if !read.is_idle {
             found_bytes += read.byte_count();
         }
+        let has_more = read.progress.next_offset().is_some();
+        let is_cut_short = has_more && (left < order.max_bytes || read.pieces.is_empty());
+        is_full |= is_cut_short && limits.may_stop(found_bytes);
         reads.push((*place, read));
     }
     reads
@@ -283,5 +302,20 @@ mod tests {
         assert_eq!(limits(10).left_bytes(10, FETCH_READ_TIME_MAX), 0);
         assert_eq!(limits(10).left_bytes(9, FETCH_READ_TIME_MAX), 91);
         assert_eq!(limits(0).left_bytes(0, FETCH_READ_TIME_MAX), 100);
+    }
+
+    #[test]
+    fn a_batch_that_does_not_fit_ends_only_a_response_that_is_sent_or_read_again() {
+        let limits = |min_bytes, at_least_one| ReadLimits {
+            max_bytes: 100,
+            min_bytes,
+            at_least_one,
+        };
+        assert!(limits(10, true).may_stop(10));
+        assert!(!limits(10, true).may_stop(9));
+        assert!(limits(1000, true).may_stop(50));
+        assert!(!limits(1000, false).may_stop(49));
+        assert!(!limits(0, true).may_stop(0));
+        assert!(limits(10, false).may_stop(0));
     }
 }
