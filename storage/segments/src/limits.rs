@@ -315,6 +315,10 @@ pub const TRANSACTION_OUTCOMES_CACHED: usize = 256;
 /// Aborted transactions that one round of compaction holds, 64 bytes each. The round ends there.
 pub const COMPACTION_ABORTED_MAX: usize = 4_096;
 
+/// Times that one round of compaction fills its key map. The round ends there, so that other logs
+/// get their turn and an interruption loses little.
+pub const COMPACTION_MAP_FILLS_MAX: usize = 16;
+
 /// Time between two lines in the log about producers that are forgotten for want of memory.
 pub const FORGOTTEN_TOLD_INTERVAL: Duration = Duration::from_secs(60 * 60);
 

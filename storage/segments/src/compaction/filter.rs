@@ -18,6 +18,7 @@ use kafka_lite::record_batch::{
 
 use super::expiry::Horizons;
 use super::key_map::KeyMap;
+use super::superseded::Superseded;
 use crate::retention::WallClock;
 
 /// What becomes of a batch.
@@ -35,6 +36,8 @@ pub(crate) enum Outcome {
 #[derive(Debug)]
 pub(crate) struct Filter {
     pub(crate) map: KeyMap,
+    /// What the keys that were in the map earlier have replaced.
+    pub(crate) superseded: Superseded,
     /// End of the round, exclusive.
     pub(crate) end_offset: i64,
     pub(crate) clock: WallClock,
@@ -174,10 +177,8 @@ impl Filter {
         let Some(key) = record.key else {
             return false;
         };
-        let is_latest = self
-            .map
-            .get(key)
-            .is_none_or(|latest| record.offset >= latest);
+        let is_latest =
+            !self.superseded.contains(record.offset) && !self.map.has_later(key, record.offset);
         is_latest && (record.value.is_some() || !may_drop_tombstones)
     }
 

@@ -37,6 +37,12 @@ impl KeyMap {
         }
     }
 
+    /// Forgets all keys.
+    pub(crate) fn clear(&mut self) {
+        self.slots.fill([0; 3]);
+        self.used = 0;
+    }
+
     /// Keys that fit.
     pub(crate) fn capacity(&self) -> usize {
         self.slots.len() - (self.slots.len() >> 2)
@@ -81,8 +87,13 @@ impl KeyMap {
         true
     }
 
+    /// Whether `key` has a record after `offset`.
+    pub(crate) fn has_later(&self, key: &[u8], offset: i64) -> bool {
+        self.get(key).is_some_and(|latest| latest > offset)
+    }
+
     /// The latest offset noted for `key`.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<i64> {
+    fn get(&self, key: &[u8]) -> Option<i64> {
         let slot = self.slots.get(self.find(hash_of(key)))?;
         i64::try_from(slot[2].checked_sub(1)?).ok()
     }

@@ -12,7 +12,7 @@
 //!                   5. a batch whose CRC is wrong stops the round; it is never rewritten.
 //! Source            Kafka 4.3 `LogCleaner`, `Cleaner`, `MemoryRecords.filterTo`; KIP-534
 //!                   (horizon).
-//! Reading order     `plan`, [`compact_log`], `filter`, `swap`.
+//! Reading order     `plan`, [`compact_log`], `scan`, `filter`, `swap`.
 
 mod expiry;
 mod filter;
@@ -21,7 +21,9 @@ mod pace;
 mod plan;
 mod record;
 mod round;
+mod scan;
 mod stream;
+mod superseded;
 mod swap;
 mod writer;
 

@@ -1,9 +1,9 @@
 //! One round of compaction over a log.
 //!
-//! What it is        fill the key map from the dirty part until its end or until the map is full;
-//!                   then rewrite all segments before that end, group by group, oldest first.
-//! Invariants        memory is the map, one output buffer, one read window and one decompressed
-//!                   batch.
+//! What it is        find the records that the dirty part replaces (`scan`); then rewrite the
+//!                   segments that have some, group by group, oldest first.
+//! Invariants        memory is the map with the superseded offsets, one output buffer, one read
+//!                   window and one decompressed batch.
 //! Source            Kafka 4.3 `Cleaner.doClean`, `groupSegmentsBySize`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,19 +11,23 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::producer::{AbortedSet, AbortedTransaction};
-use kafka_lite::record_batch::{BatchError, BatchHeader, BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchError, BatchHeader, BatchView};
 
 use super::expiry::Horizons;
 use super::filter::{Filter, Outcome};
 use super::key_map::KeyMap;
 use super::pace::Pace;
 use super::plan::{CompactionPlan, CompactionRules};
+use super::scan::find_superseded;
 use super::stream::BatchStream;
+use super::superseded::Superseded;
 use super::swap::{SegmentSwitch, switch};
 use super::writer::CleanedWriter;
 use crate::disk::{Clock, Disk, DiskError, Operation, Shortage};
 use crate::retention::WallClock;
-use crate::segment::{ClosedSegment, FileKind, SegmentError, SegmentStore, file_path};
+use crate::segment::{
+    ClosedSegment, FileKind, SegmentError, SegmentReader, SegmentStore, file_path,
+};
 
 /// One round.
 #[derive(Debug)]
@@ -36,7 +40,8 @@ pub struct CompactionJob<'a> {
     pub rules: CompactionRules,
     /// The time of the round.
     pub clock: WallClock,
-    /// Memory for the key map in bytes: 24 per slot, three quarters of the slots are used.
+    /// Memory in bytes. A quarter is for superseded offsets, the rest for the key map: 24 per slot,
+    /// three quarters of the slots are used.
     pub map_bytes: usize,
     /// The output may stand in the reserve of the disk until it replaces its sources.
     pub uses_reserve: bool,
@@ -83,8 +88,10 @@ pub async fn compact_log<D: Disk, C: Clock>(
     pace: &mut Pace<C>,
     owner: &impl SegmentSwitch,
 ) -> Result<CompactionFigures, SegmentError> {
+    let superseded_bytes = job.map_bytes >> 2;
     let filter = Filter {
-        map: KeyMap::new(job.map_bytes),
+        map: KeyMap::new(job.map_bytes - superseded_bytes),
+        superseded: Superseded::new(superseded_bytes),
         end_offset: job.plan.end_offset,
         clock: job.clock,
         delete_retention_ms: job.rules.delete_retention_ms,
@@ -98,7 +105,7 @@ pub async fn compact_log<D: Disk, C: Clock>(
         scratch: Vec::new(),
     };
     let mut filter = MovableFilter(Some(Box::new(filter)));
-    let end_offset = fill_map(store, directory, job, &mut filter, pace).await?;
+    let end_offset = find_superseded(store, directory, job, &mut filter, pace).await?;
     filter.get().end_offset = end_offset;
     let mut figures = CompactionFigures {
         first_dirty_offset: end_offset,
@@ -144,18 +151,18 @@ pub async fn compact_log<D: Disk, C: Clock>(
 }
 
 /// The filter of a round, which moves to another thread for a large batch.
-struct MovableFilter(Option<Box<Filter>>);
+pub(super) struct MovableFilter(Option<Box<Filter>>);
 
 impl MovableFilter {
     #[expect(
         clippy::expect_used,
         reason = "the round waits until the filter is back"
     )]
-    fn get(&mut self) -> &mut Filter {
+    pub(super) fn get(&mut self) -> &mut Filter {
         self.0.as_mut().expect("the filter is on this thread")
     }
 
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &mut self,
         disk: &impl Disk,
         batch: &Bytes,
@@ -174,77 +181,11 @@ impl MovableFilter {
     }
 }
 
-/// Notes the keys of the dirty part; returns the end of what the map covers, exclusive.
-async fn fill_map<D: Disk, C: Clock>(
-    store: &SegmentStore<D>,
-    directory: &Rc<str>,
-    job: &CompactionJob<'_>,
-    filter: &mut MovableFilter,
-    pace: &mut Pace<C>,
-) -> Result<i64, SegmentError> {
-    let plan = &job.plan;
-    let is_dirty = |segment: &&ClosedSegment| {
-        segment.next_offset > plan.first_dirty_offset && segment.base_offset < plan.end_offset
-    };
-    let mut has_warned = false;
-    for segment in job.closed.iter().filter(is_dirty) {
-        let reader = store.reader(directory, segment).await?;
-        let start = reader.lookup(plan.first_dirty_offset).await?;
-        let mut stream = BatchStream::new(
-            &reader,
-            store.pacer(),
-            start.map_or(segment.size_bytes, |found| found.0),
-        );
-        while let Some((_, bytes)) = stream.next().await? {
-            let Ok(batch) = BatchView::new(&bytes) else {
-                continue;
-            };
-            let header = batch.header();
-            if header.next_offset() > plan.end_offset {
-                return Ok(header.base_offset.min(plan.end_offset));
-            }
-            let count = usize::try_from(header.records_count).unwrap_or(usize::MAX);
-            let fits = filter.get().map.reserve(count);
-            if !fits && count <= filter.get().map.batch_records_max() {
-                return Ok(header.base_offset);
-            }
-            if !fits && !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(
-                    %directory,
-                    offset = header.base_offset,
-                    records = count,
-                    "a batch has too many records to be compacted; lower the producer's batch size"
-                );
-            }
-            if fits && !header.is_control() && filter.get().aborted.find(header).is_none() {
-                // The batch has just been parsed, so this cannot fail.
-                _ = filter.run(store.disk(), &bytes, note_keys).await;
-            }
-            pace.spend(bytes.len() as u64).await;
-            check_not_stopped(pace)?;
-        }
-    }
-    Ok(plan.end_offset)
-}
-
 /// Ends the round when its owner wants that; the groups that are switched stay.
-fn check_not_stopped<C: Clock>(pace: &Pace<C>) -> Result<(), SegmentError> {
+pub(super) fn check_not_stopped<C: Clock>(pace: &Pace<C>) -> Result<(), SegmentError> {
     match pace.is_stopped() {
         true => Err(SegmentError::Replaced),
         false => Ok(()),
-    }
-}
-
-/// Notes the keys of one batch; of a batch that does not parse, those before the fault are right
-/// all the same.
-fn note_keys(filter: &mut Filter, batch: &BatchView<'_>) {
-    let Ok(records) = batch.records(&DecompressLimits::default(), &mut filter.scratch) else {
-        return;
-    };
-    for record in records.flatten() {
-        if let Some(key) = record.key {
-            filter.map.put(key, record.offset);
-        }
     }
 }
 
@@ -271,7 +212,7 @@ struct Group<'a, D: Disk> {
 
 impl<D: Disk> Group<'_, D> {
     /// Writes the output and switches to it; returns its size, `None` when the owner stopped it.
-    /// A group of one that would not change stays.
+    /// A group of one that would not change stays, and nothing is written.
     async fn compact<C: Clock>(
         &self,
         filter: &mut MovableFilter,
@@ -291,7 +232,7 @@ impl<D: Disk> Group<'_, D> {
             }
             .into());
         }
-        let result = self.write_and_switch(first, filter, pace, owner).await;
+        let result = self.write_and_switch(filter, pace, owner).await;
         budget.give_back_scratch(self.bytes);
         if !matches!(result, Ok(Some(_))) {
             // A leftover would be removed at the next start; now is better, but not needed.
@@ -305,62 +246,89 @@ impl<D: Disk> Group<'_, D> {
 
     async fn write_and_switch<C: Clock>(
         &self,
-        first: &ClosedSegment,
         filter: &mut MovableFilter,
         pace: &mut Pace<C>,
         owner: &impl SegmentSwitch,
     ) -> Result<Option<u64>, SegmentError> {
-        let mut writer =
-            CleanedWriter::create(self.store, self.directory, first.base_offset).await?;
-        let mut changed = self.sources.len() > 1;
+        let mut writer = None;
         for source in self.sources {
-            changed |= self.copy(source, filter, &mut writer, pace).await?;
+            self.copy(source, filter, &mut writer, pace).await?;
         }
+        let Some(writer) = writer else {
+            return Ok(Some(self.bytes));
+        };
         let cleaned = writer.finish().await?;
         let size = u64::from(cleaned.size_bytes);
-        if changed {
-            let (log, owner) = (
-                (self.store, self.directory),
-                (owner, filter.get().end_offset),
-            );
-            if !switch(log, self.sources, cleaned, pace, owner).await? {
-                return Ok(None);
-            }
-        } else {
-            let path = file_path(self.directory, first.base_offset, FileKind::Cleaned);
-            self.store.disk().remove(&path).await?;
-        }
-        Ok(Some(size))
+        let log = (self.store, self.directory);
+        let owner = (owner, filter.get().end_offset);
+        let is_switched = switch(log, self.sources, cleaned, pace, owner).await?;
+        Ok(is_switched.then_some(size))
     }
 
+    /// Adds what stays of a source to the output, which begins to exist with the first change.
     async fn copy<C: Clock>(
         &self,
         source: &ClosedSegment,
         filter: &mut MovableFilter,
-        writer: &mut CleanedWriter<D>,
+        output: &mut Option<CleanedWriter<D>>,
         pace: &mut Pace<C>,
-    ) -> Result<bool, SegmentError> {
+    ) -> Result<(), SegmentError> {
         let reader = self.store.reader(self.directory, source).await?;
+        if output.is_none() && (self.sources.len() > 1 || !reader.holes().is_empty()) {
+            *output = Some(self.begin_output(source, &reader, 0, pace).await?);
+        }
         let mut stream = BatchStream::new(&reader, self.store.pacer(), 0);
-        let mut changed = !reader.holes().is_empty();
         while let Some((position, bytes)) = stream.next().await? {
+            let transfers = if output.is_some() { 2 } else { 1 };
+            pace.spend(bytes.len() as u64 * transfers).await;
+            check_not_stopped(pace)?;
+            let outcome = filter.run(self.store.disk(), &bytes, Filter::apply).await;
+            let outcome = outcome.map_err(|error| not_a_batch(&reader, position, &error))?;
+            let writer = match output {
+                Some(writer) => writer,
+                None if outcome == Outcome::Verbatim => continue,
+                None => output.insert(self.begin_output(source, &reader, position, pace).await?),
+            };
+            let kept = match outcome {
+                Outcome::Verbatim => bytes,
+                Outcome::Rewritten(bytes) => bytes,
+                Outcome::Dropped => continue,
+            };
+            let header = BatchHeader::decode(&kept);
+            let header = header.map_err(|error| not_a_batch(&reader, position, &error))?;
+            writer.append(&header, &kept).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the output with the batches that the first source has before `end_position`.
+    async fn begin_output<C: Clock>(
+        &self,
+        first: &ClosedSegment,
+        reader: &SegmentReader<D>,
+        end_position: u32,
+        pace: &mut Pace<C>,
+    ) -> Result<CleanedWriter<D>, SegmentError> {
+        let mut writer =
+            CleanedWriter::create(self.store, self.directory, first.base_offset).await?;
+        let mut stream = BatchStream::new(reader, self.store.pacer(), 0);
+        while stream.position() < end_position
+            && let Some((position, bytes)) = stream.next().await?
+        {
             pace.spend(bytes.len() as u64 * 2).await;
             check_not_stopped(pace)?;
-            let wrong = |error: &dyn ToString| {
-                reader.corrupt(position, "a record batch", error.to_string())
-            };
-            let batch = BatchView::new(&bytes).map_err(|error| wrong(&error))?;
-            let outcome = filter.run(self.store.disk(), &bytes, Filter::apply).await;
-            match outcome.map_err(|error| wrong(&error))? {
-                Outcome::Verbatim => writer.append(batch.header(), &bytes).await?,
-                Outcome::Rewritten(bytes) => {
-                    changed = true;
-                    let header = BatchHeader::decode(&bytes).map_err(|error| wrong(&error))?;
-                    writer.append(&header, &bytes).await?;
-                }
-                Outcome::Dropped => changed = true,
-            }
+            let header = BatchHeader::decode(&bytes);
+            let header = header.map_err(|error| not_a_batch(reader, position, &error))?;
+            writer.append(&header, &bytes).await?;
         }
-        Ok(changed)
+        Ok(writer)
     }
+}
+
+fn not_a_batch<D: Disk>(
+    reader: &SegmentReader<D>,
+    position: u32,
+    error: &BatchError,
+) -> SegmentError {
+    reader.corrupt(position, "a record batch", error.to_string())
 }

@@ -30,6 +30,11 @@ impl<'a, D: Disk> BatchStream<'a, D> {
         }
     }
 
+    /// Where the next batch begins.
+    pub(crate) fn position(&self) -> u32 {
+        self.position
+    }
+
     /// The next batch with its position; `None` at the end of the segment.
     ///
     /// # Errors

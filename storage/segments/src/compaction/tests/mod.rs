@@ -67,6 +67,66 @@ fn random_logs_keep_the_state_of_a_map() {
     }
 }
 
+/// Segments of 50 batches, with ten of these keys in each.
+fn add_table(log: &mut Log, keys: &[usize]) {
+    let batch = |keys: &[usize]| {
+        let record = |key: &usize| keyed(&key.to_string(), Some(&"v".repeat(100)));
+        (BatchOptions::default(), keys.iter().map(record).collect())
+    };
+    for keys in keys.chunks(500) {
+        log.add_segment(keys.chunks(10).map(batch).collect());
+    }
+}
+
+#[test]
+fn a_table_that_is_larger_than_the_map_takes_one_round() {
+    let mut random = Random::new(test_seeds::single(3));
+    let mut log = Log::new();
+    log.map_bytes = 24 * 400;
+    let keys = Vec::from_iter((0..3000).map(|_| random.below(1500)));
+    add_table(&mut log, &keys);
+    let figures = log.compact().unwrap();
+    assert_eq!(figures.first_dirty_offset, log.next_offset);
+    assert_eq!(figures.records_read, 3000);
+    log.check_state();
+    log.check_compacted();
+}
+
+#[test]
+fn a_round_ends_early_and_is_right_when_its_offsets_or_fills_are_used_up() {
+    // These have memory for two and for seven blocks of offsets, and for 48 and 113 keys.
+    for (map_bytes, key_count) in [(24 * 64, 4000), (24 * 200, 300)] {
+        let mut random = Random::new(test_seeds::single(4));
+        let mut log = Log::new();
+        log.map_bytes = map_bytes;
+        let keys = Vec::from_iter((0..4000).map(|_| random.below(key_count)));
+        add_table(&mut log, &keys);
+        assert!(log.compact().unwrap().map_was_full);
+        while log.first_dirty_offset < log.next_offset {
+            log.check_compacted();
+            log.compact().unwrap();
+        }
+        log.check_state();
+        log.check_compacted();
+    }
+}
+
+#[test]
+fn a_segment_is_written_only_if_it_changes() {
+    let mut log = Log::new();
+    add_table(&mut log, &Vec::from_iter(0..1000));
+    let before = log.closed.clone();
+    log.disk.refuse("write", 0);
+    assert_eq!(log.compact().unwrap().records_kept, 1000);
+    assert_eq!(log.closed, before);
+    assert!(log.disk.will_refuse(), "nothing was written");
+    log.disk.refuse("write", u32::MAX);
+    add_table(&mut log, &[250]);
+    assert_eq!(log.compact().unwrap().records_kept, 1000);
+    log.check_state();
+    log.check_compacted();
+}
+
 #[test]
 fn a_crash_at_any_operation_of_a_round_recovers() {
     let fill = || {
