@@ -71,6 +71,10 @@ pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The flash page that the estimate of wear assumes. A flush programs at least one.
 pub const FLASH_PAGE_BYTES: u64 = storage::limits::FLASH_PAGE_BYTES;
 
+/// How long the estimate of wear takes a write to stay in the page cache: Linux's default of
+/// `vm.dirty_expire_centisecs`. Overwriting it within this time programs nothing.
+pub const PAGE_CACHE_TIME: Duration = Duration::from_secs(30);
+
 /// A file with a second copy reserves a multiple of this many bytes. ext4 packs files of up to
 /// 64 KiB one after the other, and aligns larger ones.
 pub const OWN_PAGES_UNIT_BYTES: u64 = 128 * 1024;

@@ -9,6 +9,7 @@ from confluent_kafka import Producer
 
 from support import PATIENCE_SECONDS, Broker, wait_until
 from support.loop_disk import UNSHARE_MOUNTS
+from support.producers import produce
 
 FAST_CLOCK = {"SLUICE_TEST_TIMEOUT_DIVISOR": "10"}
 PAGE_BYTES = 16384
@@ -125,3 +126,21 @@ def test_the_estimate_counts_what_other_programs_write_to_the_device(tmp_path):
 
         wait_until(is_named, "the other programs in the verdict")
         assert broker.admin_json("/status")["flash"]["estimate"]["bytes_per_day"] > 10**10
+
+
+@pytest.mark.default
+def test_idle_partitions_do_not_add_to_the_wear(tmp_path):
+    """The journal head lists all logs. Each commit overwrites it, but only in the page cache."""
+
+    def programmed_bytes():
+        before = broker.metrics().total("sluice_disk_programmed_bytes_total")
+        for number in range(10):
+            produce(broker, "t", [str(number)])
+            time.sleep(0.1)
+        return broker.metrics().total("sluice_disk_programmed_bytes_total") - before
+
+    with Broker(tmp_path, {"storage.flash": "on"}) as broker:
+        broker.cli("topic", "create", "t")
+        usual_bytes = min(programmed_bytes(), programmed_bytes())
+        broker.cli("topic", "create", "idle", "--partitions", 1000)
+        wait_until(lambda: programmed_bytes() <= usual_bytes, "a second without other writes")

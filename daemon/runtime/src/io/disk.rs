@@ -31,7 +31,7 @@ use super::disk_thread::ThreadFile;
 use super::helper_thread::Helper;
 use super::probe::Abilities;
 use crate::data_directory::Progress;
-use crate::limits::{FLASH_PAGE_BYTES, READ_RETRY_INTERVAL, READ_RETRY_TIME};
+use crate::limits::{FLASH_PAGE_BYTES, PAGE_CACHE_TIME, READ_RETRY_INTERVAL, READ_RETRY_TIME};
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
 use crate::sys::memory::prefer_huge_pages;
@@ -97,6 +97,31 @@ struct OpenFile {
     poisoned: Cell<bool>,
     /// Bytes that the last counted flash page still takes. A flush wastes them.
     page_free_bytes: Cell<u64>,
+    /// The last write that was counted and not flushed, if it went to the page cache.
+    cached_write: Cell<Option<Write>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Write {
+    position: u64,
+    length: usize,
+    time: Instant,
+}
+
+impl OpenFile {
+    /// Notes a write; returns whether it only replaces one that is still in the page cache.
+    fn replaces_cached(&self, write: Write) -> bool {
+        let is_replaced = |earlier: Write| {
+            earlier.position == write.position
+                && earlier.length >= write.length
+                && write.time < earlier.time + PAGE_CACHE_TIME
+        };
+        let replaces = self.cached_write.get().is_some_and(is_replaced);
+        if !replaces && !self.durable && self.alignment.is_none() {
+            self.cached_write.set(Some(write));
+        }
+        replaces
+    }
 }
 
 #[derive(Debug)]
@@ -392,6 +417,7 @@ impl Disk for FileDisk {
                 sync_after_write: mode.durable && !synchronous,
                 poisoned: Cell::new(false),
                 page_free_bytes: Cell::new(0),
+                cached_write: Cell::new(None),
             }),
         })
     }
@@ -443,7 +469,12 @@ impl Disk for FileDisk {
         let started = Instant::now();
         let (result, buffer) = self.write_data(file, position, buffer).await;
         if result.is_ok() {
-            self.inner.counters.count_write(&file.inner, buffer.len());
+            let write = Write {
+                position,
+                length: buffer.len(),
+                time: started,
+            };
+            self.inner.counters.count_write(&file.inner, write);
             if file.inner.durable {
                 let seconds = &self.inner.counters.durable_write_seconds;
                 seconds.record(started.elapsed());
@@ -461,6 +492,7 @@ impl Disk for FileDisk {
         let started = Instant::now();
         let synced = self.sync_data(file).await;
         file.page_free_bytes.set(0);
+        file.cached_write.set(None);
         self.inner.counters.count_metadata();
         self.inner.counters.sync_seconds.record(started.elapsed());
         self.counted(
@@ -512,8 +544,12 @@ impl Disk for FileDisk {
 }
 
 impl DiskCounters {
-    fn count_write(&self, file: &OpenFile, length: usize) {
+    fn count_write(&self, file: &OpenFile, write: Write) {
         self.writes.set(self.writes.get() + 1);
+        if file.replaces_cached(write) {
+            return;
+        }
+        let length = write.length;
         let bytes = self.bytes_written.get() + offset_of(length);
         self.bytes_written.set(bytes);
         let (length, free) = (offset_of(length), file.page_free_bytes.get());
@@ -565,7 +601,7 @@ fn poisoned(operation: Operation, path: &str) -> DiskError {
 
 static BYTES_WRITTEN: Family = Family {
     name: "sluice_disk_written_bytes_total",
-    help: "Bytes written to files of the data directory.",
+    help: "Bytes written to files of the data directory, without overwrites in the page cache.",
     kind: Kind::Counter,
 };
 static BYTES_PROGRAMMED: Family = Family {
