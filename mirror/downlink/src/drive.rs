@@ -496,6 +496,18 @@ impl Downlink {
         self.drive(now);
     }
 
+    /// Ends an append of which only the first [parts](crate::split_batch) are stored. The local log
+    /// tells how far they reach. If the cause lasts, the next append fails with it.
+    pub fn handle_appended_partly(&mut self, now: &Now, key: SourceKey) {
+        self.with_inlet(key, |downlink, inlet| {
+            if downlink.end_append(inlet).is_some() {
+                inlet.is_cautious = true;
+                inlet.scan();
+            }
+        });
+        self.drive(now);
+    }
+
     /// The local topic has not taken a batch.
     fn handle_refused(
         &mut self,

@@ -1,5 +1,6 @@
 //! The downlink: runs a `mirror::Downlink` for each mirror that has one, and appends its records.
 
+mod append;
 pub mod commands;
 pub(crate) mod replies;
 pub(crate) mod runner;

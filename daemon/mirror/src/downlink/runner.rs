@@ -19,19 +19,18 @@ use mirror::{
     Mirror, Now, SourceKey, StateRequest, StateResponse,
 };
 use mqtt::mapping::OutgoingRule;
-use node::append::{Location, append_request, own_request};
 use node::controller;
 use node::dead_letter::append_to;
 use node::losses::{Cause, Certainty, Loss, Recipient, RecipientKind};
-use node::partition::{AppendRequest, Author, Isolation, Partition};
+use node::partition::{Isolation, Partition};
 use node::shard::Shard;
 use node::site::routes;
 use runtime::memory_budget::Reservation;
-use runtime::promise::promise;
 use runtime::task;
 use storage::disk::Clock;
 use tracing::{debug, info, warn};
 
+use super::append::{Appended, append_parts, parts_of};
 use super::schemas::Fetches;
 use crate::base::limits::MIRROR_STATE_READ_BYTES;
 use crate::base::sources::{Source, Sources};
@@ -295,32 +294,39 @@ impl DownlinkRunner {
     }
 
     async fn append(self: Rc<Self>, lane: SourceKey, batch: Bytes) {
-        let result = match self.sources.active(lane) {
-            None => Err(ErrorCode::UnknownTopicOrPartition),
-            Some(source) => match self.prepare_batch(&source, batch).await {
-                Ok(batch) => append_to_log(self.shard(), &source, batch).await,
-                Err(reason) => {
-                    return self
-                        .input(|downlink, now| downlink.handle_append_deferred(now, lane, reason));
-                }
-            },
+        let Some(source) = self.sources.active(lane) else {
+            let result = Err(ErrorCode::UnknownTopicOrPartition);
+            return self.input(|downlink, now| downlink.handle_appended(now, lane, result));
         };
-        self.input(|downlink, now| downlink.handle_appended(now, lane, result));
+        let parts = match self.prepare_batch(&source, batch).await {
+            Ok(parts) => parts,
+            Err(reason) => {
+                return self
+                    .input(|downlink, now| downlink.handle_append_deferred(now, lane, reason));
+            }
+        };
+        let appended = append_parts(self.shard(), &source, parts).await;
+        self.input(|downlink, now| match appended {
+            Appended::All(end) => downlink.handle_appended(now, lane, Ok(end)),
+            Appended::Some => downlink.handle_appended_partly(now, lane),
+            Appended::None(code) => downlink.handle_appended(now, lane, Err(code)),
+        });
     }
 
-    /// The batch as it is stored, or why it has to wait.
+    /// The parts in which the batch is stored, or why it has to wait.
     async fn prepare_batch(
         self: &Rc<Self>,
         source: &Rc<Source>,
         batch: Bytes,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Vec<Bytes>, String> {
         // The topic may have got its publish rule since the start.
         if let Some(topic) = self.centre_of(source.partition.topic()) {
             self.commands.start(source, &topic, true).await?;
         }
         let position = self.downlink.borrow().position(source.key);
         let batch = Box::pin(self.commands.mark(source, position, batch)).await?;
-        self.fetch_schemas(source, batch).await
+        let batch = self.fetch_schemas(source, batch).await?;
+        parts_of(self.shard(), source, batch).await
     }
 
     async fn dead_letter(self: Rc<Self>, lane: SourceKey, topic: String, batch: Bytes) {
@@ -522,24 +528,6 @@ async fn read_committed(partition: &Partition, first_offset: i64) -> Result<Loca
         pieces,
         high_watermark,
     })
-}
-
-/// Appends a batch; returns the offset behind it.
-async fn append_to_log(shard: &Rc<Shard>, source: &Source, batch: Bytes) -> Result<i64, ErrorCode> {
-    let header = kafka_lite::record_batch::BatchHeader::decode(&batch);
-    let count = header.map_or(0, |header| i64::from(header.records_count));
-    let request = AppendRequest {
-        term: Some(source.leadership.term),
-        // A majority, so that the outcome is unknown only when the leadership is over. The next
-        // leader then finds the position in the records.
-        acks_all: false,
-        urgency: source.partition.copy_cadence.next(shard, batch.len()),
-        ..own_request(shard, Author::Broker, batch)
-    };
-    let (location, (fulfil, result)) = (Location::of(shard, &source.partition), promise());
-    append_request(shard, location, request, |result| fulfil.fulfil(result));
-    let appended = result.await.map_err(|fault| fault.error)?;
-    Ok(appended.base_offset.saturating_add(count))
 }
 
 /// The entry for [`DownlinkOutput::Missed`].
