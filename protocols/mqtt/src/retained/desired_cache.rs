@@ -1,7 +1,8 @@
 //! The messages of desired values, so that a batch of the log is not read once for each of them.
 //!
 //! Subscribers get their values in the order of topics, which is not that of the log. So after a
-//! miss, the following values of the filter are read too, all in one pass over the log.
+//! miss, the following values of the filter are read too, all in one pass over the log. Retained
+//! messages that their index does not hold use the same cache.
 //!
 //! Invariant: a pass evicts the topics just before its own, which its subscriber has had. If passes
 //! still evict what others have read ahead, they become shorter until all fit.

@@ -28,6 +28,7 @@ mod cuts;
 mod desired;
 mod desired_cache;
 mod entry;
+mod pass;
 mod search;
 mod snapshot;
 mod table;
@@ -51,6 +52,7 @@ use self::cuts::{Effect, OpenCuts};
 pub use self::desired::{Desired, DesiredPage, DesiredValue};
 pub use self::desired_cache::DesiredCache;
 use self::entry::{Entry, EntryPool, NO_OFFSET};
+pub use self::pass::PassRead;
 use self::snapshot::Replaced;
 pub use self::snapshot::Snapshot;
 pub use self::table::{Key, Table};
@@ -505,6 +507,22 @@ impl Retained {
             snapshot.complete(&mut page, filter, from, limits.messages);
         }
         page
+    }
+
+    /// One step of a search for the current messages that have to be read from the log.
+    #[must_use]
+    pub fn uncached(&self, filter: &str, from: &str, visits_max: usize) -> Page {
+        let mut messages = Vec::new();
+        let next = self.search(filter, (from, visits_max), |entry| {
+            if entry.cache_bytes() == 0 {
+                messages.push(entry.located());
+            }
+            ControlFlow::Continue(())
+        });
+        Page {
+            messages,
+            next: next.map(Arc::from),
+        }
     }
 
     fn search<'a>(

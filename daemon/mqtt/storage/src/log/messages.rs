@@ -21,6 +21,7 @@ use kafka_lite::record_batch::{BatchHeader, Record};
 use mqtt::history::History;
 use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::record::StoredMessage;
+use mqtt::retained::PassRead;
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
@@ -461,7 +462,10 @@ fn decode_all(fetched: Fetched, history: &History, name: &str, request: &Request
     let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
     let mut payloads = Vec::new();
     // The first batch comes whole, and a small read should not decode all of a large one.
-    let decoded_bytes_max = MQTT_DECODED_BYTES_MAX.min(bytes_max * 32);
+    let decoded_bytes_max = match selection {
+        Some(_) => MQTT_DECODED_BYTES_MAX,
+        None => MQTT_DECODED_BYTES_MAX.min(bytes_max * 32),
+    };
     // The log may start within the first batch.
     let first_offset = from.max(fetched.log_start_offset);
     let decode = |batch: &BatchHeader, record: &Record<'_>| {
@@ -534,20 +538,20 @@ pub async fn read_one(
     Ok(found.map(|(_, message)| Arc::clone(message)))
 }
 
-/// The next messages at these rising offsets, from the offset `from` on. The read is not shared.
+/// The next messages at these rising offsets. The read is not shared.
 pub(crate) async fn read_selected(
     shard: &Rc<Shard>,
     place: PartitionRef,
     offsets: &Arc<[i64]>,
-    from: i64,
+    read: PassRead,
 ) -> Result<Rc<Reserved>, Unreadable> {
-    let bytes_max = match offsets.last() == Some(&from) {
-        true => MQTT_SPARSE_READ_BYTES,
-        false => MQTT_FETCH_BYTES,
+    let bytes_max = match read {
+        PassRead::Single(_) => MQTT_SPARSE_READ_BYTES,
+        PassRead::Continued(_) => MQTT_FETCH_BYTES,
     };
     let request = Request {
         place,
-        from,
+        from: read.offset(),
         bytes_max,
         selection: Some(Arc::clone(offsets)),
     };

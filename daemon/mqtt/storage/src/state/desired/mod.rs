@@ -5,7 +5,7 @@
 //! 2. A new or restored copy of the centre's topic is withheld until the downlink has caught up.
 
 mod index;
-mod values;
+pub(super) mod values;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,7 +20,7 @@ use node::shard::Shard;
 
 pub(crate) use self::index::DesiredIndex;
 use self::index::query;
-use self::values::Following;
+use self::values::{Following, Source};
 use crate::base::limits::{MQTT_RETAINED_PAGE_BYTES, MQTT_RETAINED_PER_STEP};
 use crate::base::refusals;
 use crate::log::messages::{Deliverable, Read};
@@ -209,6 +209,7 @@ pub async fn complete_page(
         }
     }
     let following = next.clone().map(|from| Following {
+        source: Source::Desired,
         filter: Arc::clone(filter),
         from,
     });

@@ -1,11 +1,14 @@
 //! Reads the messages of desired values: from the cache, or else in one pass over the log.
+//!
+//! Retained messages that are not in their index take the same way.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_lite::order::StableSort as _;
-use mqtt::retained::DesiredValue;
+use mqtt::retained::{DesiredPage, DesiredValue, PassRead};
 use node::shard::Shard;
 
 use super::index::{DesiredIndex, INDEX_SHARD};
@@ -14,20 +17,28 @@ use crate::base::partitions::locate;
 use crate::base::refusals;
 use crate::log::fetch::Unreadable;
 use crate::log::messages::{self, Deliverable};
-use crate::state::StoredState;
+use crate::state::{StoredState, retained};
 
 /// An MQTT topic and its last record.
-pub(super) type TopicValue = (Arc<str>, DesiredValue);
+pub(crate) type TopicValue = (Arc<str>, DesiredValue);
 
 /// The values that a subscriber will want next.
-pub(super) struct Following {
-    pub(super) filter: Arc<str>,
-    pub(super) from: Arc<str>,
+pub(crate) struct Following {
+    pub(crate) source: Source,
+    pub(crate) filter: Arc<str>,
+    pub(crate) from: Arc<str>,
+}
+
+/// The index that has them.
+#[derive(Clone, Copy)]
+pub(crate) enum Source {
+    Desired,
+    Retained,
 }
 
 /// The messages of values that are in the order of their topics. If compaction has just removed a
 /// record, the subscriber gets its successor from the log.
-pub(super) async fn read(
+pub(crate) async fn read(
     shard: &Rc<Shard>,
     wanted: Vec<TopicValue>,
     following: Option<Following>,
@@ -50,7 +61,8 @@ impl DesiredIndex {
         following: Option<Following>,
     ) -> BTreeMap<Arc<str>, Arc<Deliverable>> {
         let is_cached = |(topic, value): &TopicValue| self.cache.borrow().contains(topic, *value);
-        let _turn = match wanted.iter().all(is_cached) {
+        // A device that wants a few values does not wait for a pass over the whole table.
+        let _turn = match following.is_none() || wanted.iter().all(is_cached) {
             true => None,
             false => Some(self.pass_turn.reserve(1).await),
         };
@@ -90,14 +102,13 @@ impl DesiredIndex {
     }
 
     /// The following values that a pass reads too.
-    async fn values_ahead(&self, shard: &Shard, following: Following) -> Vec<TopicValue> {
+    async fn values_ahead(&self, shard: &Rc<Shard>, following: Following) -> Vec<TopicValue> {
         let mut left_bytes = self.cache.borrow_mut().begin_pass();
         let mut ahead = Vec::new();
-        let mut next = Some(following.from);
+        let mut next = Some(Arc::clone(&following.from));
         while let Some(from) = next {
             shard.yield_if_due().await;
-            let core = self.core.borrow();
-            let page = core.page(&following.filter, &from, MQTT_RETAINED_PER_STEP, usize::MAX);
+            let page = self.step_ahead(shard, &following, from).await;
             let values = page.values.into_iter();
             for (topic, value) in values.filter(|(_, value)| !value.is_cleared()) {
                 if value.cached_bytes() > left_bytes {
@@ -112,6 +123,22 @@ impl DesiredIndex {
         }
         ahead
     }
+
+    async fn step_ahead(
+        &self,
+        shard: &Rc<Shard>,
+        following: &Following,
+        from: Arc<str>,
+    ) -> DesiredPage {
+        let filter = &following.filter;
+        match following.source {
+            Source::Desired => {
+                let core = self.core.borrow();
+                core.page(filter, &from, MQTT_RETAINED_PER_STEP, usize::MAX)
+            }
+            Source::Retained => retained::uncached(shard, Arc::clone(filter), from).await,
+        }
+    }
 }
 
 /// Passes the messages of values to `take`. They are of one partition, with rising offsets.
@@ -121,6 +148,7 @@ async fn read_in_partition(
     take: &mut dyn FnMut(&TopicValue, &Arc<Deliverable>),
 ) -> Result<(), Unreadable> {
     let offsets: Arc<[i64]> = values.iter().map(|(_, value)| value.offset).collect();
+    let mut last_read: Option<(Range<i64>, usize)> = None;
     while let Some((_, first)) = values.first() {
         shard.yield_if_due().await;
         let name = first.partition;
@@ -129,9 +157,16 @@ async fn read_in_partition(
             // The topic was deleted, and its values with it.
             return Ok(());
         };
-        let read = messages::read_selected(shard, place, &offsets, first.offset).await?;
-        let count = values.partition_point(|(_, value)| value.offset < read.end);
-        let (covered, later) = values.split_at(count.max(1));
+        let next = match last_read.take().filter(|_| values.len() > 1) {
+            Some((covered, log_bytes)) => PassRead::after(covered, log_bytes, first.offset),
+            None => PassRead::Single(first.offset),
+        };
+        let read = messages::read_selected(shard, place, &offsets, next).await?;
+        last_read = Some((read.start..read.end, read.log_bytes));
+        // A read that begins at a value settles it, even if its record is gone.
+        let end = read.end.max(read.start + 1);
+        let count = values.partition_point(|(_, value)| value.offset < end);
+        let (covered, later) = values.split_at(count);
         for wanted @ (topic, value) in covered {
             if let [(_, message)] = read.range(value.offset..value.offset + 1)
                 && message.stored.message.topic == *topic

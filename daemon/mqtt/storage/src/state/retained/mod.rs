@@ -35,6 +35,7 @@ use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 
+pub(super) use self::pages::uncached;
 pub use self::pages::{LoadedPage, load_page};
 pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
 pub use self::publisher::{

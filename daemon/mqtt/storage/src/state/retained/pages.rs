@@ -1,25 +1,24 @@
 //! Pages of retained messages with their content, for one subscriber each.
 //!
-//! The index's shard also reads the payloads that it does not cache, in the order of the log. So a
-//! page takes one round trip between shards, and neighbours in the log share a read.
+//! Pages follow the order of topics, which is not that of the log. So the messages that the index
+//! lacks come from the cache of desired values, which is filled in passes over the log.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_lite::order::StableSort as _;
 use mqtt::limits::STREAMED_PAYLOAD_BYTES;
-use mqtt::retained::{Located, Page, PageLimits, Snapshot};
-use node::limits::MQTT_FETCH_BYTES;
+use mqtt::retained::{DesiredPage, DesiredValue, Located, Page, PageLimits, Retained, Snapshot};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 
 use super::{index, index_shard, place, read, reader};
 use crate::base::limits::{
-    MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_PAGE_BYTES,
-    MQTT_RETAINED_PER_STEP, MQTT_RETAINED_REMOTE_PAGES,
+    MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_PAGE_BYTES, MQTT_RETAINED_PER_STEP,
+    MQTT_RETAINED_REMOTE_PAGES,
 };
-use crate::base::partitions::PartitionRef;
-use crate::log::messages::{self, Deliverable, Tail};
+use crate::base::partitions::name_of;
+use crate::log::messages::{Deliverable, Tail};
+use crate::state::desired::values::{self, Following, Source, TopicValue};
 
 /// A [`Page`] with the content of its messages.
 pub struct LoadedPage {
@@ -51,10 +50,8 @@ pub async fn load_page(
         bytes: page_count * MQTT_RETAINED_PAGE_BYTES,
     };
     let found = shard.call_async(owner, move |there| async move {
-        let mut page = reader::page(&there, filter, from, snapshot, limits).await;
-        if let Some(place) = place(&there) {
-            read_contents(&there, place, &mut page).await;
-        }
+        let mut page = reader::page(&there, Arc::clone(&filter), from, snapshot, limits).await;
+        read_contents(&there, filter, &mut page).await;
         page
     });
     let page = found.await;
@@ -92,34 +89,52 @@ pub async fn load_page(
 }
 
 /// Leaves streamed payloads, replaced values and failures to [`read`] on the subscriber's shard.
-async fn read_contents(shard: &Rc<Shard>, place: PartitionRef, page: &mut Page) {
-    let mut unread = Vec::from_iter(page.messages.iter_mut().filter(|located| {
-        located.cached.is_none() && located.size_bytes <= STREAMED_PAYLOAD_BYTES
-    }));
-    unread.stable_sort_by_key(|located| located.offset);
-    let mut rest = unread.as_mut_slice();
-    while let Some(from) = rest.first().map(|located| located.offset) {
-        shard.yield_if_due().await;
-        let Ok(found) = messages::read_all(shard, place, from, run_bytes(rest)).await else {
-            return;
-        };
-        let count = rest.partition_point(|located| located.offset < found.end);
-        let (covered, later) = rest.split_at_mut(count.max(1));
-        for located in covered {
-            if let [(_, message)] = found.range(located.offset..located.offset + 1)
-                && message.tail().is_none()
-            {
-                located.cached = Some(message.stored.clone());
-            }
+async fn read_contents(shard: &Rc<Shard>, filter: Arc<str>, page: &mut Page) {
+    let wanted = values_in_log(shard, &page.messages);
+    let following = page.next.clone().map(|from| Following {
+        source: Source::Retained,
+        filter,
+        from,
+    });
+    let mut found = values::read(shard, wanted, following)
+        .await
+        .into_iter()
+        .peekable();
+    for located in &mut page.messages {
+        if let Some(message) = found.next_if(|next| next.stored.message.topic == located.topic)
+            && message.tail().is_none()
+        {
+            located.cached = Some(message.stored.clone());
         }
-        rest = later;
     }
 }
 
-/// The size of a read for the first message, and for those that follow it directly in the log.
-fn run_bytes(sorted: &[&mut Located]) -> usize {
-    let mut runs = sorted.chunk_by(|earlier, later| earlier.offset + 1 == later.offset);
-    let run = runs.next().unwrap_or_default();
-    let bytes: usize = run.iter().map(|located| located.size_bytes).sum();
-    bytes.clamp(MQTT_RETAINED_BATCH_BYTES, MQTT_FETCH_BYTES)
+/// One step of a search for the messages of a filter that a pass over the log has to read.
+pub(crate) async fn uncached(shard: &Rc<Shard>, filter: Arc<str>, from: Arc<str>) -> DesiredPage {
+    let search = move |core: &Retained| core.uncached(&filter, &from, MQTT_RETAINED_PER_STEP);
+    let page = reader::ask(shard, search).await;
+    DesiredPage {
+        values: values_in_log(shard, &page.messages),
+        next: page.next,
+    }
+}
+
+/// The records of those messages that are neither in the index nor streamed.
+fn values_in_log(shard: &Shard, messages: &[Located]) -> Vec<TopicValue> {
+    let Some(partition) = place(shard).map(name_of) else {
+        return Vec::new();
+    };
+    let is_wanted = |located: &&Located| {
+        located.cached.is_none() && located.size_bytes <= STREAMED_PAYLOAD_BYTES
+    };
+    let value = |located: &Located| {
+        let value = DesiredValue {
+            partition,
+            offset: located.offset,
+            timestamp_ms: 0,
+            size_bytes: u32::try_from(located.size_bytes).unwrap_or(u32::MAX),
+        };
+        (Arc::clone(&located.topic), value)
+    };
+    messages.iter().filter(is_wanted).map(value).collect()
 }

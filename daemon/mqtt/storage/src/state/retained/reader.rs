@@ -141,7 +141,7 @@ pub async fn read(shard: &Rc<Shard>, mut located: Located) -> Option<Arc<Deliver
 
 /// Queries the index within its shard's time slice for long work. Before the first retained
 /// message, and until it is loaded, there is no index.
-async fn ask<T: Default + Send + 'static>(
+pub(super) async fn ask<T: Default + Send + 'static>(
     shard: &Rc<Shard>,
     query: impl FnOnce(&Retained) -> T + Send + 'static,
 ) -> T {
