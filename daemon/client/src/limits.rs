@@ -80,6 +80,9 @@ pub const ROUND_RECORDS_MAX: usize = 64 * 1024;
 /// Records that wait between input and sender. A full queue stops reading the input.
 pub const INPUT_QUEUE_RECORDS: usize = 16 * 1024;
 
+/// Records that the input passes to the sender at once, at most.
+pub const INPUT_CHUNK_RECORDS: usize = 1024;
+
 /// Bytes of keys, values and headers that wait there: two rounds, so that one is read while the
 /// other is sent.
 pub const INPUT_QUEUE_BYTES_MAX: usize = 2 * ROUND_BYTES_MAX;

@@ -17,7 +17,7 @@ use kafka_lite::record_batch::{Compression, RecordHeader};
 use serde_json::json;
 
 use self::input::{InputFormat, InputReader, InputRecord};
-use self::queue::{Receiver, Sender, queue};
+use self::queue::{FlushingInput, Receiver, Sender, queue};
 use super::client::{
     BrokerOptions, CommandError, key_value, no_partition, partition_number, topic_name,
 };
@@ -137,12 +137,15 @@ impl ProduceArguments {
             number: 0,
             has_reassigned: false,
         };
-        let (sender, receiver) = queue();
+        let (sender, mut receiver) = queue();
         let (format, is_raw) = (self.format.clone(), self.raw);
         std::thread::Builder::new()
             .name("input".to_owned())
-            .spawn(move || read_input(&format, is_raw, &sender))?;
-        rounds.run(&receiver, &mut cluster)
+            .spawn(move || {
+                read_input(&format, is_raw, &sender);
+                sender.flush();
+            })?;
+        rounds.run(&mut receiver, &mut cluster)
     }
 }
 
@@ -151,10 +154,14 @@ type Input = Result<(u64, InputRecord), String>;
 
 /// Sends records until the input ends; the receiver may go away first.
 fn read_input(format: &InputFormat, is_raw: bool, sender: &Sender<Input>) {
-    let source = io::BufReader::with_capacity(INPUT_BUFFER_BYTES, io::stdin());
+    let source = FlushingInput {
+        source: io::stdin(),
+        sender,
+    };
+    let source = io::BufReader::with_capacity(INPUT_BUFFER_BYTES, source);
     let source = match format.has_lines() && !is_raw {
         true => encoding::as_utf8(source),
-        false => Ok((Box::new(source) as Box<dyn io::BufRead>, None)),
+        false => Ok((Box::new(source) as Box<dyn io::BufRead + '_>, None)),
     };
     let (source, notice) = match source {
         Ok(converted) => converted,
@@ -199,7 +206,7 @@ struct Rounds<'a> {
 impl Rounds<'_> {
     fn run(
         &mut self,
-        records: &Receiver<Input>,
+        records: &mut Receiver<Input>,
         cluster: &mut Cluster,
     ) -> Result<(), CommandError> {
         while let Some(first) = records.receive() {
