@@ -149,6 +149,14 @@ def cross() -> list[Case]:
     return cross_cases("cross", *parts.split())
 
 
+def figures() -> list[Case]:
+    """The benchmarks that have bounds."""
+    return [
+        shell("figures", "tests/bench gates", 2 * HOUR),
+        shell("figures: reads", "tests/bench reads", HOUR),
+    ]
+
+
 def all_steps() -> dict[str, Step]:
     """In the order in which they run. `tests/run` names the folders in TEST_FOLDERS."""
     folders = map(Path, os.environ["TEST_FOLDERS"].split())
@@ -158,7 +166,7 @@ def all_steps() -> dict[str, Step]:
         "fuzz": Step(fuzz),
         "clients": Step(clients, runs_broker=True),
         **{folder.name: Step(ROOT / folder, runs_broker=True) for folder in folders},
-        "figures": Step(lambda: [shell("figures", "tests/bench gates", 2 * HOUR)], True),
+        "figures": Step(figures, runs_broker=True),
         "install": Step(lambda: [shell("install", "tests/install-from-git", HOUR)]),
         "kafka": Step(lambda: client_cases("Apache Kafka", "kafka", KAFKA_SUITES), True),
         "miri": Step(miri),
