@@ -285,11 +285,11 @@ def test_the_security_guide(machine, tmp_path):
     for block in [
         *guide("features/packages/without-a-site.md", "Securing a gateway"),
         *guide("features/credentials/certificates.md"),
-        *guide("internals/behaviour/security.md"),
+        *guide("features/credentials/access.md"),
     ]:
         if block.startswith("kafka-"):
             # Kafka's tools run on this machine, in the container's network.
-            [login] = blocks("docs/internals/behaviour/security.md", "properties")
+            [login] = blocks("docs/features/credentials/access.md", "properties")
             (tmp_path / "admin.properties").write_text(login.text)
             (tmp_path / "ca.pem").write_text((one.root / "etc/sluice/tls/ca.pem").read_text())
             (tmp_path / "hosts").write_text("127.0.0.1 gateway-7\n")

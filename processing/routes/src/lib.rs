@@ -8,7 +8,7 @@
 //!                   topic, or if it got the topic before the redaction existed.
 //!                   2. a change that [`Routes::check`] accepts holds back no further topic.
 //! Reading order     `site`, `protection`, `gap`, `baseline`, `check`, `describe`.
-//! Source            docs/internals/behaviour/routes.md.
+//! Source            docs/features/transforms/routes.md.
 #![forbid(unsafe_code)]
 
 /// Whether a test has planted the named bug.

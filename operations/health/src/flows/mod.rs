@@ -8,7 +8,7 @@
 //! 3. [`judge()`] gives each flow its [`Note`]s, from its counts and the facts of the [`Site`].
 //!
 //! A false warning costs more than a missing one. What a right site can also show is only a remark.
-//! The rules are in docs/internals/behaviour/diagnostics.md#flows.
+//! The rules are in docs/features/operations/diagnostics.md#flows.
 //!
 //! Nodes exchange [`Flow`]s as JSON, so a field that is added needs a default.
 

@@ -23,19 +23,19 @@ impl KnownFailure {
     fn reference(self) -> (&'static str, &'static str) {
         match self {
             Self::OnlyCopyDamaged => (
-                "internals/behaviour/damage.md",
+                "features/storage/damage.md",
                 "The only copy of the checkpoint or the layout is damaged",
             ),
             Self::SegmentUnreadableAgain => (
-                "internals/behaviour/damage.md",
+                "features/storage/damage.md",
                 "A segment becomes wholly unreadable for the second time",
             ),
             Self::DeletedKeyReturned => (
-                "internals/behaviour/repair.md",
+                "features/cluster/repair.md",
                 "A patch of a compacted log can bring a deleted key back",
             ),
             Self::RebuildWhileGrowing => (
-                "internals/behaviour/repair.md",
+                "features/cluster/repair.md",
                 "Just after a third node has joined, its replicas cannot vote yet",
             ),
             Self::FencedByLateClaim => (

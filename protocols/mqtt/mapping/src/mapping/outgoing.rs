@@ -5,7 +5,7 @@
 //!                   MQTT topic may hold `{topic}` (the Kafka topic) and `{key}` (the record's).
 //! What it is not    needed for what MQTT clients published: that carries its MQTT topic.
 //! Invariants        1. what comes out is a valid MQTT topic name, or the record is passed over.
-//! Source            docs/internals/behaviour/mqtt.md#kafka-records-to-mqtt-subscribers.
+//! Source            docs/features/devices/device-commands.md#publish-rules.
 
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use kafka_lite::record_batch::Record;
