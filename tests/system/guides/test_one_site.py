@@ -16,8 +16,8 @@ from support.guide_site import (
 from support.guide_start import ALLOW, CREATE_USER, INIT, JOIN, PUBLISH, with_given_login
 from support.machine import Machine
 
-# This guide is another way to install a gateway, and tests/system/containers follows it.
-LEFT_OUT = {"from-an-mqtt-connector", "run-in-a-container"}
+# These guides set up other machines than this site's, and have tests of their own.
+LEFT_OUT = {"from-an-mqtt-connector", "run-a-centre", "run-in-a-container"}
 
 
 def begin_with_mosquitto(gateway, centre):
