@@ -1,4 +1,4 @@
-"""No change from the centre strands a site (docs/internals/testing.md#an-ordinary-life)."""
+"""No change from the centre strands a site (docs/internals/testing.md#ordinary-operation)."""
 
 import os
 import random

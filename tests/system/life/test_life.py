@@ -1,4 +1,4 @@
-"""A site's life on the real binary (docs/internals/testing.md#a-sites-life).
+"""A site's life on the real binary (docs/internals/testing.md#months-of-operation).
 
 TEST_SEED repeats the events. LIFE_SECONDS is how long they are drawn, LIFE_DAYS the least time that
 passes meanwhile on the brokers' clocks, and LIFE_EVENTS limits their kinds, as in `crash,visit`.

@@ -1,4 +1,4 @@
-"""No guard harms an ordinary day (docs/internals/testing.md#an-ordinary-life)."""
+"""No guard harms an ordinary day (docs/internals/testing.md#ordinary-operation)."""
 
 import os
 import random
