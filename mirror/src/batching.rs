@@ -1,7 +1,7 @@
-//! From source batches to one target batch.
+//! From source batches to target batches.
 //!
 //! What it is        reads whole source batches, takes the records of a range, adds the origin
-//!                   header and builds one batch for the centre.
+//!                   header and builds one batch for each lane that shares the read.
 //! What it is not    a choice of when: the lane says which range.
 //! Invariants        1. with a fixed end the result depends on the source and the [`Batching`]
 //!                   alone: a resend has the same records. 2. a timestamp changes only as
@@ -13,16 +13,19 @@ use kafka_lite::record_batch::{BatchProducer, BatchReadError, BuildError, Compre
 use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
 use mirror_policy::refused_times::RefusedTimes;
 use mirror_state::origin::Site;
-use mirror_state::progress::{Intent, Producer};
+use mirror_state::progress::{Intent, LaneKey, Producer};
 use mirror_state::{SourceKey, Timestamps};
 use thiserror::Error;
 
 use crate::selection::SourceKind;
 use crate::translation::{Translation, Unknown};
 
+mod builder;
 mod draft;
+mod lane_draft;
 
-pub use draft::Draft;
+pub(crate) use draft::SharedLimit;
+pub use draft::{Draft, Drafted};
 
 /// How a batch is built.
 #[derive(Clone, Debug)]
@@ -71,6 +74,16 @@ pub struct Batching {
     pub translation: Option<Translation>,
 }
 
+impl Batching {
+    /// The lane that it is for.
+    pub(crate) fn lane_key(&self) -> LaneKey {
+        LaneKey {
+            source: self.source,
+            lane: self.lane.map_or(0, |(number, _)| number),
+        }
+    }
+}
+
 /// The size of a new batch. Its first record may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct SizeLimits {
@@ -105,8 +118,6 @@ pub struct Built {
     pub pending_ms: Option<i64>,
     /// Bytes of records before compression.
     pub record_bytes: usize,
-    /// The limit ended it: there is more to read.
-    pub is_full: bool,
     /// Lost offsets ended it.
     pub ends_at_loss: bool,
 }

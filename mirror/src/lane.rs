@@ -18,6 +18,7 @@
 //! | `due.rs` | Which writes, pauses and timers are due |
 //! | `durability.rs` | How much of the progress is durable |
 //! | `sending.rs` | What is read and sent next, and what a response changes |
+//! | `sharing.rs` | Which reads it shares with the other lanes of its source |
 //! | `refusal.rs`, `oversize.rs` | What follows an error, or a batch that the link cannot carry |
 //! | `recovery.rs`, `inheritance.rs` | How to continue after a crash, a failover or a restore |
 //!
@@ -60,11 +61,13 @@ mod refusal;
 mod replacement;
 mod replay;
 mod sending;
+mod sharing;
 
 pub(crate) use destination::Switch;
 pub(crate) use inheritance::Inheritance;
 pub(crate) use oversize::Probe;
 pub(crate) use refusal::{Verdict, is_about_the_producer, names_the_record};
+pub(crate) use sharing::Position;
 
 /// Where a batch is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,6 +165,8 @@ pub(crate) enum Phase {
 pub(crate) struct Reading {
     pub(crate) first_offset: i64,
     pub(crate) end_offset: i64,
+    /// The end of the records that were waiting.
+    pub(crate) wanted_end: i64,
     /// An intent is rebuilt, not a new batch made.
     pub(crate) is_rebuild: bool,
     /// The mirror's `draft_generation` when the draft was begun.
@@ -220,6 +225,7 @@ pub(crate) struct Lane {
     pub(crate) reading: Option<Reading>,
     /// The batch of `reading`, between two of its reads.
     pub(crate) draft: Option<Box<Draft>>,
+    pub(crate) sharing: sharing::Sharing,
     /// The successor of a transformed batch. It gets its intent when that one is acknowledged.
     pub(crate) prepared: Option<Box<NewBatch>>,
     /// How many more batches like the last one were waiting with it.
@@ -287,6 +293,7 @@ impl Lane {
             read_offset: progress.next_offset(),
             reading: None,
             draft: None,
+            sharing: sharing::Sharing::default(),
             prepared: None,
             backlog_batches: 0,
             linger_until: None,

@@ -51,7 +51,7 @@ mod tail;
 pub mod translation;
 pub mod verify;
 
-pub use batching::{Batching, BuildFault, Built, Draft, correction_of};
+pub use batching::{Batching, BuildFault, Built, Draft, Drafted, correction_of};
 pub use device_time::CorrectedArrival;
 pub use link_pool::LinkPool;
 pub use mirror::{

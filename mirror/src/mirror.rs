@@ -11,7 +11,8 @@
 //! This file has the state and most inputs. A batch then passes these submodules:
 //!
 //! 1. `place.rs` finds the lane's target, and gets a producer id.
-//! 2. `drive.rs` asks the daemon to read the log, once `linger` has passed.
+//! 2. `drive.rs` asks the daemon to read the log, once `linger` has passed. The lanes of one source
+//!    share their reads (`sharing.rs`).
 //! 3. `build.rs` has the batch built, and adds its *intent* to the lane's progress: the offsets and
 //!    sequence numbers from which the same batch can be built again. `drive.rs` has that stored.
 //! 4. `send.rs` sends the batches whose intents are durable, by priority and within the rate.
@@ -73,6 +74,7 @@ mod refused;
 mod replay;
 mod report;
 mod send;
+mod sharing;
 mod start;
 mod stop;
 mod survey;

@@ -26,15 +26,17 @@ pub enum ReadKind {
 pub enum Output {
     /// Open, write to or close a connection.
     Link(LinkOutput),
-    /// Read committed batches of a source partition, up to `READ_BYTES_MAX` but at least one; then
+    /// Read committed batches of a source partition, up to `bytes_max` but at least one; then
     /// `take_draft` or `handle_read_failed`.
     Read {
-        /// Which lane asks.
+        /// Which lane asks. Other lanes of its source may share the result.
         lane: mirror_state::progress::LaneKey,
         /// First offset wanted; the batch that holds it comes whole.
         first_offset: i64,
         /// Exclusive end.
         end_offset: i64,
+        /// At most `READ_BYTES_MAX`.
+        bytes_max: usize,
         /// What the records are for.
         kind: ReadKind,
     },

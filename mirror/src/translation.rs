@@ -44,8 +44,6 @@ pub enum SchemaOutput {
 pub struct Translation {
     pub(crate) ids: Ids,
     pub(crate) local: Arc<BTreeSet<i32>>,
-    /// Of the read that is being added.
-    pub(crate) binary: Binary,
     /// Records below this offset were committed before `local` was listed.
     pub(crate) listed_below: i64,
 }
@@ -61,9 +59,13 @@ pub enum Unknown {
 
 impl Translation {
     /// The centre's ids for the key and the value; `None` leaves one unchanged.
-    pub(crate) fn translate(&self, record: &Record<'_>) -> Result<[Option<i32>; 2], Unknown> {
+    pub(crate) fn translate(
+        &self,
+        record: &Record<'_>,
+        binary: &Binary,
+    ) -> Result<[Option<i32>; 2], Unknown> {
         let of = |part: Part, bytes: Option<&[u8]>| {
-            let is_binary = || self.binary.contains(&(record.offset, part));
+            let is_binary = || binary.contains(&(record.offset, part));
             let Some(id) = bytes.and_then(id_of).filter(|_| !is_binary()) else {
                 return Ok(None);
             };

@@ -32,7 +32,7 @@ pub const BATCH_BYTES_DEFAULT: usize = 1_000_000;
 pub const BATCH_EXPANSION_MAX: usize = 10;
 
 /// Reads from which one new batch is built. At the bound: the batch ends, and frees its read slot.
-pub const BATCH_READS_MAX: u32 = 20;
+pub const BATCH_READS_MAX: usize = 20;
 
 /// Records of a new batch; further ones go into the next. KafkaJS passes the records of a batch as
 /// the arguments of one call, and overflows its stack at about 120,000.
@@ -61,6 +61,23 @@ pub const PACE_BYTES: (u64, u64) = (4 << 10, 5 << 20);
 
 /// Bytes asked for in one read of a source partition. The first batch comes whole.
 pub const READ_BYTES_MAX: usize = 1 << 20;
+
+/// Bytes of the first read for a new batch, which shows how many more will fill it.
+pub const FIRST_READ_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of each further read, at least.
+pub const READ_BYTES_MIN: usize = 16 << 10;
+
+/// Lanes that share one read, and with it the memory of one batch. At the bound: the others share
+/// another read, since still smaller batches would compress badly.
+pub const SHARED_READ_LANES_MAX: usize = 128;
+
+/// Unread offsets from which a lane waits for others to share its read, even if its last batch has
+/// left no backlog.
+pub const SHARED_READ_OFFSETS_MIN: i64 = 1000;
+
+/// Time for which it waits while its broker has nothing to do. Then it reads without them.
+pub const SHARED_READ_WAIT: Duration = Duration::from_secs(1);
 
 /// Default bytes of encoded batches that all lanes of a mirror keep at once: five of the default
 /// size, with which a link of 20 Mbit/s and a second of round trip is full. At the bound nothing is
@@ -405,7 +422,7 @@ pub const TOPIC_BYTES_MAX: usize = 249;
 /// Target partitions of one topic with the `key` mapping, if memory does not allow all of them.
 pub const KEY_LANES_MAX: i32 = 64;
 
-/// The same with enough memory. Each lane reads the whole source partition.
+/// The same with enough memory.
 pub const WIDE_KEY_LANES_MAX: i32 = 4096;
 
 /// Every so many sends the lowest waiting priority has its turn, so that it does not starve.

@@ -121,6 +121,7 @@ impl Lane {
             self.retry_at,
             rest,
             self.election_until,
+            self.sharing.wait_until,
         ];
         all.into_iter().flatten().filter(|at| *at > after).min()
     }

@@ -14,7 +14,7 @@ use mirror_policy::{planted, sequence};
 use mirror_state::progress::Intent;
 
 use super::refusal::{Refused, verdict};
-use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
+use super::{Batch, BatchState, Lane, Phase, Probe, Reading, Verdict};
 use crate::batching::Built;
 use crate::outcomes::Outcome;
 
@@ -26,6 +26,18 @@ impl Lane {
             .iter()
             .position(|batch| batch.bytes.is_none() && batch.state != BatchState::Acknowledged)?;
         self.progress.in_flight.get(without).copied()
+    }
+
+    /// The range of that intent, or else all that is unread.
+    pub(crate) fn next_reading(&self) -> Reading {
+        let rebuild = self.next_rebuild();
+        Reading {
+            first_offset: self.position().first_offset,
+            end_offset: rebuild.map_or(self.high_watermark, |intent| intent.end_offset),
+            wanted_end: self.high_watermark,
+            is_rebuild: rebuild.is_some(),
+            generation: 0,
+        }
     }
 
     /// Whether a new batch may be made now.

@@ -1,18 +1,23 @@
 //! From reads of the source to a lane's batches.
 //!
-//! For each read, the caller takes the lane's [`Draft`], adds the records and returns it.
+//! For each read, the caller takes the lane's [`Draft`], adds the records and returns it. Lanes
+//! that share the read are in the same draft, and each checks its own result.
 //!
 //! Invariants        1. a lane keeps its read slot from the first read of a batch to its result.
 //!                   2. a result is used only if the lane would still build the batch in that way.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
+use mirror_policy::limits::READ_BYTES_MAX;
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
 use mirror_state::progress::{Intent, LaneKey};
 use mirror_state::schemas::Binary;
 
 use super::Mirror;
-use crate::batching::{self, Batching, BuildFault, Built, Draft};
+use crate::batching::{self, Batching, BuildFault, Built, Draft, Drafted, SharedLimit};
 use crate::lane::{Lane, NewBatch, Phase, Reading};
 use crate::output::{Output, ReadKind};
 
@@ -37,34 +42,47 @@ impl Mirror {
         pieces: &[Bytes],
         binary: Binary,
     ) -> Option<Box<Draft>> {
-        let mut draft = None;
-        if let Some(mut lane) = self.lanes.remove(&key) {
-            draft = self.draft_of(now, &mut lane, pieces, binary);
-            self.lanes.insert(key, lane);
-            self.refresh();
-        }
-        if draft.is_none() {
+        let continued = self.lanes.get_mut(&key).and_then(|lane| lane.draft.take());
+        let Some(mut draft) = continued.or_else(|| self.begin_draft(now, key, pieces)) else {
             self.end_reading(now, key, |_, _, _| {});
+            return None;
+        };
+        draft.binary = binary;
+        let is_transformed = self.lanes.get(&key).is_some_and(|lane| lane.is_transformed);
+        for batching in draft.batchings_mut() {
+            let reader = batching.lane_key();
+            if let Some(lane) = self.lanes.get_mut(&reader) {
+                lane.is_transformed |= is_transformed;
+            }
+            if let Some((limits, lane)) = batching.limits.as_mut().zip(self.lanes.get(&reader)) {
+                *limits = self.size_limits(lane);
+            }
         }
-        draft
+        self.refresh();
+        Some(draft)
     }
 
-    fn draft_of(
-        &self,
-        now: &Now,
-        lane: &mut Lane,
-        pieces: &[Bytes],
-        binary: Binary,
-    ) -> Option<Box<Draft>> {
-        let mut draft = match lane.draft.take() {
-            Some(draft) => draft,
-            None => Box::new(Draft::new(self.begin_batch(now, lane, pieces)?)),
+    /// A draft for the lanes that still need the read of `key`.
+    fn begin_draft(&mut self, now: &Now, key: LaneKey, pieces: &[Bytes]) -> Option<Box<Draft>> {
+        let is_compressible = self.lanes.get(&key)?.sharing.is_compressible;
+        let limit = SharedLimit {
+            batch_bytes: self.batch_bytes_max(),
+            density: 1 + usize::from(is_compressible),
         };
-        if let Some(limits) = &mut draft.batching.limits {
-            *limits = self.size_limits(lane);
+        let mut batchings = Vec::new();
+        for reader in self.readers_of(key) {
+            if let Some(mut lane) = self.lanes.remove(&reader) {
+                let batching = self.begin_batch(now, &mut lane, pieces);
+                batchings.extend(batching.map(|batching| (lane.sharing.record_bytes, batching)));
+                self.lanes.insert(reader, lane);
+            }
         }
-        if let Some(translation) = &mut draft.batching.translation {
-            translation.binary = binary;
+        // Only the first batch is compressed while it grows, so that must be the largest.
+        let sizes = batchings.iter().map(|(bytes, _)| *bytes).enumerate();
+        let (largest, _) = sizes.max_by_key(|(_, bytes)| *bytes)?;
+        let mut draft = Box::new(Draft::new(batchings.remove(largest).1));
+        for (_, batching) in batchings {
+            draft.join(batching, limit);
         }
         Some(draft)
     }
@@ -100,74 +118,111 @@ impl Mirror {
         now: &Now,
         key: LaneKey,
         draft: Box<Draft>,
-        result: Result<Option<Built>, BuildFault>,
+        drafted: Option<Drafted>,
     ) {
-        let Some(result) = result.transpose() else {
+        let Some(drafted) = drafted else {
             return self.read_more(now, key, draft);
         };
+        let batches = || drafted.iter().flatten();
+        let record_bytes: usize = batches().map(|built| built.record_bytes).sum();
+        let batch_bytes: usize = batches().map(|built| built.batch.len()).sum();
+        let mut results: BTreeMap<_, _> = (draft.into_batchings().zip(drafted))
+            .map(|(batching, result)| (batching.lane_key(), (batching, result)))
+            .collect_by_insert();
         self.end_reading(now, key, |mirror, lane, reading| {
-            let batching = &draft.batching;
-            if !mirror.is_current(now, lane, reading, batching) {
-                return;
-            }
-            match result {
-                Err(BuildFault::Schema(unknown)) => mirror.find_out(now, lane, unknown),
-                result if reading.is_rebuild => {
-                    mirror.restore_batch(now, lane, batching, result.ok());
-                    lane.check_if_undeliverable(now);
-                }
-                Err(fault) => {
-                    lane.last_fault = Some(fault.to_string().into());
-                    lane.retry_later(now, &mut mirror.random);
-                }
-                Ok(built) if matches!(lane.phase, Phase::Placing) => {
-                    mirror.handle_surveyed(now, lane, reading, &built);
-                }
-                Ok(built) => {
-                    let batch = NewBatch {
-                        reading,
-                        batching: draft.batching,
-                        built,
-                    };
-                    mirror.add_batch(now, lane, batch);
-                }
+            lane.sharing.is_compressible = record_bytes > 2 * batch_bytes;
+            if let Some((batching, result)) = results.remove(&lane.key) {
+                mirror.handle_built(now, lane, reading, batching, result);
             }
         });
+    }
+
+    fn handle_built(
+        &mut self,
+        now: &Now,
+        lane: &mut Lane,
+        reading: Reading,
+        batching: Batching,
+        result: Result<Built, BuildFault>,
+    ) {
+        if !self.is_current(now, lane, reading, &batching) {
+            return;
+        }
+        match result {
+            Err(BuildFault::Schema(unknown)) => self.find_out(now, lane, unknown),
+            result if reading.is_rebuild => {
+                self.restore_batch(now, lane, &batching, result.ok());
+                lane.check_if_undeliverable(now);
+            }
+            Err(fault) => {
+                lane.last_fault = Some(fault.to_string().into());
+                lane.retry_later(now, &mut self.random);
+            }
+            Ok(built) if matches!(lane.phase, Phase::Placing) => {
+                self.handle_surveyed(now, lane, reading, &built);
+            }
+            Ok(built) => {
+                let batch = NewBatch {
+                    reading,
+                    batching,
+                    built,
+                };
+                self.add_batch(now, lane, batch);
+            }
+        }
     }
 
     fn read_more(&mut self, now: &Now, key: LaneKey, draft: Box<Draft>) {
-        let lane = self.lanes.get_mut(&key).filter(|_| !self.is_stopping);
+        let lane = self.lanes.get(&key).filter(|_| !self.is_stopping);
         let Some(lane) = lane.filter(|lane| lane.reading.is_some()) else {
             return self.end_reading(now, key, |_, _, _| {});
         };
+        let bytes_max = match draft.is_rebuild() || self.needs_large_reads(lane) {
+            true => READ_BYTES_MAX,
+            false => draft.missing_source_bytes(),
+        };
         self.outputs.push_back(Output::Read {
             lane: key,
-            first_offset: draft.next_offset(),
-            end_offset: draft.batching.end_offset,
-            kind: match draft.batching.limits {
-                Some(_) => ReadKind::MoreOfNew,
-                None => ReadKind::MoreOfRebuild,
+            first_offset: draft.next_offset,
+            end_offset: draft.end_offset,
+            bytes_max,
+            kind: match draft.is_rebuild() {
+                true => ReadKind::MoreOfRebuild,
+                false => ReadKind::MoreOfNew,
             },
         });
-        lane.draft = Some(draft);
+        if let Some(lane) = self.lanes.get_mut(&key) {
+            lane.draft = Some(draft);
+        }
         self.drive(now);
     }
 
-    /// Frees the read slot, and calls `then` unless the lane is gone.
+    /// Frees the read slot, and calls `then` for each lane of the read that is not gone.
     fn end_reading(
         &mut self,
         now: &Now,
         key: LaneKey,
-        then: impl FnOnce(&mut Self, &mut Lane, Reading),
+        then: impl FnMut(&mut Self, &mut Lane, Reading),
     ) {
         self.reads = self.reads.saturating_sub(1);
-        self.with_lane(key, |mirror, lane| {
-            lane.draft = None;
-            if let Some(reading) = lane.reading.take() {
-                then(mirror, lane, reading);
-            }
-        });
+        self.release_readers(key, then);
         self.drive(now);
+    }
+
+    pub(super) fn release_readers(
+        &mut self,
+        key: LaneKey,
+        mut then: impl FnMut(&mut Self, &mut Lane, Reading),
+    ) {
+        for reader in self.readers_of(key) {
+            self.with_lane(reader, |mirror, lane| {
+                lane.draft = None;
+                lane.sharing.followers = Vec::new();
+                if let Some(reading) = lane.reading.take() {
+                    then(mirror, lane, reading);
+                }
+            });
+        }
     }
 
     /// Whether nothing has changed that decides the records of a draft, since it was begun.
@@ -232,6 +287,7 @@ impl Mirror {
         };
         let density = built.record_bytes.checked_div(built.batch.len());
         lane.density = density.unwrap_or(lane.density).max(1);
+        lane.sharing.record_bytes = built.record_bytes;
         if self.holds(now, lane.key, &built) || !lane.admits(&built, gap_start.is_some()) {
             return;
         }
@@ -245,7 +301,7 @@ impl Mirror {
         } else if let Some(start) = gap_start {
             lane.count_gap(start, batching.first_offset);
         }
-        lane.handle_looked(now, &built, reading.end_offset, self.options.linger);
+        lane.handle_looked(now, &built, reading.wanted_end, self.options.linger);
     }
 
     /// Counts skipped copies. Between two gateways they are normal, so each lane warns once.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kafka_lite::error_code::ErrorCode;
 use mirror_policy::fault::{Fault, Right};
-use mirror_policy::limits::READS_MAX;
+use mirror_policy::limits::{FIRST_READ_BYTES_MAX, READ_BYTES_MAX, READS_MAX};
 use mirror_policy::planted;
 use mirror_policy::time::Now;
 use mirror_policy::warnings::{Kind, Limit};
@@ -14,7 +14,7 @@ use mirror_state::progress::{LaneKey, StateKey};
 
 use super::waking::is_resting;
 use super::{Mirror, SourceStart};
-use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
+use crate::lane::{Lane, Phase, Verdict, is_about_the_producer};
 use crate::output::{Output, ReadKind};
 
 impl Mirror {
@@ -56,9 +56,14 @@ impl Mirror {
             self.warn_of_fault(now, &lane);
             let leader = lane.next_to_send(now).and_then(|_| self.leader_of(&lane));
             self.ready.set((lane.priority, key), leader);
+            let has_siblings = lane.progress.lanes > 1;
             self.lanes.insert(key, lane);
             self.finish_rekey(now, key);
             self.refresh();
+            if has_siblings {
+                self.start_shared_reads(now, key.source);
+                self.refresh();
+            }
         }
         if is_wanted {
             // The lanes may have found their metadata stale.
@@ -180,11 +185,15 @@ impl Mirror {
     }
 
     fn drive_lane(&mut self, now: &Now, lane: &mut Lane) {
+        lane.sharing.is_ready = false;
         self.discard_outdated(lane);
         self.advance_skipped(now, lane);
         let must_wait = self.follow_centre(now, lane) || self.check_receipts(now, lane);
         if !must_wait && !is_resting(now, &self.options, lane) {
             self.advance_phase(now, lane);
+        }
+        if !lane.sharing.is_ready {
+            lane.sharing.wait_until = None;
         }
         if !lane.is_lagging() && !lane.is_unconfirmed() && !lane.needs_check() {
             // No request is left whose success would clear it.
@@ -370,60 +379,62 @@ impl Mirror {
             return;
         }
         lane.adaptations.refused_times.expire(now);
-        let rebuild = lane.next_rebuild();
-        if rebuild.is_none() && (!lane.may_read_new(now) || self.must_rekey(lane)) {
+        if lane.next_rebuild().is_none() && (!lane.may_read_new(now) || self.must_rekey(lane)) {
             return;
         }
         let leader = self.leader(now, lane);
         if leader.is_none_or(|id| self.awaits_centre_time(now, lane.key, id)) {
             return;
         }
-        let Some(intent) = rebuild else {
-            return self.read_new(lane);
-        };
-        let reading = Reading {
-            first_offset: intent.first_offset,
-            end_offset: intent.end_offset,
-            is_rebuild: true,
-            generation: self.draft_generation,
-        };
-        self.start_read(lane, reading);
-    }
-
-    /// Reads behind what was looked at.
-    pub(super) fn read_new(&mut self, lane: &mut Lane) {
-        let reading = Reading {
-            first_offset: lane.first_unread(),
-            end_offset: lane.high_watermark,
-            is_rebuild: false,
-            generation: self.draft_generation,
-        };
-        if lane.reading.is_none() && lane.has_unread() {
-            self.start_read(lane, reading);
+        match lane.shares_reads() {
+            true => lane.sharing.is_ready = true,
+            false => self.start_read(lane),
         }
     }
 
-    /// Reads a range, once there is room.
-    fn start_read(&mut self, lane: &mut Lane, reading: Reading) {
+    /// Reads for this lane alone, once there is room.
+    pub(super) fn start_read(&mut self, lane: &mut Lane) {
         if !self.has_room_for(lane) {
-            // Waiting for one of the few read slots is no lack of memory.
-            if self.crowded.push(lane.kept_bytes() > 0, lane.key) && self.reads == 0 {
-                self.link.warnings.reach(&self.last_now, Limit::BatchMemory);
-            }
-            return;
+            return self.queue_for_read(lane.kept_bytes() > 0, lane.key);
         }
-        lane.reading = Some(reading);
+        lane.reading = Some(lane.next_reading());
+        self.request_read(lane);
+    }
+
+    pub(super) fn queue_for_read(&mut self, has_batch: bool, key: LaneKey) {
+        // Waiting for one of the few read slots is no lack of memory.
+        if self.crowded.push(has_batch, key) && self.reads == 0 {
+            self.link.warnings.reach(&self.last_now, Limit::BatchMemory);
+        }
+    }
+
+    /// Takes a slot for the lane's `reading`, and requests its first read.
+    pub(super) fn request_read(&mut self, lane: &Lane) {
+        let Some(reading) = lane.reading else { return };
         self.reads += 1;
+        let bytes_max = match reading.is_rebuild || self.needs_large_reads(lane) {
+            true => READ_BYTES_MAX,
+            false => self
+                .size_limits(lane)
+                .record_bytes
+                .min(FIRST_READ_BYTES_MAX),
+        };
         self.outputs.push_back(Output::Read {
             lane: lane.key,
             // What is gone is found out by what comes.
             first_offset: reading.first_offset.max(lane.log_start_offset),
             end_offset: reading.end_offset,
+            bytes_max,
             kind: match reading.is_rebuild {
                 true => ReadKind::Rebuild,
                 false => ReadKind::New,
             },
         });
+    }
+
+    /// Each read of such a lane may cost a pass of its transform, or a request to the registry.
+    pub(super) fn needs_large_reads(&self, lane: &Lane) -> bool {
+        lane.is_transformed || self.translates(lane)
     }
 
     fn has_room_for(&self, lane: &Lane) -> bool {
@@ -454,18 +465,18 @@ impl Mirror {
     /// Gives a suspended read a slot again. Without one it returns false: the read is cancelled,
     /// and is asked for again later.
     pub fn resume_read(&mut self, key: LaneKey) -> bool {
-        let Some(mut lane) = self.lanes.remove(&key) else {
+        let Some(has_batch) = self.lanes.get(&key).map(|lane| lane.kept_bytes() > 0) else {
             return false;
         };
-        let has_slot = self.has_room_for(&lane);
+        self.refresh();
+        let has_slot = self.may_read(has_batch, 0);
         if has_slot {
             self.reads += 1;
         } else {
-            lane.reading = None;
-            self.crowded.push(lane.kept_bytes() > 0, key);
+            self.release_readers(key, |_, _, _| {});
+            self.crowded.push(has_batch, key);
+            self.refresh();
         }
-        self.lanes.insert(key, lane);
-        self.refresh();
         has_slot
     }
 }

@@ -1,6 +1,6 @@
 //! The invariants of a mirror, as assertions. The simulators check them after each input.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mirror_policy::limits::READS_MAX;
 use mirror_policy::time::Now;
@@ -41,6 +41,22 @@ impl Mirror {
             self.check_driven(lane);
         }
         self.check_outputs();
+        self.check_followers();
+    }
+
+    fn check_followers(&self) {
+        let mut followers = BTreeSet::new();
+        for lane in self.lanes.values() {
+            for key in self.readers_of(lane.key).into_iter().skip(1) {
+                let is_reading = |lane: &Lane| lane.reading.is_some();
+                assert!(
+                    is_reading(lane)
+                        && self.lanes.get(&key).is_some_and(is_reading)
+                        && followers.insert(key),
+                    "[mirror outputs] {key:?} does not share the read of {lane:?}"
+                );
+            }
+        }
     }
 
     fn check_driven(&self, lane: &Lane) {

@@ -48,7 +48,12 @@ impl Mirror {
     /// Whether batches would exceed the base if the target allowed that.
     pub(super) fn wants_large_batches(&self, lane: &Lane) -> bool {
         let would_fit = self.batch_bytes_max() * lane.density > self.base_bytes();
-        would_fit && !self.must_yield_slot(lane) && self.record_bytes(lane, 2) > self.base_bytes()
+        // Of the lanes that share a read, only one with most of the records can get that far.
+        let is_small = lane.shares_reads() && lane.sharing.record_bytes < self.base_bytes() >> 1;
+        would_fit
+            && !is_small
+            && !self.must_yield_slot(lane)
+            && self.record_bytes(lane, 2) > self.base_bytes()
     }
 
     /// The size of a new batch.

@@ -18,9 +18,10 @@ impl Mirror {
         if !self.link.metadata.is_unneeded(&lane.target_topic) {
             return;
         }
-        match lane.batches.is_empty() {
-            true => self.read_new(lane),
-            false => self.need(now, &lane.target_topic),
+        if !lane.batches.is_empty() {
+            self.need(now, &lane.target_topic);
+        } else if lane.reading.is_none() && lane.has_unread() {
+            self.start_read(lane);
         }
     }
 
@@ -50,6 +51,6 @@ impl Mirror {
         if let Some(start) = lane.gap_start() {
             lane.count_gap(start, reading.first_offset);
         }
-        lane.handle_looked(now, built, reading.end_offset, self.options.linger);
+        lane.handle_looked(now, built, reading.wanted_end, self.options.linger);
     }
 }

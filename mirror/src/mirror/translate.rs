@@ -13,7 +13,7 @@ use mirror_policy::limits::{RETRY_PAUSE, SCHEMA_RETRY_PAUSE};
 use mirror_policy::planted;
 use mirror_policy::time::Now;
 use mirror_state::progress::LaneKey;
-use mirror_state::schemas::{Binary, Ids, Mapping};
+use mirror_state::schemas::{Ids, Mapping};
 
 use super::Mirror;
 use crate::lane::{BatchState, Lane};
@@ -62,10 +62,7 @@ impl Mirror {
     /// Has each mapping loaded again before its next use, and the waiting batches built again.
     pub fn forget_mappings(&mut self, now: &Now) {
         self.schemas.ids.clear();
-        let translated = self
-            .lanes
-            .values()
-            .filter(|lane| self.translation(lane).is_some());
+        let translated = self.lanes.values().filter(|lane| self.translates(lane));
         self.discard_waiting(now, translated.map(|lane| lane.key).collect());
     }
 
@@ -90,11 +87,16 @@ impl Mirror {
         self.drive(now);
     }
 
-    /// `None` if the lane's records are not translated. Dead letters already have the centre's ids.
+    /// Whether the lane's schema ids are translated. Dead letters already have the centre's ids.
+    pub(super) fn translates(&self, lane: &Lane) -> bool {
+        let options = self.options.schemas.as_ref();
+        options.is_some_and(|options| options.covers(&lane.topic)) && !lane.key.source.is_retry()
+    }
+
+    /// `None` if the lane's records are not translated.
     pub(super) fn translation(&self, lane: &Lane) -> Option<Translation> {
-        let options = self.options.schemas.as_ref()?;
         let is_current = self.schemas.centre == self.link.metadata.cluster_id();
-        (options.covers(&lane.topic) && !lane.key.source.is_retry()).then(|| Translation {
+        self.translates(lane).then(|| Translation {
             ids: self
                 .schemas
                 .ids
@@ -103,7 +105,6 @@ impl Mirror {
                 .cloned()
                 .unwrap_or_default(),
             local: Arc::clone(&self.schemas.local),
-            binary: Binary::new(),
             listed_below: lane.schemas_listed_below,
         })
     }

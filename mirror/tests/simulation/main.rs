@@ -33,6 +33,7 @@ mod origin;
 mod oversize;
 mod past;
 mod random;
+mod reads;
 mod receipts;
 mod refusal;
 mod replay;

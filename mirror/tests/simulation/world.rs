@@ -160,6 +160,8 @@ pub(crate) struct World {
     pub(crate) append_records_max: u64,
     /// With small reads, each batch takes several.
     pub(crate) read_bytes_max: usize,
+    /// Bytes that the mirror has read from the sources.
+    pub(crate) read_bytes: usize,
     /// Connections stay open, and what is sent on them is lost.
     pub(crate) is_silent: bool,
     /// Whether the write of a key to the journal fails.
@@ -233,20 +235,19 @@ impl World {
             is_reloading: false,
             append_records_max: 40,
             read_bytes_max,
+            read_bytes: 0,
             is_silent: false,
             fails_write: |_| false,
         };
         for partition in 0..partitions {
-            world.sources.insert(
-                partition,
-                Source {
-                    batches: Vec::new(),
-                    log: log::Log::new(seed),
-                    stored: image::Stored::default(),
-                    end: 0,
-                    start: 0,
-                },
-            );
+            let source = Source {
+                batches: Vec::new(),
+                log: log::Log::new(seed),
+                stored: image::Stored::default(),
+                end: 0,
+                start: 0,
+            };
+            world.sources.insert(partition, source);
         }
         world.set_clock(ClockKind::draw(seed));
         world.start_mirror();
@@ -413,12 +414,12 @@ impl World {
                 lane,
                 first_offset,
                 end_offset,
+                bytes_max,
                 ..
             } => {
-                let source = &self.sources[&lane.source.partition];
-                let pieces = source
-                    .log
-                    .read(first_offset, end_offset, self.read_bytes_max);
+                let log = &self.sources[&lane.source.partition].log;
+                let pieces = log.read(first_offset, end_offset, bytes_max.min(self.read_bytes_max));
+                self.read_bytes += pieces.iter().map(Bytes::len).sum::<usize>();
                 let delay = self.random.between(0, 3);
                 self.later(delay, Event::Read { life, lane, pieces });
             }

@@ -26,12 +26,22 @@ use crate::link::connection::Host;
 const RESERVED_BYTES: u64 = (READ_BYTES_MAX + BATCH_BYTES_DEFAULT) as u64;
 
 impl Runner {
-    pub(crate) fn read(self: &Rc<Self>, lane: LaneKey, offsets: Range<i64>, kind: ReadKind) {
+    pub(crate) fn read(
+        self: &Rc<Self>,
+        lane: LaneKey,
+        offsets: Range<i64>,
+        bytes_max: usize,
+        kind: ReadKind,
+    ) {
         let runner = Rc::clone(self);
         let source = self.sources.active(lane.source);
         task::spawn(async move {
             let result = match &source {
-                Some(source) => runner.read_and_build(lane, source, offsets, kind).await,
+                Some(source) => {
+                    runner
+                        .read_and_build(lane, source, offsets, bytes_max, kind)
+                        .await
+                }
                 None => Err("the partition was deleted".to_owned()),
             };
             match result {
@@ -52,6 +62,7 @@ impl Runner {
         lane: LaneKey,
         source: &Source,
         mut offsets: Range<i64>,
+        bytes_max: usize,
         kind: ReadKind,
     ) -> Result<(), String> {
         // No wait may hold the memory that the read reserves.
@@ -74,7 +85,8 @@ impl Runner {
             // What was asked for has been removed meanwhile.
             Ok(Vec::new())
         } else {
-            self.read_source(lane, partition, offsets, kind).await
+            self.read_source(lane, partition, offsets, bytes_max, kind)
+                .await
         };
         let (pieces, binary) = self.examine_ids(Some(source), read, committed_by).await?;
         self.build(lane, pieces, binary, kind).await;
@@ -139,6 +151,7 @@ impl Runner {
         lane: LaneKey,
         partition: &Rc<Partition>,
         range: Range<i64>,
+        bytes_max: usize,
         kind: ReadKind,
     ) -> Result<Vec<Bytes>, String> {
         let destination = self.destination();
@@ -168,7 +181,7 @@ impl Runner {
         if let Some(transformed) = transformed {
             return transformed.await;
         }
-        let stored = partition.read_stable(first..end, READ_BYTES_MAX).await;
+        let stored = partition.read_stable(first..end, bytes_max).await;
         let stored = stored.map_err(|error| error.to_string())?;
         permit.release(stored)
     }

@@ -322,8 +322,9 @@ impl Runner {
                 lane,
                 first_offset,
                 end_offset,
+                bytes_max,
                 kind,
-            } => self.read(lane, first_offset..end_offset, kind),
+            } => self.read(lane, first_offset..end_offset, bytes_max, kind),
             // The successor counts the bytes of the month.
             Output::Write { lane: None, .. } if self.is_stopped() => {}
             Output::Write {

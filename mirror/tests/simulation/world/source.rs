@@ -40,6 +40,13 @@ impl World {
         (self.mirror).handle_drafted(&now, build.lane, build.draft, result);
     }
 
+    /// The bytes that the mirror has read for each byte of the sources, in per cent.
+    pub(crate) fn read_percent(&self) -> usize {
+        let batches = self.sources.values().flat_map(|source| &source.batches);
+        let stored_bytes = batches.map(|(_, _, bytes)| bytes.len()).sum();
+        (100 * self.read_bytes).div_ceil(stored_bytes)
+    }
+
     /// Timestamps of new records lie so far in the past.
     pub(crate) fn write_old(&mut self, back_ms: i64) {
         self.timestamp_back_ms = back_ms;

@@ -153,7 +153,7 @@ mod tests {
                 compression: kafka_lite::record_batch::Compression::None,
             };
             let built = Draft::new(batching).add(&[source.finish().unwrap()]);
-            take_all(&mut judge, &built.unwrap().unwrap().batch);
+            take_all(&mut judge, &built.unwrap().remove(0).unwrap().batch);
         }
         judge.findings()
     }

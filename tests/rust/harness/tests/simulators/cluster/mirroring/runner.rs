@@ -300,14 +300,13 @@ impl Runner {
                 lane,
                 first_offset,
                 end_offset,
+                bytes_max,
                 ..
             } => {
                 let source = self.source_of(lane);
                 self.spawn(|runner| async move {
                     let offsets = first_offset..end_offset;
-                    let read = source
-                        .read(&runner.world, offsets, mirror::limits::READ_BYTES_MAX)
-                        .await;
+                    let read = source.read(&runner.world, offsets, bytes_max).await;
                     runner.input(|mirror, now| build(mirror, now, lane, read));
                 });
             }
