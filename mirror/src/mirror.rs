@@ -124,8 +124,10 @@ pub struct Mirror {
     refusals: refused::Refusals,
     /// Lanes with a batch to send, in the order of priority.
     ready: ByLeader<(u8, LaneKey)>,
-    /// Reads that are under way.
+    /// Slots of the reads that are under way.
     reads: usize,
+    /// The lanes whose shared read has two slots.
+    double_reads: BTreeSet<LaneKey>,
     /// Rises when batches that have not left must be built again. Earlier drafts are discarded.
     draft_generation: u64,
     /// Lanes that would read and wait for memory, by whether they have a batch already.
@@ -218,6 +220,7 @@ impl Mirror {
             refusals: refused::Refusals::default(),
             ready: ByLeader::default(),
             reads: 0,
+            double_reads: BTreeSet::new(),
             draft_generation: 0,
             crowded: Queues::default(),
             outputs: VecDeque::new(),

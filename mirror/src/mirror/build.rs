@@ -17,7 +17,7 @@ use mirror_state::progress::{Intent, LaneKey};
 use mirror_state::schemas::Binary;
 
 use super::Mirror;
-use crate::batching::{self, Batching, BuildFault, Built, Draft, Drafted, SharedLimit};
+use crate::batching::{self, Batching, BuildFault, Built, Draft, Drafted};
 use crate::lane::{Lane, NewBatch, Phase, Reading};
 use crate::output::{Output, ReadKind};
 
@@ -64,11 +64,6 @@ impl Mirror {
 
     /// A draft for the lanes that still need the read of `key`.
     fn begin_draft(&mut self, now: &Now, key: LaneKey, pieces: &[Bytes]) -> Option<Box<Draft>> {
-        let is_compressible = self.lanes.get(&key)?.sharing.is_compressible;
-        let limit = SharedLimit {
-            batch_bytes: self.batch_bytes_max(),
-            density: 1 + usize::from(is_compressible),
-        };
         let mut batchings = Vec::new();
         for reader in self.readers_of(key) {
             if let Some(mut lane) = self.lanes.remove(&reader) {
@@ -81,8 +76,11 @@ impl Mirror {
         let sizes = batchings.iter().map(|(bytes, _)| *bytes).enumerate();
         let (largest, _) = sizes.max_by_key(|(_, bytes)| *bytes)?;
         let mut draft = Box::new(Draft::new(batchings.remove(largest).1));
-        for (_, batching) in batchings {
-            draft.join(batching, limit);
+        if !batchings.is_empty() {
+            let limit = self.reserve_shared(key);
+            for (_, batching) in batchings {
+                draft.join(batching, limit);
+            }
         }
         Some(draft)
     }
@@ -204,7 +202,8 @@ impl Mirror {
         key: LaneKey,
         then: impl FnMut(&mut Self, &mut Lane, Reading),
     ) {
-        self.reads = self.reads.saturating_sub(1);
+        let slots = 1 + usize::from(self.double_reads.remove(&key));
+        self.reads = self.reads.saturating_sub(slots);
         self.release_readers(key, then);
         self.drive(now);
     }

@@ -19,6 +19,7 @@ use mirror_state::SourceKey;
 use mirror_state::progress::LaneKey;
 
 use super::{Mirror, lanes_of};
+use crate::batching::SharedLimit;
 use crate::lane::{Lane, Position};
 
 impl Mirror {
@@ -155,6 +156,23 @@ impl Mirror {
             self.request_read(&lane);
             self.lanes.insert(*key, lane);
             self.refresh();
+        }
+    }
+
+    /// The memory for the shared read of `key`. Larger batches compress better, so a backlog takes
+    /// a second slot if no other lane needs it.
+    pub(super) fn reserve_shared(&mut self, key: LaneKey) -> SharedLimit {
+        self.refresh();
+        let lane = self.lanes.get(&key);
+        let is_compressible = lane.is_some_and(|lane| lane.sharing.is_compressible);
+        let is_double = lane.is_some_and(Lane::has_backlog)
+            && self.crowded.awaited().next().is_none()
+            && self.may_read(true, 0)
+            && self.double_reads.insert(key);
+        self.reads += usize::from(is_double);
+        SharedLimit {
+            batch_bytes: self.batch_bytes_max() << usize::from(is_double),
+            density: 1 + usize::from(is_compressible),
         }
     }
 

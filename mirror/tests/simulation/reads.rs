@@ -121,6 +121,9 @@ fn a_broker_that_fails_in_a_backlog_stops_no_other() {
             // Until the window is so large that the failed broker cannot fill it.
             add_backlog(&mut world);
             world.finish(60_000);
+            // With old records, a lane of that broker stops reading after two batches.
+            world.write_old(86_400_000);
+            add_backlog(&mut world);
             add_backlog(&mut world);
             world.run_until(world.now_ms + 30);
             world.set_state(2, state);
@@ -145,7 +148,8 @@ fn after_a_restart_the_lanes_rebuild_together_and_meet_again() {
         world.run_until(world.now_ms + 5 * seed);
         world.restart();
         drain(&mut world);
-        assert_reads(&world, 250);
+        // Most of this backlog is in flight, and the first rebuilds do not all fit one read.
+        assert_reads(&world, 400);
     }
 }
 
