@@ -32,7 +32,7 @@ use centre::Centre;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, patch_base_offset_and_leader_epoch};
-use mirror::downlink::{CleanupPolicy, InletStart, LocalRead, Start};
+use mirror::downlink::{CleanupPolicy, InletStart, LocalRead, Start, split_batch};
 use mirror::limits::{OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
 use mirror::{
     Address, ConnectionId, Cursor, Downlink, DownlinkOptions, DownlinkOutput, DownlinkTopics,
@@ -91,6 +91,7 @@ struct World {
     /// Of a hundred appends, so many fail, some of them though they are stored. With 100,
     /// none is stored.
     failing_appends: u64,
+    partial_appends: u64,
     crashes: u64,
     connections: Vec<ConnectionId>,
     /// The broker that each connection leads to.
@@ -127,6 +128,7 @@ impl World {
             logs: BTreeMap::new(),
             journal: BTreeMap::new(),
             failing_appends: 0,
+            partial_appends: 0,
             crashes: 0,
             connections: Vec::new(),
             brokers: BTreeMap::new(),
@@ -272,6 +274,9 @@ impl World {
             }
             Task::Append(key, batch) => {
                 let fails = self.random.below(100) < self.failing_appends;
+                if fails && self.failing_appends < 100 && self.append_first_parts(key, &batch) {
+                    return self.input(|downlink, now| downlink.handle_appended_partly(now, key));
+                }
                 if !fails || self.failing_appends < 100 && self.random.below(2) == 0 {
                     self.append(key, &batch);
                 }
@@ -307,6 +312,20 @@ impl World {
         patch_base_offset_and_leader_epoch(&mut bytes, log.end, 0).expect("a header");
         log.end += i64::from(count);
         log.batches.push((log.end, bytes.into()));
+    }
+
+    /// Sometimes stores only the first half of a batch's parts; returns whether it did.
+    fn append_first_parts(&mut self, key: SourceKey, batch: &Bytes) -> bool {
+        let parts = split_batch(batch, 1).expect("a batch");
+        let count = match self.now_ms % 2 {
+            0 => parts.len() >> 1,
+            _ => 0,
+        };
+        for part in &parts[..count] {
+            self.append(key, part);
+        }
+        self.partial_appends += u64::from(count > 0);
+        count > 0
     }
 
     fn create(&mut self, topic: &str, partitions: i32) {
@@ -525,6 +544,19 @@ fn every_committed_record_comes_once_and_in_order_through_storms() {
             .sum::<usize>();
     }
     assert!(records > 10_000 && crashes > 5_000, "{records} {crashes}");
+}
+
+#[test]
+fn a_batch_of_which_only_some_parts_are_stored_is_continued_after_them() {
+    let mut partial_appends = 0;
+    for seed in seeds(0..40) {
+        let mut world = storm(seed, 60);
+        world.failing_appends = 30;
+        world.finish();
+        world.judge();
+        partial_appends += world.partial_appends;
+    }
+    assert!(partial_appends > 10, "{partial_appends}");
 }
 
 #[test]
