@@ -808,7 +808,7 @@ impl Mirror {
                 }
                 Purpose::CopySearch => self.copy_search.handle_lost(),
                 Purpose::Group => self.handle_group_lost(),
-                Purpose::Verify(id) => self.queries.handle_lost(id),
+                Purpose::Verify(ids) => self.queries.handle_lost(&ids),
                 Purpose::Receipt(key) => {
                     let lane = self.lanes.get_mut(&key);
                     if let Some(check) = lane.and_then(|lane| lane.receipt_state.check.as_mut()) {

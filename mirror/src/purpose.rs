@@ -30,8 +30,8 @@ pub(crate) enum Purpose {
     TailFetch(LaneKey),
     /// A step of a receipt check.
     Receipt(LaneKey),
-    /// A request of `sluice mirror verify`, by its id.
-    Verify(u64),
+    /// A request of `sluice mirror verify`, with the ids of its queries.
+    Verify(Vec<u64>),
     /// A request about the consumer group with the downlink's positions.
     Group,
     /// A step of the search for the records of another copy of the data directory.

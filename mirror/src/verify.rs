@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 mod allowance;
 mod comparison;
 mod fingerprint;
+mod pass;
 
 pub use allowance::Allowance;
 pub use comparison::{Comparison, Findings, Verdict, passes};
 pub use fingerprint::Fingerprint;
+pub use pass::{Download, Leaders, Pass, length, plan_downloads};
 
 /// Topic id and partition of a source.
 pub type SourceId = ([u8; 16], i32);
@@ -31,6 +33,8 @@ pub enum Request {
     Plan(i64, Option<i64>),
     /// Asks the centre.
     Centre(Query),
+    /// Starts queries whose results will be requested soon. A leader may ignore or refuse it.
+    Announce(Vec<Query>),
     /// Classifies the first records of these offsets, for the centre with this cluster id.
     Source(Range<i64>, String),
     /// Returns the fingerprints of the first records of these offsets, for the run with this id.
@@ -80,7 +84,7 @@ pub enum Subject {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
-    /// To `Begin` and `Conclude`.
+    /// To `Begin`, `Announce` and `Conclude`.
     Done,
     /// The work continues: repeat the request.
     Pending,

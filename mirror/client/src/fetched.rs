@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kafka_lite::api::fetch::FetchResponse;
-use kafka_lite::api::list_offsets::ListOffsetsResponse;
+use kafka_lite::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
@@ -87,7 +87,15 @@ pub fn first_header(response: &FetchResponse<'_>) -> Option<BatchHeader> {
 /// The centre's.
 pub fn listed_offset(response: &ListOffsetsResponse<'_>) -> Result<i64, ErrorCode> {
     let mut partitions = response.topics.iter().flat_map(|one| &one.partitions);
-    let partition = partitions.next().ok_or(ErrorCode::UnknownServerError)?;
+    offset_of(partitions.next())
+}
+
+/// The offset of a partition, which a response may have omitted.
+///
+/// # Errors
+/// The centre's.
+pub fn offset_of(partition: Option<&ListOffsetsPartitionResponse>) -> Result<i64, ErrorCode> {
+    let partition = partition.ok_or(ErrorCode::UnknownServerError)?;
     succeeded(partition.error_code)?;
     partition.offset.ok_or(ErrorCode::OffsetNotAvailable)
 }

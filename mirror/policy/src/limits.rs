@@ -68,8 +68,8 @@ pub const FIRST_READ_BYTES_MAX: usize = 64 << 10;
 /// Bytes of each further read, at least.
 pub const READ_BYTES_MIN: usize = 16 << 10;
 
-/// Lanes that share one read, and with it the memory of one batch. At the bound: the others share
-/// another read, since still smaller batches would compress badly.
+/// Lanes that share one read, and with it the memory of one or two batches. At the bound: the
+/// others share another read, since still smaller batches would compress badly.
 pub const SHARED_READ_LANES_MAX: usize = 128;
 
 /// Unread offsets from which a lane waits for others to share its read, even if its last batch has
@@ -181,8 +181,18 @@ pub const IDLE_CHECK_DEBT: (Duration, Duration) = (
 /// Time without a response after which a round of those checks needs budget again.
 pub const IDLE_CHECK_PATIENCE: Duration = Duration::from_secs(120);
 
-/// Queries of `sluice mirror verify` that a mirror keeps. At the bound: further ones wait.
+/// Queries that `sluice mirror verify` may wait for at once, and requests for announced queries
+/// that are on the link. At the bound: further ones wait.
 pub const VERIFY_QUERIES_MAX: usize = 4;
+
+/// Queries that it may announce. At the bound: further ones start when it asks for their results.
+pub const VERIFY_ANNOUNCED_MAX: usize = 1024;
+
+/// Downloaded bytes that it has not collected. At the bound: announced queries wait.
+pub const VERIFY_KEPT_BYTES_MAX: u64 = 512 << 10;
+
+/// Time for which its fetches should delay the mirror at most.
+pub const VERIFY_FETCH_TIME: Duration = Duration::from_secs(2);
 
 /// Time after which a query that nobody polls is dropped: the command was interrupted.
 pub const VERIFY_QUERY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -102,7 +102,7 @@ impl Mirror {
             }
             Purpose::CopySearch => self.handle_copy_response(now, answer),
             Purpose::Group => self.handle_group_response(now, answer),
-            Purpose::Verify(id) => self.handle_verify_response(now, connection, *id, answer)?,
+            Purpose::Verify(ids) => self.handle_verify_response(now, connection, ids, answer)?,
         }
         Ok(())
     }

@@ -214,17 +214,37 @@ impl Mirror {
         timestamp: i64,
         purpose: Purpose,
     ) -> Result<(), SendFault> {
+        self.ask_offsets(now, id, &[target], timestamp, purpose)
+    }
+
+    /// The partitions of a topic must follow each other.
+    pub(super) fn ask_offsets(
+        &mut self,
+        now: &Now,
+        id: ConnectionId,
+        targets: &[&Target],
+        timestamp: i64,
+        purpose: Purpose,
+    ) -> Result<(), SendFault> {
+        let mut topics: Vec<ListOffsetsTopic<'_>> = Vec::new();
+        for target in targets {
+            let partition = ListOffsetsPartition {
+                partition_index: target.partition,
+                current_leader_epoch: self.leader_epoch(target),
+                timestamp,
+            };
+            match topics.last_mut() {
+                Some(topic) if *topic.name == *target.topic => topic.partitions.push(partition),
+                Some(_) | None => topics.push(ListOffsetsTopic {
+                    name: target.topic.as_str().into(),
+                    partitions: vec![partition],
+                }),
+            }
+        }
         let request = ListOffsetsRequest {
             replica_id: -1,
             isolation_level: 0,
-            topics: vec![ListOffsetsTopic {
-                name: target.topic.clone().into(),
-                partitions: vec![ListOffsetsPartition {
-                    partition_index: target.partition,
-                    current_leader_epoch: self.leader_epoch(target),
-                    timestamp,
-                }],
-            }],
+            topics,
             timeout_ms: QUESTION_TIMEOUT_MS,
         };
         self.link.send(now, id, &request, purpose)
@@ -353,25 +373,46 @@ impl Mirror {
         wait: Duration,
         purpose: Purpose,
     ) -> Result<(), SendFault> {
-        let bytes = self.link.fetch_bytes(id, bytes).max(1);
+        self.ask_fetches(now, id, &[(target, offset, bytes)], wait, purpose)
+    }
+
+    /// Each target has its offset and its bytes. The partitions of a topic must follow each other.
+    pub(super) fn ask_fetches(
+        &mut self,
+        now: &Now,
+        id: ConnectionId,
+        targets: &[(&Target, i64, i32)],
+        wait: Duration,
+        purpose: Purpose,
+    ) -> Result<(), SendFault> {
+        let mut topics: Vec<FetchTopic<'_>> = Vec::new();
+        let mut max_bytes = 0;
+        for &(target, offset, bytes) in targets {
+            let partition = FetchPartition {
+                partition: target.partition,
+                current_leader_epoch: self.leader_epoch(target),
+                fetch_offset: offset,
+                partition_max_bytes: self.link.fetch_bytes(id, bytes).max(1),
+                ..FetchPartition::default()
+            };
+            max_bytes += partition.partition_max_bytes;
+            match topics.last_mut() {
+                Some(topic) if *topic.topic == *target.topic => topic.partitions.push(partition),
+                Some(_) | None => topics.push(FetchTopic {
+                    topic: target.topic.as_str().into(),
+                    topic_id: target.topic_id,
+                    partitions: vec![partition],
+                }),
+            }
+        }
         let wait = self.link.wait_within_session(now, id, wait);
         let request = FetchRequest {
             replica_id: -1,
             max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
             min_bytes: i32::from(!wait.is_zero()),
-            max_bytes: bytes,
+            max_bytes,
             session_epoch: -1,
-            topics: vec![FetchTopic {
-                topic: target.topic.clone().into(),
-                topic_id: target.topic_id,
-                partitions: vec![FetchPartition {
-                    partition: target.partition,
-                    current_leader_epoch: self.leader_epoch(target),
-                    fetch_offset: offset,
-                    partition_max_bytes: bytes,
-                    ..FetchPartition::default()
-                }],
-            }],
+            topics,
             ..FetchRequest::default()
         };
         self.link.send(now, id, &request, purpose)

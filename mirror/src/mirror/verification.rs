@@ -1,28 +1,24 @@
 //! The queries of `sluice mirror verify` to the centre.
 //!
+//! The command announces the queries that it is about to make, so that they share round trips.
+//!
 //! Invariants        1. they obey the pause, the windows, the rate and the monthly cap.
-//!                   2. a query is sent once: the command decides what is repeated.
+//!                   2. the command decides whether a query that has failed is repeated.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kafka_lite::api::fetch::FetchResponse;
-use kafka_lite::error_code::ErrorCode;
-use kafka_lite::fetch_outcome::FetchOutcome;
-use mirror_client::fetched::{WITHHELD, first_offset, listed_offset, visit_records};
-use mirror_client::{ConnectionId, SendFault, is_elsewhere};
-use mirror_policy::cleanup::CleanupPolicy;
-use mirror_policy::limits::{
-    FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT,
-};
+use mirror_client::fetched::{first_offset, visit_records};
+use mirror_policy::limits::{VERIFY_ANNOUNCED_MAX, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT};
 use mirror_policy::time::Now;
 use mirror_state::origin::Site;
 
 use super::Mirror;
-use super::place::{EARLIEST, LATEST};
-use crate::purpose::{Answer, Purpose};
-use crate::schedule::Gate;
+use crate::purpose::Answer;
 use crate::verify::{Origins, Query, Response, Subject};
+
+mod requests;
 
 #[derive(Debug)]
 struct Entry {
@@ -31,9 +27,29 @@ struct Entry {
     created_at: Duration,
     expires_at: Duration,
     is_sent: bool,
+    /// The command has asked for its result. Otherwise it has only announced it.
+    is_awaited: bool,
+    /// A request for several partitions has brought no result for it.
+    goes_alone: bool,
     response: Option<Response>,
     /// Records that take the place of the response.
     download: Option<Download>,
+}
+
+impl Entry {
+    fn new(now: &Now, topic: String, query: Query) -> Self {
+        Self {
+            topic,
+            query,
+            created_at: now.monotonic,
+            expires_at: now.monotonic + VERIFY_QUERY_TIMEOUT,
+            is_sent: false,
+            is_awaited: false,
+            goes_alone: false,
+            response: None,
+            download: None,
+        }
+    }
 }
 
 /// The state of a query.
@@ -50,6 +66,8 @@ pub enum Polled {
 pub struct Download {
     site: Site,
     answer: Answer,
+    /// The index of its partition among those of the response.
+    index: usize,
     /// Where the next read begins.
     offset: i64,
     /// Downloaded, and not reported yet.
@@ -67,6 +85,7 @@ impl Download {
         };
         let mut has_rest = false;
         let next_offset = self.answer.read().and_then(|fetched: FetchResponse<'_>| {
+            let fetched = requests::single_partition(&fetched, self.index);
             origins.first_offset = first_offset(&fetched).unwrap_or(self.offset);
             let visited = visit_records(&fetched, self.offset, |batch, record| {
                 let has_space = origins.add_copy(&self.site, batch, record);
@@ -118,11 +137,29 @@ impl Queries {
         self.rest.take_if(|rest| rest.expires_at <= now.monotonic);
     }
 
-    pub(super) fn handle_lost(&mut self, id: u64) {
-        self.complete(
-            id,
-            Response::Unavailable("the connection to the centre was lost".to_owned()),
-        );
+    pub(super) fn handle_lost(&mut self, ids: &[u64]) {
+        for id in ids {
+            let reason = "the connection to the centre was lost".to_owned();
+            self.complete(*id, Response::Unavailable(reason));
+        }
+    }
+
+    fn find(&self, topic: &str, query: &Query) -> Option<u64> {
+        let mut entries = self.entries.iter();
+        let found = entries.find(|(_, entry)| entry.query == *query && entry.topic == topic);
+        found.map(|(id, _)| *id)
+    }
+
+    fn insert(&mut self, entry: Entry) -> u64 {
+        self.next_id += 1;
+        self.entries.insert(self.next_id, entry);
+        self.next_id
+    }
+
+    fn take_response(&mut self, id: u64) -> Option<Response> {
+        let response = self.entries.get_mut(&id)?.response.take()?;
+        self.entries.remove(&id);
+        Some(response)
     }
 
     fn take_download(&mut self, topic: &str, query: &Query) -> Option<Download> {
@@ -172,9 +209,33 @@ impl Mirror {
         self.queries.runs.contains(&run)
     }
 
+    /// Queues queries about the target of a local topic. They leave with the next input at the
+    /// latest, which usually is the first [`Mirror::poll_query`].
+    pub fn announce_queries(&mut self, now: &Now, topic: &str, queries: Vec<Query>) {
+        let topic = self.target_of(topic);
+        for query in queries {
+            if self.has_begun_verification(query.run)
+                && self.may_connect(now)
+                && self.queries.entries.len() < VERIFY_ANNOUNCED_MAX
+                && self.queries.find(&topic, &query).is_none()
+            {
+                self.link.metadata.want(&topic, 1);
+                self.queries.insert(Entry::new(now, topic.clone(), query));
+            }
+        }
+    }
+
     /// Starts a query about the target of a local topic, or collects its result.
     pub fn poll_query(&mut self, now: &Now, topic: &str, query: &Query) -> Polled {
-        match self.queries.take_download(&self.target_of(topic), query) {
+        let target = self.target_of(topic);
+        let is_wanted = |entry: &&mut Entry| match entry.is_awaited {
+            true => entry.query == *query && entry.topic == target,
+            false => entry.query.run == query.run,
+        };
+        for entry in self.queries.entries.values_mut().filter(is_wanted) {
+            entry.expires_at = now.monotonic + VERIFY_QUERY_TIMEOUT;
+        }
+        match self.queries.take_download(&target, query) {
             Some(download) => Polled::Download(download),
             None => Polled::Response(self.poll_response(now, topic, query)),
         }
@@ -183,13 +244,8 @@ impl Mirror {
     /// Keeps the rest of a download for the next query, so that no batch is fetched twice.
     pub fn keep_download(&mut self, now: &Now, topic: &str, query: &Query, rest: Download) {
         self.queries.rest = Some(Entry {
-            topic: self.target_of(topic),
-            query: query.clone(),
-            created_at: now.monotonic,
-            expires_at: now.monotonic + VERIFY_QUERY_TIMEOUT,
-            is_sent: true,
-            response: None,
             download: Some(rest),
+            ..Entry::new(now, self.target_of(topic), query.clone())
         });
     }
 
@@ -204,182 +260,31 @@ impl Mirror {
             };
             return Response::Refused(reason.to_owned());
         }
-        let (topic, expires_at) = (self.target_of(topic), now.monotonic + VERIFY_QUERY_TIMEOUT);
-        let entries = &mut self.queries.entries;
-        let known = entries
-            .iter_mut()
-            .find(|(_, one)| one.topic == topic && one.query == *query);
-        if let Some((&id, entry)) = known {
-            entry.expires_at = expires_at;
-            if let Some(response) = entry.response.take() {
-                entries.remove(&id);
-                return response;
-            }
-            if !entry.is_sent && self.link.is_failing() {
-                let fault = self.link.last_fault.as_deref().unwrap_or("no connection");
-                return Response::Unavailable(format!("cannot reach the centre: {fault}"));
-            }
-        } else if entries.len() < VERIFY_QUERIES_MAX {
-            self.link.metadata.want(&topic, 1);
-            let entry = Entry {
-                topic,
-                query: query.clone(),
-                created_at: now.monotonic,
-                expires_at,
-                is_sent: false,
-                response: None,
-                download: None,
-            };
-            let id = self.queries.next_id;
-            entries.insert(id, entry);
-            self.queries.next_id += 1;
-            self.drive(now);
-            let entry = self.queries.entries.get_mut(&id);
-            if let Some(response) = entry.and_then(|entry| entry.response.take()) {
-                self.queries.entries.remove(&id);
-                return response;
-            }
+        let topic = self.target_of(topic);
+        let known = self.queries.find(&topic, query);
+        if let Some(response) = known.and_then(|id| self.queries.take_response(id)) {
+            return response;
         }
-        Response::Pending
-    }
-
-    pub(super) fn pump_verification(&mut self, now: &Now) {
-        if !self.queries.wants_link() || self.gate(now) != Gate::Open {
-            return;
+        let entries = &self.queries.entries;
+        if let Some(entry) = known.and_then(|id| entries.get(&id))
+            && entry.is_awaited
+        {
+            if entry.is_sent || !self.link.is_failing() {
+                return Response::Pending;
+            }
+            let fault = self.link.last_fault.as_deref().unwrap_or("no connection");
+            return Response::Unavailable(format!("cannot reach the centre: {fault}"));
         }
-        let mut entries = std::mem::take(&mut self.queries.entries);
-        for (id, entry) in &mut entries {
-            let is_located = self.link.metadata.is_current(&entry.topic);
-            if is_located && !entry.is_sent && entry.response.is_none() {
-                entry.response = self.send_query(now, *id, entry);
-            }
+        if entries.values().filter(|entry| entry.is_awaited).count() >= VERIFY_QUERIES_MAX {
+            return Response::Pending;
         }
-        self.queries.entries = entries;
-    }
-
-    /// Returns the result if it needs no request.
-    fn send_query(&mut self, now: &Now, id: u64, entry: &mut Entry) -> Option<Response> {
-        let (metadata, topic, partition) =
-            (&self.link.metadata, &entry.topic, entry.query.partition);
-        let count = match metadata.fault(topic) {
-            _ if metadata.is_missing(topic) => 0,
-            Some(fault) if fault.missing_right.is_some() => {
-                return Some(Response::Refused(fault.to_string()));
-            }
-            Some(fault) => return Some(Response::Unavailable(fault.to_string())),
-            None => i32::try_from(metadata.topic(topic)?.leaders.len()).unwrap_or(i32::MAX),
-        };
-        if entry.query.subject == Subject::Topic {
-            return Some(Response::Topic(metadata.cluster_id().to_owned(), count));
+        self.link.metadata.want(&topic, 1);
+        let id =
+            known.unwrap_or_else(|| self.queries.insert(Entry::new(now, topic, query.clone())));
+        if let Some(entry) = self.queries.entries.get_mut(&id) {
+            entry.is_awaited = true;
         }
-        let Some((target, leader)) = self
-            .find_target(topic, partition)
-            .zip(metadata.leader(topic, partition))
-        else {
-            let reason = format!("partition {partition} of {topic} has no leader at the centre");
-            return Some(Response::Unavailable(reason));
-        };
-        let Some(connection) = self.link.connection_to(now, &leader) else {
-            return self
-                .link
-                .fault_of(&leader)
-                .map(|fault| Response::Unavailable(fault.to_owned()));
-        };
-        let (to, purpose) = ((connection, &target), Purpose::Verify(id));
-        let sent = match entry.query.subject {
-            Subject::Start => self.ask_offset(now, to, EARLIEST, purpose),
-            Subject::End => self.ask_offset(now, to, LATEST, purpose),
-            Subject::Records(offset, bytes) => self.ask_fetch(
-                now,
-                to,
-                (offset, bytes.clamp(1, TAIL_FETCH_BYTES)),
-                FETCH_WAIT,
-                purpose,
-            ),
-            Subject::Policy | Subject::Topic => {
-                let settings = self.current_settings(now, (connection, topic), entry.created_at)?;
-                return Some(Response::MayCompact(
-                    settings.cleanup != CleanupPolicy::Delete,
-                ));
-            }
-        };
-        entry.is_sent = sent.is_ok();
-        (sent == Err(SendFault::Unsupported))
-            .then(|| Response::Refused("the centre does not support reading".to_owned()))
-    }
-
-    /// Errors: the response is not Kafka's.
-    pub(super) fn handle_verify_response(
-        &mut self,
-        now: &Now,
-        connection: ConnectionId,
-        id: u64,
-        answer: &Answer,
-    ) -> Result<(), String> {
-        let bytes = answer.frame.len() as u64;
-        self.schedule.spend(now, bytes);
-        // This stands if the response cannot be decoded.
-        self.queries.handle_lost(id);
-        let Some(entry) = self.queries.entries.get(&id) else {
-            return Ok(());
-        };
-        let topic = entry.topic.clone();
-        let result = match entry.query.subject {
-            Subject::Start | Subject::End => listed_offset(&answer.read()?).map(Response::Offset),
-            // These send no request of their own.
-            Subject::Policy | Subject::Topic => return Ok(()),
-            Subject::Records(offset, _) => {
-                let download = Download {
-                    site: self.options.site.clone(),
-                    answer: Answer {
-                        purpose: Purpose::Verify(id),
-                        version: answer.version,
-                        frame: answer.frame.clone(),
-                    },
-                    offset,
-                    bytes,
-                };
-                let fetched: FetchResponse<'_> = answer.read()?;
-                self.handle_throttle(now, connection, fetched.throttle_time_ms);
-                self.accept_download(id, &fetched, download)
-            }
-        };
-        let response = result.unwrap_or_else(|code| {
-            let reason = format!(
-                "failed to read topic {topic} at the centre: {}",
-                code.name()
-            );
-            if code == ErrorCode::OffsetOutOfRange {
-                Response::OutOfRange
-            } else if is_elsewhere(code) {
-                self.link.metadata.mark_stale(&topic);
-                Response::Unavailable(reason)
-            } else {
-                Response::Refused(reason)
-            }
-        });
-        self.queries.complete(id, response);
-        Ok(())
-    }
-
-    /// Keeps a response for its query if it has records.
-    fn accept_download(
-        &mut self,
-        id: u64,
-        fetched: &FetchResponse<'_>,
-        download: Download,
-    ) -> Result<Response, ErrorCode> {
-        match FetchOutcome::of_single(fetched, download.offset) {
-            FetchOutcome::Withheld if fetched.throttle_time_ms > 0 => Ok(Response::Pending),
-            FetchOutcome::Withheld => Ok(Response::Unavailable(WITHHELD.to_owned())),
-            FetchOutcome::End => Err(ErrorCode::OffsetNotAvailable),
-            FetchOutcome::Refused(code) => Err(code),
-            FetchOutcome::Records(_) => {
-                if let Some(entry) = self.queries.entries.get_mut(&id) {
-                    entry.download = Some(download);
-                }
-                Ok(Response::Pending)
-            }
-        }
+        self.drive(now);
+        self.queries.take_response(id).unwrap_or(Response::Pending)
     }
 }

@@ -11,9 +11,6 @@ use kafka_lite::api::describe_producers::{
 };
 use kafka_lite::api::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use kafka_lite::api::init_producer_id::InitProducerIdResponse;
-use kafka_lite::api::list_offsets::{
-    ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
-};
 use kafka_lite::api::metadata::{
     MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -37,6 +34,7 @@ mod clock;
 mod configs;
 mod fetching;
 mod loss;
+mod reading;
 mod refusal;
 
 pub(crate) use refusal::link_errors;
@@ -186,7 +184,6 @@ impl Centre {
 
     /// Answers one frame, given and returned without length prefix; `None` closes the connection.
     #[expect(
-        clippy::too_many_lines,
         clippy::wildcard_enum_match_arm,
         reason = "one arm for each API that the mirror speaks"
     )]
@@ -234,39 +231,7 @@ impl Centre {
             }
             Request::Produce(request) => encode_response(id, version, &self.produce(&request)),
             Request::ListOffsets(request) => {
-                let topic = &request.topics[0];
-                let wanted = &topic.partitions[0];
-                let is_there = self.has_partition(&topic.name, wanted.partition_index);
-                let offset = match wanted.timestamp {
-                    -1 if is_there => {
-                        let partition = self.partition(&topic.name, wanted.partition_index);
-                        partition.high_watermark
-                    }
-                    -2 if is_there => {
-                        self.partition(&topic.name, wanted.partition_index)
-                            .start_offset
-                    }
-                    _ => 0,
-                };
-                let error_code = match is_there {
-                    true => self
-                        .refuse_read(wanted.partition_index, wanted.current_leader_epoch)
-                        .unwrap_or(ErrorCode::None),
-                    false => ErrorCode::UnknownTopicOrPartition,
-                };
-                let response = ListOffsetsResponse {
-                    topics: vec![ListOffsetsTopicResponse {
-                        name: topic.name.to_string().into(),
-                        partitions: vec![ListOffsetsPartitionResponse {
-                            partition_index: wanted.partition_index,
-                            offset: Some(offset),
-                            error_code,
-                            ..ListOffsetsPartitionResponse::default()
-                        }],
-                    }],
-                    ..ListOffsetsResponse::default()
-                };
-                encode_response(id, version, &response)
+                encode_response(id, version, &self.list_offsets(&request))
             }
             Request::DescribeProducers(request) => {
                 let topic = &request.topics[0];
@@ -274,21 +239,7 @@ impl Centre {
                 let response = self.describe(&topic.name, index);
                 encode_response(id, version, &response)
             }
-            Request::Fetch(request) => {
-                self.fetch_requests += 1;
-                let topic = &request.topics[0];
-                let wanted = &topic.partitions[0];
-                let name = self.name_of(&topic.topic, topic.topic_id);
-                let mut response =
-                    self.fetch(&name, topic.topic_id, wanted.partition, wanted.fetch_offset);
-                self.alter_fetched(&request, &mut response);
-                if let Some(code) = self.refuse_read(wanted.partition, wanted.current_leader_epoch)
-                {
-                    let partition = &mut response.responses[0].partitions[0];
-                    (partition.error_code, partition.records) = (code, None);
-                }
-                encode_response(id, version, &response)
-            }
+            Request::Fetch(request) => encode_response(id, version, &self.fetch_all(&request)),
             Request::DescribeQuorum(_) => encode_response(id, version, &self.describe_quorum()),
             Request::DescribeConfigs(request) => {
                 encode_response(id, version, &self.configs.describe(&request))

@@ -44,6 +44,7 @@ mod scan;
 mod schemas;
 mod target;
 mod target_settings;
+mod verification;
 mod world;
 
 /// The seeds of one test: `fixed`, or five times as many new ones.

@@ -84,6 +84,18 @@ def test_a_restored_and_refilled_centre_gets_exactly_what_it_has_lost(tmp_path):
 
 
 @pytest.mark.default
+def test_topics_that_share_requests_get_their_own_verdicts(tmp_path):
+    with site(tmp_path) as (gateway, centre):
+        # A broker returns the larger batches only for the first partition of a fetch.
+        sizes = {f"topic-{number}": 20_000 if number % 3 else 20 for number in range(9)}
+        for count, (topic, size) in enumerate(sizes.items(), 1):
+            gateway.cli("topic", "create", topic, "--partitions=1")
+            forward(gateway, count, topic=topic, size=size)
+        centre.cli("topic", "trim", "topic-6", "--offset", 2)
+        assert verify(gateway) == {"present": 43, "expired": 2}
+
+
+@pytest.mark.default
 def test_an_empty_fetch_is_no_loss(tmp_path):
     with hosted_site(tmp_path) as (gateway, service):
         for _ in range(3):

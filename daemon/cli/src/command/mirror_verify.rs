@@ -1,7 +1,6 @@
 //! `sluice mirror verify`: its arguments and its report.
 
 mod omitted;
-mod pass;
 mod run;
 mod session;
 

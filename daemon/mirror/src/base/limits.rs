@@ -50,6 +50,10 @@ pub(crate) const MIRROR_ARRIVING_PAUSE: Duration = Duration::from_secs(10);
 /// Pause of a mirror between two looks at a partition that grows: many commits are one look.
 pub(crate) const MIRROR_WATCH_PAUSE: Duration = Duration::from_millis(10);
 
+/// Time after which a query of a verification is checked again without a response: the link may
+/// have failed.
+pub(crate) const MIRROR_QUERY_PAUSE: Duration = Duration::from_millis(100);
+
 /// How long a request waits for the state partition to get a leader; a failover takes less.
 pub(crate) const MIRROR_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 

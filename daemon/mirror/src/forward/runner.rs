@@ -83,6 +83,8 @@ pub(crate) struct Runner {
     pub(crate) clock: crate::forward::clock::ClockState,
     /// Notified when the link is back, and the status record that has waited for it is outdated.
     pub(crate) status_outdated: Notify,
+    /// Notified after each response of the centre.
+    pub(crate) responded: Notify,
     /// It was said that partitions keep an earlier setting.
     has_told_mappings: Cell<bool>,
     /// A task is moving losses of the centre to the loss list.
@@ -126,6 +128,7 @@ impl Runner {
             is_draining: Cell::new(false),
             clock: crate::forward::clock::ClockState::default(),
             status_outdated: Notify::default(),
+            responded: Notify::default(),
             has_told_mappings: Cell::new(false),
             is_listing_losses: Cell::new(false),
             shared_until: Cell::default(),
@@ -503,6 +506,7 @@ impl Host for Runner {
     ) {
         self.input(|mirror, now| mirror.handle_frame(now, id, frame));
         drop(reserved);
+        self.responded.notify();
     }
 
     fn handle_oversized(self: &Rc<Self>, id: ConnectionId, head: &[u8]) {

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
 use crate::base::limits::{
-    MIRROR_CALL_TIMEOUT, MIRROR_CONTROL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT,
-    MIRROR_STATE_READ_BYTES, MIRROR_WATCH_PAUSE,
+    MIRROR_CALL_TIMEOUT, MIRROR_CONTROL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_QUERY_PAUSE,
+    MIRROR_REPLAY_TIMEOUT, MIRROR_STATE_READ_BYTES,
 };
 use crate::base::source_key;
 use crate::forward::Forwarders;
@@ -107,6 +107,10 @@ impl Runner {
                 ))
             }
             Request::Centre(query) => Ok(self.query(partition.topic(), &query).await),
+            Request::Announce(queries) => {
+                self.input(|mirror, now| mirror.announce_queries(now, partition.topic(), queries));
+                Ok(Response::Done)
+            }
             Request::Source(offsets, _) if offsets.start < first => Ok(Response::Source(
                 vec![(offsets.start..first, Class::Unreadable)],
                 first,
@@ -165,7 +169,9 @@ impl Runner {
             let mut polled = Polled::Response(Response::Pending);
             self.input(|mirror, now| polled = mirror.poll_query(now, topic, query));
             match polled {
-                Polled::Response(Response::Pending) => task::sleep(MIRROR_WATCH_PAUSE).await,
+                Polled::Response(Response::Pending) => {
+                    self.responded.wait_at_most(Some(MIRROR_QUERY_PAUSE)).await;
+                }
                 Polled::Response(response) => return response,
                 Polled::Download(download) => {
                     let helper = self.shard().helper();

@@ -10,24 +10,24 @@ use std::time::{Duration, Instant};
 
 use kafka_lite::order::StableSort;
 use mirror::DEAD_LETTER_SUFFIX;
-use mirror::limits::{TAIL_FETCH_BYTES, VERIFY_FETCH_BYTES};
+use mirror::limits::{TAIL_FETCH_BYTES, VERIFY_FETCH_BYTES, VERIFY_FETCH_TIME};
 use mirror::verify::{
-    Allowance, Comparison, Findings, Plan, Request, Response, SourceId, Subject, Verdict, passes,
+    Allowance, Comparison, Download, Findings, Pass, Plan, Request, Response, SourceId, Subject,
+    Verdict, length, passes, plan_downloads,
 };
 
-use super::pass::{Download, Pass, length, plan_passes};
 use super::session::{Session, Source, StepError, failure, unexpected};
 use crate::command::client::CommandError;
 use crate::command::progress::{size, write_to_terminal};
 use crate::command::terminal::confirm;
 
-/// Time between two lines of progress, and for which a fetch should delay the mirror at most.
+/// Time between two lines of progress.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Run<'a> {
     session: &'a Session<'a>,
     sources: BTreeMap<SourceId, (Source, Findings)>,
-    passes: Vec<Pass>,
+    passes: Vec<Pass<Source>>,
     /// The topics that cannot be verified, each with the first reason.
     pub(super) failures: BTreeMap<String, String>,
     pub(super) estimated_bytes: u64,
@@ -85,19 +85,14 @@ impl<'a> Run<'a> {
         }
         let mut wanted = Vec::new();
         for (reader, plans) in by_target.into_values() {
-            wanted.extend(
-                passes(plans)
-                    .into_iter()
-                    .map(|plans| (reader.clone(), plans)),
-            );
+            let groups = passes(plans).into_iter();
+            wanted.extend(groups.map(|plans| Pass::new(reader.clone(), plans)));
         }
-        for (index, planned) in plan_passes(session, &wanted) {
-            match planned {
-                Ok(pass) => run.add_pass(pass),
-                Err(error) => {
-                    let topics = wanted.get(index).map(|(_, plans)| run.topics_of(plans));
-                    run.note_failure(topics.unwrap_or_default(), error)?;
-                }
+        plan_downloads(session, &mut wanted)?;
+        for mut pass in wanted {
+            match pass.failure.take().map(StepError::Topic) {
+                None => run.add_pass(pass),
+                Some(error) => run.note_failure(run.topics_of(&pass.plans), error)?,
             }
         }
         Ok(run)
@@ -128,7 +123,7 @@ impl<'a> Run<'a> {
             || sources.any(|(source, _)| !self.failures.contains_key(&source.topic))
     }
 
-    fn add_pass(&mut self, pass: Pass) {
+    fn add_pass(&mut self, pass: Pass<Source>) {
         self.progress.1 += pass.offset_count();
         self.estimated_bytes += pass.estimated_bytes;
         self.downloaded_bytes += pass.sample_bytes;
@@ -163,7 +158,7 @@ impl<'a> Run<'a> {
         Ok(results)
     }
 
-    fn compare_pass(&mut self, pass: &Pass) -> Result<(), StepError> {
+    fn compare_pass(&mut self, pass: &Pass<Source>) -> Result<(), StepError> {
         let mut comparison = Comparison::new(&pass.plans);
         for download in &pass.downloads {
             self.read_centre(&pass.reader, download, &mut comparison)?;
@@ -236,7 +231,7 @@ impl<'a> Run<'a> {
         if let Response::Origins(origins) = &response {
             self.downloaded_bytes += origins.bytes;
         }
-        self.fetch_bytes = match began.elapsed() < INTERVAL {
+        self.fetch_bytes = match began.elapsed() < VERIFY_FETCH_TIME {
             true => (self.fetch_bytes * 2).min(TAIL_FETCH_BYTES),
             false => (self.fetch_bytes >> 1).max(VERIFY_FETCH_BYTES),
         };

@@ -1,11 +1,11 @@
 //! The steps of a verification as requests to the admin listener, repeated across failovers.
 
+use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use mirror::verify::{Fingerprints, Plan, Query, Request, Response, Subject};
+use mirror::verify::{Fingerprints, Leaders, Plan, Query, Request, Response, Subject};
 
 use crate::client::ClientError;
 use crate::command::admin_client::AdminOptions;
@@ -20,6 +20,9 @@ const PENDING_TIMEOUT: Duration = Duration::from_secs(1200);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// Pause while the receipts of a partition are checked, which takes about a round trip.
+const CHECK_PAUSE: Duration = Duration::from_millis(50);
+
 /// A local partition.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
@@ -33,7 +36,8 @@ pub(super) struct Session<'a> {
     mirror: &'a str,
     run: u64,
     /// Only the first step that stays unavailable is waited for: an outage affects all topics.
-    has_timed_out: AtomicBool,
+    has_timed_out: Cell<bool>,
+    began: Instant,
 }
 
 /// Why a step has failed.
@@ -68,7 +72,8 @@ impl<'a> Session<'a> {
             admin,
             mirror,
             run: RandomState::new().hash_one(mirror),
-            has_timed_out: AtomicBool::new(false),
+            has_timed_out: Cell::new(false),
+            began: Instant::now(),
         }
     }
 
@@ -106,7 +111,7 @@ impl<'a> Session<'a> {
             if !plan.is_checking || began.elapsed() > UNAVAILABLE_TIMEOUT {
                 return Ok(plan);
             }
-            std::thread::sleep(RETRY_PAUSE);
+            std::thread::sleep(CHECK_PAUSE);
         }
     }
 
@@ -156,11 +161,13 @@ impl<'a> Session<'a> {
         })
     }
 
+    fn path(&self, source: &Source) -> String {
+        let (mirror, topic, partition) = (self.mirror, &source.topic, source.partition);
+        format!("/mirrors/{mirror}/verify/{topic}/{partition}")
+    }
+
     pub(super) fn step(&self, source: &Source, request: &Request) -> Result<Response, StepError> {
-        let Source {
-            topic, partition, ..
-        } = source;
-        let path = format!("/mirrors/{}/verify/{topic}/{partition}", self.mirror);
+        let (topic, partition, path) = (&source.topic, source.partition, self.path(source));
         let method = if request.is_change() { "POST" } else { "GET" };
         let body = admin_api::to_json(request).into_bytes();
         let may_be_refused = matches!(request, Request::Fingerprints(..));
@@ -178,10 +185,8 @@ impl<'a> Session<'a> {
                     write_to_terminal(&format!("waiting for {topic}/{partition}: {reason}\n"));
                     Instant::now()
                 });
-                if self.has_timed_out.load(Ordering::Relaxed)
-                    || since.elapsed() > UNAVAILABLE_TIMEOUT
-                {
-                    self.has_timed_out.store(true, Ordering::Relaxed);
+                if self.has_timed_out.get() || since.elapsed() > UNAVAILABLE_TIMEOUT {
+                    self.has_timed_out.set(true);
                     break reason;
                 }
                 std::thread::sleep(RETRY_PAUSE);
@@ -197,5 +202,38 @@ impl<'a> Session<'a> {
         Err(StepError::Topic(format!(
             "cannot verify partition {partition} of topic {topic}: {reason}"
         )))
+    }
+}
+
+impl Leaders for Session<'_> {
+    type Source = Source;
+    type Error = CommandError;
+
+    fn announce(&self, source: &Source, subjects: &[(i32, Subject)]) {
+        let queries = subjects.iter().map(|&(partition, subject)| Query {
+            run: self.run,
+            partition,
+            subject,
+        });
+        let body = admin_api::to_json(&Request::Announce(queries.collect())).into_bytes();
+        // It only saves time. The queries themselves report what is wrong.
+        self.admin.ask_with("GET", &self.path(source), &body).ok();
+    }
+
+    fn result(
+        &self,
+        source: &Source,
+        partition: i32,
+        subject: Subject,
+    ) -> Result<Response, CommandError> {
+        match self.query(source, partition, subject) {
+            Ok(response) => Ok(response),
+            Err(StepError::Topic(reason)) => Ok(Response::Refused(reason)),
+            Err(StepError::Fatal(error)) => Err(error),
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
     }
 }
