@@ -17,6 +17,7 @@ pub mod connection;
 pub mod consumer_protocol;
 pub mod error;
 pub mod fetch;
+pub mod input_queue;
 pub mod isolation;
 pub mod limits;
 pub mod local_socket;

@@ -7,7 +7,6 @@
 pub(super) mod encoding;
 pub(super) mod input;
 mod json;
-mod queue;
 
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::time::Instant;
@@ -17,7 +16,6 @@ use kafka_lite::record_batch::{Compression, RecordHeader};
 use serde_json::json;
 
 use self::input::{InputFormat, InputReader, InputRecord};
-use self::queue::{FlushingInput, Receiver, Sender, queue};
 use super::client::{
     BrokerOptions, CommandError, key_value, no_partition, partition_number, topic_name,
 };
@@ -26,6 +24,7 @@ use super::output::Format;
 use super::progress::Progress;
 use super::terminal;
 use super::time::now_ms;
+use crate::client::input_queue::{FlushingInput, Receiver, Sender, queue};
 use crate::client::limits::{LINGER, REQUEST_TIMEOUT};
 use crate::client::partitioner::{Sticky, partition_of};
 use crate::client::produce::{ProduceOptions, Produced, Producer, Room, batch_bytes_max};

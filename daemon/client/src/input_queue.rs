@@ -1,4 +1,4 @@
-//! Records between the input and the sender.
+//! Records between the thread that reads a producer's input and the one that sends them.
 //!
 //! What it is        a channel that is full by the number of records or by their bytes; a full one
 //!                   stops reading the input. Records cross it in chunks, which share one wake-up.
@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
-use crate::client::limits::{INPUT_CHUNK_RECORDS, INPUT_QUEUE_BYTES_MAX, INPUT_QUEUE_RECORDS};
+use crate::limits::{INPUT_CHUNK_RECORDS, INPUT_QUEUE_BYTES_MAX, INPUT_QUEUE_RECORDS};
 
 /// Records and their bytes.
 type Chunk<T> = (Vec<T>, usize);
@@ -25,7 +25,7 @@ struct Waiting {
 
 /// Where the input goes in.
 #[derive(Debug)]
-pub(super) struct Sender<T> {
+pub struct Sender<T> {
     channel: SyncSender<Chunk<T>>,
     waiting: Arc<Waiting>,
     chunk: RefCell<Vec<T>>,
@@ -34,20 +34,24 @@ pub(super) struct Sender<T> {
 
 /// Where the producer takes it out.
 #[derive(Debug)]
-pub(super) struct Receiver<T> {
+pub struct Receiver<T> {
     channel: mpsc::Receiver<Chunk<T>>,
     waiting: Arc<Waiting>,
     chunk: std::vec::IntoIter<T>,
 }
 
 /// An input that passes the records so far on before each read, since that may block.
-pub(super) struct FlushingInput<'a, R, T> {
-    pub(super) source: R,
-    pub(super) sender: &'a Sender<T>,
+#[derive(Debug)]
+pub struct FlushingInput<'a, R, T> {
+    /// The input.
+    pub source: R,
+    /// What has its records.
+    pub sender: &'a Sender<T>,
 }
 
 /// Both ends.
-pub(super) fn queue<T>() -> (Sender<T>, Receiver<T>) {
+#[must_use]
+pub fn queue<T>() -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = sync_channel(INPUT_QUEUE_RECORDS.div_ceil(INPUT_CHUNK_RECORDS));
     let waiting = Arc::new(Waiting::default());
     let sender = Sender {
@@ -66,7 +70,7 @@ pub(super) fn queue<T>() -> (Sender<T>, Receiver<T>) {
 
 impl<T> Sender<T> {
     /// Adds to the chunk, and passes a full one on; false when nobody receives any more.
-    pub(super) fn send(&self, item: T, bytes: usize) -> bool {
+    pub fn send(&self, item: T, bytes: usize) -> bool {
         self.chunk.borrow_mut().push(item);
         self.chunk_bytes.update(|sum| sum + bytes);
         let is_full = self.chunk.borrow().len() >= INPUT_CHUNK_RECORDS;
@@ -74,7 +78,7 @@ impl<T> Sender<T> {
     }
 
     /// Passes the chunk on when the queue can take it; false when nobody receives any more.
-    pub(super) fn flush(&self) -> bool {
+    pub fn flush(&self) -> bool {
         let (chunk, bytes) = (self.chunk.take(), self.chunk_bytes.take());
         if chunk.is_empty() {
             return true;
@@ -101,7 +105,7 @@ impl<R: Read, T> Read for FlushingInput<'_, R, T> {
 
 impl<T> Receiver<T> {
     /// The next one; `None` at the end of the input.
-    pub(super) fn receive(&mut self) -> Option<T> {
+    pub fn receive(&mut self) -> Option<T> {
         if self.chunk.as_slice().is_empty() {
             self.take(self.channel.recv().ok()?);
         }
@@ -109,7 +113,7 @@ impl<T> Receiver<T> {
     }
 
     /// The next one if it comes in time.
-    pub(super) fn receive_before(&mut self, deadline: Instant) -> Option<T> {
+    pub fn receive_before(&mut self, deadline: Instant) -> Option<T> {
         if self.chunk.as_slice().is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
             self.take(self.channel.recv_timeout(left).ok()?);
@@ -133,7 +137,7 @@ mod tests {
     use std::time::Instant;
 
     use super::{FlushingInput, INPUT_CHUNK_RECORDS, INPUT_QUEUE_BYTES_MAX, queue};
-    use crate::client::limits::ROUND_BYTES_MAX;
+    use crate::limits::ROUND_BYTES_MAX;
 
     #[test]
     fn what_waits_is_bounded_by_its_bytes() {
