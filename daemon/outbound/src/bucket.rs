@@ -21,8 +21,8 @@ use crate::blocking::BlockingStream;
 use crate::http::persistent::{EXPECT, Exchange};
 use crate::http::{self, HttpError};
 use crate::limits::{
-    TIER_ATTEMPTS, TIER_EMPTY_PAGES_MAX, TIER_IDLE_TIMEOUT, TIER_RESPONSE_TIMEOUT,
-    TIER_RETRY_PAUSE, TIER_SLOWEST_BYTES_PER_SECOND, TIER_SMALL_BODY_BYTES,
+    TIER_ATTEMPTS, TIER_COMMAND_THREADS, TIER_EMPTY_PAGES_MAX, TIER_IDLE_TIMEOUT,
+    TIER_RESPONSE_TIMEOUT, TIER_RETRY_PAUSE, TIER_SLOWEST_BYTES_PER_SECOND, TIER_SMALL_BODY_BYTES,
 };
 use crate::{Meter, explain, jitter};
 
@@ -196,6 +196,35 @@ impl Store for Client {
     async fn send(&self, request: Request) -> Result<Response, TierError> {
         self.perform(&request, &mut Traffic::default())
     }
+}
+
+/// Does the work for several items at once, so that their round trips overlap. The results are in
+/// the order of the items.
+///
+/// # Errors
+/// The first one in that order.
+pub fn map_concurrently<T: Sync, R: Send>(
+    items: &[T],
+    work: impl Fn(&T) -> Result<R, TierError> + Sync,
+) -> Result<Vec<R>, TierError> {
+    let work = &work;
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for part in items.chunks(items.len().div_ceil(TIER_COMMAND_THREADS).max(1)) {
+            let run = move || part.iter().map(work).collect::<Result<Vec<R>, _>>();
+            let thread = std::thread::Builder::new().spawn_scoped(scope, run);
+            let failed = |error| TierError::Local(format!("failed to start a thread: {error}"));
+            threads.push(thread.map_err(failed)?);
+        }
+        let mut results = Vec::with_capacity(items.len());
+        for thread in threads {
+            match thread.join() {
+                Ok(part) => results.extend(part?),
+                Err(panic) => std::panic::resume_unwind(panic),
+            }
+        }
+        Ok(results)
+    })
 }
 
 fn send(

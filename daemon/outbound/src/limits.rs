@@ -42,6 +42,9 @@ pub(crate) const TOKEN_RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// Attempts of one request to the bucket. Callers back off for longer after that.
 pub(crate) const TIER_ATTEMPTS: u32 = 3;
 
+/// Partitions that a command examines in the bucket at once, each on a connection of its own.
+pub(crate) const TIER_COMMAND_THREADS: usize = 8;
+
 /// Pages without a key that one listing follows, past a million delete markers. Then it fails.
 pub(crate) const TIER_EMPTY_PAGES_MAX: usize = 10_000;
 

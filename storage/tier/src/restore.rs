@@ -97,105 +97,46 @@ impl RestoredLog {
     }
 }
 
-impl Restored {
-    /// Finds the newest object of each tiered log. `ownership` is the claim that the new directory
-    /// continues. It writes nothing.
+/// What the newest objects of a tiered log say.
+#[derive(Debug, Default)]
+pub struct Newest {
+    head: Option<ObjectRef>,
+    log_start: i64,
+    max_timestamp: Option<i64>,
+    /// The highest term of the objects that were tried.
+    term: u32,
+    problems: Vec<TierError>,
+}
+
+impl Newest {
+    /// Searches the log whose keys begin with `prefix`. It writes nothing.
     ///
     /// # Errors
     /// The store's.
-    pub async fn plan(
-        (store, site): (&impl Store, &Site),
-        state: &mut SiteState,
-        ownership: &Ownership,
-        node_id: i32,
-    ) -> Result<Self, TierError> {
-        let mut restored = Self {
-            commands: state.catalog.restore_commands(node_id),
-            term: state.term,
-            logs: Vec::new(),
-            clamped_count: 0,
-            problems: std::mem::take(&mut state.problems),
+    pub async fn find(store: &impl Store, prefix: String) -> Result<Self, TierError> {
+        let footers = &Footers::new(0);
+        let reader = Reader {
+            store,
+            footers,
+            prefix,
         };
-        for (key, value) in [
-            (TIER_CLAIM_KEY, Some(ownership.encode())),
-            (TIER_NAMES_KEY, Names::restored().encode()),
-            (TIER_NEXT_KEY, None),
-        ] {
-            let (space, key) = (TIER_SPACE.to_owned(), key.to_owned());
-            restored
-                .commands
-                .push(Command::SetEntry { space, key, value });
-        }
-        let mut catalog = Catalog::new();
-        for command in &restored.commands {
-            drop(catalog.apply(command));
-        }
-        for topic in catalog.view().topics_by_name() {
-            let (topic_id, series) = (topic.topic_id, state.catalog.tier_series(&topic.topic_id));
-            for (partition, assignment) in (0..).zip(topic.partitions.iter()) {
-                let key = LogKey {
-                    topic_id,
-                    partition,
-                };
-                let mut log = RestoredLog {
-                    key,
-                    topic: topic.name.to_string(),
-                    home: assignment.replicas.first().map_or(0, |one| one.shard),
-                    tier: None,
-                    max_timestamp: None,
-                    consumed_end: None,
-                    batches: state.batches.remove(&key).unwrap_or_default(),
-                };
-                if series % 2 == 1 {
-                    let prefix = site.log(LogId {
-                        topic_id,
-                        series,
-                        partition,
-                    });
-                    let footers = &Footers::new(0);
-                    let reader = Reader {
-                        store,
-                        footers,
-                        prefix,
-                    };
-                    restored.adopt(&reader, series, &mut log).await?;
-                }
-                restored.logs.push(log);
-            }
-        }
-        restored.term = restored.term.saturating_add(SKIPPED_TERMS);
-        restored.clamp_positions(catalog.view())?;
-        Ok(restored)
-    }
-
-    async fn adopt<S: Store>(
-        &mut self,
-        reader: &Reader<'_, S>,
-        series: u32,
-        log: &mut RestoredLog,
-    ) -> Result<(), TierError> {
-        let mut state = State {
-            series,
-            ..State::default()
-        };
-        let mut withheld = Vec::new();
-        if let Some((object, footer)) = self.newest_readable(reader, &mut withheld).await? {
-            (state.head, state.log_start) = (Some(object), footer.log_start);
+        let (mut newest, mut withheld) = (Self::default(), Vec::new());
+        if let Some((object, footer)) = newest.first_readable(&reader, &mut withheld).await? {
+            (newest.head, newest.log_start) = (Some(object), footer.log_start);
             let last = footer
                 .as_run(object)
                 .or_else(|| footer.index.last().copied());
-            log.max_timestamp = last
+            newest.max_timestamp = last
                 .map(|run| run.max_timestamp)
                 .filter(|time| (0..i64::MAX).contains(time));
         }
         // Its offsets are not used again, and its records return when the store delivers it.
-        state.head = withheld.first().copied().or(state.head);
-        log.tier = Some(state);
-        Ok(())
+        newest.head = withheld.first().copied().or(newest.head);
+        Ok(newest)
     }
 
     /// `withheld` gets the newer objects that exist, but are denied, archived or give errors.
-    async fn newest_readable<S: Store>(
+    async fn first_readable<S: Store>(
         &mut self,
         reader: &Reader<'_, S>,
         withheld: &mut Vec<ObjectRef>,
@@ -229,6 +170,90 @@ impl Restored {
                 return Ok(None);
             }
             (after, keys_max) = (page.keys.pop().map(|(key, _)| key), LISTING_KEYS_MAX);
+        }
+    }
+}
+
+impl Restored {
+    /// `ownership` is the claim that the new directory continues. `find_all` returns the result of
+    /// [`Newest::find`] for each prefix, in their order, and may search several at once.
+    ///
+    /// # Errors
+    /// Those of `find_all`.
+    pub fn plan(
+        site: &Site,
+        state: &mut SiteState,
+        ownership: &Ownership,
+        node_id: i32,
+        find_all: impl FnOnce(&[String]) -> Result<Vec<Newest>, TierError>,
+    ) -> Result<Self, TierError> {
+        let mut restored = Self {
+            commands: state.catalog.restore_commands(node_id),
+            term: state.term,
+            logs: Vec::new(),
+            clamped_count: 0,
+            problems: std::mem::take(&mut state.problems),
+        };
+        for (key, value) in [
+            (TIER_CLAIM_KEY, Some(ownership.encode())),
+            (TIER_NAMES_KEY, Names::restored().encode()),
+            (TIER_NEXT_KEY, None),
+        ] {
+            let (space, key) = (TIER_SPACE.to_owned(), key.to_owned());
+            restored
+                .commands
+                .push(Command::SetEntry { space, key, value });
+        }
+        let mut catalog = Catalog::new();
+        for command in &restored.commands {
+            drop(catalog.apply(command));
+        }
+        let mut prefixes = Vec::new();
+        for topic in catalog.view().topics_by_name() {
+            let (topic_id, series) = (topic.topic_id, state.catalog.tier_series(&topic.topic_id));
+            for (partition, assignment) in (0..).zip(topic.partitions.iter()) {
+                let key = LogKey {
+                    topic_id,
+                    partition,
+                };
+                let mut log = RestoredLog {
+                    key,
+                    topic: topic.name.to_string(),
+                    home: assignment.replicas.first().map_or(0, |one| one.shard),
+                    tier: None,
+                    max_timestamp: None,
+                    consumed_end: None,
+                    batches: state.batches.remove(&key).unwrap_or_default(),
+                };
+                if series % 2 == 1 {
+                    prefixes.push(site.log(LogId {
+                        topic_id,
+                        series,
+                        partition,
+                    }));
+                    log.tier = Some(State {
+                        series,
+                        ..State::default()
+                    });
+                }
+                restored.logs.push(log);
+            }
+        }
+        restored.adopt(find_all(&prefixes)?);
+        restored.term = restored.term.saturating_add(SKIPPED_TERMS);
+        restored.clamp_positions(catalog.view())?;
+        Ok(restored)
+    }
+
+    /// `found` has the result of each tiered log, in their order.
+    fn adopt(&mut self, found: Vec<Newest>) {
+        let logs = self.logs.iter_mut();
+        let tiered = logs.filter_map(|log| Some((log.tier.as_mut()?, &mut log.max_timestamp)));
+        for ((state, max_timestamp), newest) in tiered.zip(found) {
+            (state.head, state.log_start) = (newest.head, newest.log_start);
+            *max_timestamp = newest.max_timestamp;
+            self.term = self.term.max(newest.term);
+            self.problems.extend(newest.problems);
         }
     }
 

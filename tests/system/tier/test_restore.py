@@ -2,11 +2,22 @@
 
 import json
 import shutil
+import threading
 import time
 
 import pytest
 
-from support import Broker, page, producers, registry, run_sluice, tiered, transforms, wait_until
+from support import (
+    PATIENCE_SECONDS,
+    Broker,
+    page,
+    producers,
+    registry,
+    run_sluice,
+    tiered,
+    transforms,
+    wait_until,
+)
 from support.cluster import Cluster
 from support.kafka import EARLIEST, LATEST, Connection
 from support.losses import wait_for_entries
@@ -89,6 +100,33 @@ def test_a_destroyed_gateway_returns_with_its_topics_users_and_offsets(tmp_path,
         tiered.assert_whole(new, "t", 2000)
         assert report(new, "check", "--download")["problems"] == []
         assert " WARN " not in new.log().replace("WARN the last run", "")
+
+
+@pytest.mark.default
+def test_restore_and_check_examine_several_partitions_at_once(broker, bucket):
+    tiered.create(broker, "t", "-p", 10)
+    broker.cli("topic", "create", "plain")
+    for partition in range(1, 10):
+        producers.produce(broker, "t", ["x"] * partition, partition)
+    wait_until(lambda: len(bucket.log_keys()) == 9, "the uploads")
+    wait_until_saved(broker)
+    broker.stop()
+    keys, overlap = set(), threading.Event()
+
+    def wait_for_another_read(method, key):
+        if method == "GET" and "/logs/" in key:
+            keys.add(key)
+            if len(keys) > 1:
+                overlap.set()
+            assert overlap.wait(PATIENCE_SECONDS)
+
+    bucket.fault = wait_for_another_read
+    restored = report(broker, "restore", "--dry-run")["partitions"]
+    assert [log["log_end"] for log in restored if log["topic"] == "t"] == list(range(10))
+    keys.clear()
+    overlap.clear()
+    checked = report(broker, "check")["partitions"]
+    assert [log["uploaded_end"] for log in checked] == list(range(1, 10))
 
 
 def test_a_restore_fences_the_old_broker_until_it_claims_again(tmp_path, broker, bucket):

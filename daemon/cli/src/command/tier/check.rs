@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use kafka_lite::catalog::CatalogSnapshot;
+use outbound::bucket::{Client, map_concurrently};
 use serde_json::{Value, json};
+use tier::TierError;
 use tier::backup::SiteState;
 use tier::check::{LogReport, check_log, stored_logs};
 use tier::history::Presence;
@@ -62,8 +64,11 @@ impl CheckArguments {
         let state = newest_state(&bucket, &mut problems)?;
         let catalog = state.as_ref().map(|state| &state.catalog);
         let (mut table, mut ends) = (Table::new(&TITLES).fitted(2), BTreeMap::new());
-        for log in complete(stored_logs(&bucket.client, &bucket.site))? {
-            let (topic, mut report) = (topic_name(catalog, log), self.check(&bucket, log)?);
+        let (client, site, downloads) = (&bucket.client, &bucket.site, self.download);
+        let logs = complete(stored_logs(client, site))?;
+        let reports = map_concurrently(&logs, |log| check(client, &site.log(*log), downloads))?;
+        for (log, mut report) in logs.into_iter().zip(reports) {
+            let topic = topic_name(catalog, log);
             // The owner may not have saved a new topic yet.
             let is_new = |state: &SiteState| is_owned && report.generation >= state.generation();
             if state.as_ref().is_some_and(|one| {
@@ -133,22 +138,15 @@ impl CheckArguments {
         }
         (bucket.site.root() == root).then_some(status)
     }
+}
 
-    fn check(&self, bucket: &Bucket, log: LogId) -> Result<LogReport, CommandError> {
-        let check = || {
-            complete(check_log(
-                &bucket.client,
-                bucket.site.log(log),
-                self.download,
-            ))
-        };
-        let report = check()?;
-        // The broker may have deleted objects meanwhile.
-        Ok(if report.problems.is_empty() {
-            report
-        } else {
-            check()?
-        })
+fn check(client: &Client, prefix: &str, downloads: bool) -> Result<LogReport, TierError> {
+    let check = || complete(check_log(client, prefix.to_owned(), downloads));
+    let report = check()?;
+    // The broker may have deleted objects meanwhile.
+    match report.problems.is_empty() {
+        true => Ok(report),
+        false => check(),
     }
 }
 

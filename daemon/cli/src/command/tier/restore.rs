@@ -3,12 +3,13 @@
 use clap::Args;
 use config::Config;
 use kafka_lite::catalog::is_internal;
+use outbound::bucket::map_concurrently;
 use runtime::data_directory::{LockedDirectory, Owner, create_files_as_owner, inspect};
 use serde_json::json;
 use tier::backup::{SAVED_TOPICS, SiteState};
 use tier::claim::Ownership;
 use tier::limits::CLAIM_VALIDITY;
-use tier::restore::{Restored, RestoredLog};
+use tier::restore::{Newest, Restored, RestoredLog};
 
 use super::downlink::continue_downlinks;
 use super::{Bucket, BucketOptions, complete, failed};
@@ -89,12 +90,10 @@ impl RestoreArguments {
         let claims = !self.dry_run && !self.read_only;
         let ownership = ownership(&bucket, &state, claims)?;
         let node_id = config.node_id.cast_signed();
-        let mut restored = complete(Restored::plan(
-            (client, site),
-            &mut state,
-            &ownership,
-            node_id,
-        ))?;
+        let find = |prefix: &String| complete(Newest::find(client, prefix.clone()));
+        let mut restored = Restored::plan(site, &mut state, &ownership, node_id, |prefixes| {
+            map_concurrently(prefixes, find)
+        })?;
         let downlinks = continue_downlinks(&mut restored, &state.catalog)?;
         super::rules::fit_history(&mut restored, &state.catalog);
         if let Some(empty) = empty {
