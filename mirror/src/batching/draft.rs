@@ -2,7 +2,7 @@
 //!
 //! A draft owns all that it needs, so the caller may fill it on another thread.
 //!
-//! Invariants        1. all its batches cover the same offsets, so the first that is full ends them.
+//! Invariants        1. its batches cover the same offsets, so the first that is full ends all.
 //!                   2. a lane gets the records that a draft of its own would take from that range.
 //!                   3. the fault of one lane stops no other.
 

@@ -7,8 +7,8 @@
 //!                   2. with one, a group waits for the lanes at its position and behind it, and
 //!                      its read ends where the next lane ahead is. So lanes that were separated
 //!                      meet again.
-//!                   3. a wait leaves no broker idle for more than [`SHARED_READ_WAIT`]. A lane that
-//!                      has caused such a wait is not waited for until it reads new records.
+//!                   3. a wait leaves no broker idle for more than [`SHARED_READ_WAIT`]. A lane
+//!                      that has caused one is not waited for until it reads new records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -84,7 +84,8 @@ fn lanes_stay_together_on_thin_and_long_links() {
             world.write_old(if seed % 2 == 0 { 0 } else { 86_400_000 });
             add_backlog(&mut world);
             drain(&mut world);
-            assert_reads(&world, 200);
+            // Responses that are seconds apart separate the lanes for a while.
+            assert_reads(&world, if latency_ms > 1_000 { 400 } else { 200 });
         }
     }
 }
