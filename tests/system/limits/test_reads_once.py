@@ -86,6 +86,7 @@ def test_large_retained_messages_are_read_in_one_pass_and_follow_updates(tmp_pat
         before = read_bytes(broker)
         assert received() == sorted(table.items())
         assert read_bytes(broker) - before < 3 * 3000 * 1100
+        assert broker.metrics().total("sluice_memory_pool_used_bytes", kind="desired") > 0
         changed = {topic: b"new" * 400 for topic in list(table)[::100]}
         cleared = {topic: b"" for topic in list(table)[1::100]}
         publish(broker.mqtt_port, (changed | cleared).items(), retain=True)

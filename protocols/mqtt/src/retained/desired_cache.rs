@@ -12,6 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::DesiredValue;
+use crate::session::PartitionName;
 
 /// The memory of an entry without its message, with the unused space of the tree's nodes.
 const ENTRY_BYTES: usize = 256;
@@ -25,6 +26,8 @@ struct Entry<T> {
     message: T,
     /// A pass has read it, and no subscriber has had it since.
     is_awaited: bool,
+    /// It was added or used since [`DesiredCache::remove_unused`].
+    is_used: bool,
 }
 
 /// The cache. `T` is a shared message.
@@ -75,6 +78,23 @@ impl<T: Clone> DesiredCache<T> {
         *self = Self::new(self.bytes_max);
     }
 
+    /// Removes the messages of a partition that were neither added nor used since the last call.
+    /// Returns whether there were any.
+    pub fn remove_unused(&mut self, partition: PartitionName) -> bool {
+        let bytes_before = self.bytes;
+        self.entries.retain(|_, entry| {
+            let is_kept = std::mem::take(&mut entry.is_used) || entry.value.partition != partition;
+            if !is_kept {
+                let bytes = entry.value.cached_bytes();
+                self.bytes -= bytes;
+                let wasted_bytes = usize::from(entry.is_awaited) * bytes;
+                self.wasted_bytes = self.wasted_bytes.saturating_add(wasted_bytes);
+            }
+            is_kept
+        });
+        self.bytes < bytes_before
+    }
+
     /// Whether it has the message of this record.
     #[must_use]
     pub fn contains(&self, topic: &str, value: DesiredValue) -> bool {
@@ -86,7 +106,7 @@ impl<T: Clone> DesiredCache<T> {
     pub fn get(&mut self, topic: &str, value: DesiredValue) -> Option<T> {
         let entry = self.entries.get_mut(topic);
         let entry = entry.filter(|entry| entry.value == value)?;
-        entry.is_awaited = false;
+        (entry.is_awaited, entry.is_used) = (false, true);
         Some(entry.message.clone())
     }
 
@@ -147,6 +167,7 @@ impl<T: Clone> DesiredCache<T> {
             value,
             message: message.clone(),
             is_awaited,
+            is_used: true,
         };
         self.entries.insert(Arc::clone(topic), entry);
     }
@@ -215,6 +236,21 @@ mod tests {
         let with_equal_shares = 10 * TABLE_COUNT.div_euclid(CACHED_COUNT.div_euclid(10));
         let passes = pass_count(10);
         assert!(passes <= 3 * with_equal_shares, "{passes} passes");
+    }
+
+    #[test]
+    fn unused_messages_of_one_partition_are_removed_at_the_second_call() {
+        let mut cache = DesiredCache::new(10_000);
+        let mut other = value(0, 10);
+        other.partition.partition += 1;
+        for (topic, value) in [("a", value(0, 10)), ("b", value(1, 10)), ("c", other)] {
+            cache.offer(&Arc::from(topic), value, &());
+        }
+        assert!(!cache.remove_unused(PartitionName::RETAINED));
+        assert_eq!(cache.get("a", value(0, 10)), Some(()));
+        assert!(cache.remove_unused(PartitionName::RETAINED));
+        assert!(cache.contains("a", value(0, 10)) && cache.contains("c", other));
+        assert_eq!(cache.bytes(), 2 * other.cached_bytes());
     }
 
     #[test]

@@ -119,7 +119,7 @@ impl DesiredIndex {
     }
 
     /// Charges the pool for the index and the cache. Returns what the index may add.
-    fn settle(&self, shard: &Shard) -> usize {
+    pub(super) fn settle(&self, shard: &Shard) -> usize {
         let mut cache = self.cache.borrow_mut();
         let ledger = shard.pool().ledger().clone();
         // The cache leaves the end of the pool to what cannot be done without.

@@ -25,6 +25,7 @@ use crate::base::limits::{MQTT_RETAINED_PAGE_BYTES, MQTT_RETAINED_PER_STEP};
 use crate::base::refusals;
 use crate::log::messages::{Deliverable, Read};
 use crate::log::rules;
+use crate::state::StoredState;
 use crate::state::retained::LoadedPage;
 
 /// The moment at which a subscriber could not get all its values.
@@ -92,6 +93,15 @@ fn may_be_outdated(shard: &Shard, topic: &Topic) -> bool {
 /// Indexes the values that nobody has asked for yet, and charges the pool for index and cache.
 pub async fn load(shard: &Rc<Shard>) {
     query(shard, |_| ()).await;
+}
+
+/// Frees the cached messages of a partition that nobody has used since the last call.
+pub(super) fn remove_unused(shard: &Shard, partition: PartitionName) {
+    let index = &StoredState::of(shard).desired;
+    let has_removed = index.cache.borrow_mut().remove_unused(partition);
+    if has_removed {
+        index.settle(shard);
+    }
 }
 
 /// It rises when withheld values have become available.

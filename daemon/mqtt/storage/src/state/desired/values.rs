@@ -3,7 +3,6 @@
 //! Retained messages that are not in their index take the same way.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -78,6 +77,8 @@ impl DesiredIndex {
         else {
             return found;
         };
+        // The pool says how far the cache may grow.
+        self.settle(shard);
         if let Some(following) = following {
             missing.extend(self.values_ahead(shard, following).await);
         }
@@ -98,6 +99,7 @@ impl DesiredIndex {
                     .reached(format_args!("topic {topic:?}: failed to read it"));
             }
         }
+        self.settle(shard);
         found
     }
 
@@ -148,8 +150,8 @@ async fn read_in_partition(
     take: &mut dyn FnMut(&TopicValue, &Arc<Deliverable>),
 ) -> Result<(), Unreadable> {
     let offsets: Arc<[i64]> = values.iter().map(|(_, value)| value.offset).collect();
-    let mut last_read: Option<(Range<i64>, usize)> = None;
-    while let Some((_, first)) = values.first() {
+    let mut next_read = offsets.first().copied().map(PassRead::Single);
+    while let Some(((_, first), next)) = values.first().zip(next_read) {
         shard.yield_if_due().await;
         let name = first.partition;
         let topic = shard.catalog().topic_by_id(&name.topic_id).cloned();
@@ -157,12 +159,7 @@ async fn read_in_partition(
             // The topic was deleted, and its values with it.
             return Ok(());
         };
-        let next = match last_read.take().filter(|_| values.len() > 1) {
-            Some((covered, log_bytes)) => PassRead::after(covered, log_bytes, first.offset),
-            None => PassRead::Single(first.offset),
-        };
         let read = messages::read_selected(shard, place, &offsets, next).await?;
-        last_read = Some((read.start..read.end, read.log_bytes));
         // A read that begins at a value settles it, even if its record is gone.
         let end = read.end.max(read.start + 1);
         let count = values.partition_point(|(_, value)| value.offset < end);
@@ -175,6 +172,9 @@ async fn read_in_partition(
             }
         }
         values = later;
+        let wanted = offsets.get(offsets.len() - values.len()..);
+        let wanted = wanted.unwrap_or_default();
+        next_read = PassRead::after(read.start..read.end, read.log_bytes, wanted);
     }
     Ok(())
 }

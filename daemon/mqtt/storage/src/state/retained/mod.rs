@@ -48,11 +48,11 @@ pub use self::writer::write_before_stop;
 use crate::base::limits::{
     MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP,
 };
-use crate::base::partitions::{PartitionRef, locate};
+use crate::base::partitions::{PartitionRef, locate, name_of};
 use crate::base::{refusals, role, stall};
 use crate::log::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use crate::log::leader_reads;
-use crate::state::StoredState;
+use crate::state::{StoredState, desired};
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
 pub struct RetainedIndex {
@@ -390,8 +390,11 @@ pub(crate) async fn restore(
     .await
 }
 
-/// Frees the entries of expired messages, on any shard.
+/// Frees the entries of expired messages, and the unused messages of passes, on any shard.
 pub async fn expire(shard: &Shard) {
+    if let Some(place) = place(shard) {
+        desired::remove_unused(shard, name_of(place));
+    }
     let mut next = Some(String::new());
     while let Some(from) = next {
         shard.yield_if_due().await;
