@@ -159,7 +159,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             let Place::Segment(readable) = self.place_of(offset)? else {
                 return Ok(());
             };
-            if let Some(reader) = self.reader(&readable).await? {
+            if let Some(reader) = self.reader(&readable, true).await? {
                 return self.checked(seen, reader.check_extent(offset).await);
             }
         }
@@ -266,7 +266,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
         let changes = self.shared.read_points.borrow().changes();
         let seen = self.log.rewrites();
-        let Some(reader) = self.reader(readable).await? else {
+        let needs_index = wish.position.is_none() && offset > readable.base_offset();
+        let Some(reader) = self.reader(readable, needs_index).await? else {
             return Ok(Segmented::Replaced);
         };
         // There may be a gap before the segment.
@@ -297,7 +298,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             batches.bytes = self.with_known_epochs(batches.bytes);
         }
         // Its reader takes less than a batch at a time, so it will come back for the rest.
-        let is_paged = batches.base_offset < offset || batches.bytes.len() > max_bytes;
+        let is_paged = batches.bytes.len() > max_bytes;
         self.remember(readable, &batches, changes, is_paged);
         if batches.bytes.is_empty() {
             return Ok(Segmented::TooLarge);
@@ -370,9 +371,15 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     pub(crate) async fn reader(
         &self,
         readable: &Readable<D>,
+        needs_index: bool,
     ) -> Result<Option<SegmentReader<D>>, ReadError> {
         let seen = self.log.rewrites();
-        let made = readable.reader(&self.shared.store, &self.log).await;
+        let made = match readable {
+            Readable::Active(active) if !needs_index => active.reader_without_index().await,
+            Readable::Active(_) | Readable::Closed(_) => {
+                readable.reader(&self.shared.store, &self.log).await
+            }
+        };
         if self.log.was_rewritten(seen) {
             self.log.wait_for_rewrite().await;
             return Ok(None);

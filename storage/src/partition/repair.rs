@@ -55,7 +55,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             rest = later;
         }
         // No CRC covers the base offset. Only the next batch tells a wrong one from a compaction.
-        match after_gap {
+        let is_followed = batches.next_batch_offset >= Some(next_offset);
+        match after_gap && !is_followed {
             true => reader.check_successor(position, next_offset).await,
             false => Ok(()),
         }

@@ -44,7 +44,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             }
             // As it is now: what is written meanwhile stands behind, and is looked at next.
             let (end, seen) = (segment.next_offset(), self.log.rewrites());
-            let Some(reader) = self.reader(&segment).await? else {
+            let Some(reader) = self.reader(&segment, true).await? else {
                 continue;
             };
             let found = self.checked(seen, reader.lookup_timestamp(timestamp, next).await)?;
@@ -107,7 +107,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         let Some(segment) = segment else {
             return Ok(None);
         };
-        let Some(reader) = self.reader(&segment).await? else {
+        let Some(reader) = self.reader(&segment, true).await? else {
             return Ok(None);
         };
         let batch = self.checked(seen, reader.lookup(last).await)?;

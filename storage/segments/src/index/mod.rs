@@ -33,6 +33,8 @@ pub struct SegmentIndex {
     pub(crate) has_bad_files: bool,
     /// Nothing of the index files was usable, so they may be unreadable.
     pub(crate) is_rebuilt: bool,
+    /// The batch of the last short read had an entry, so that of the next one probably has too.
+    pub(crate) is_dense: bool,
     interval_bytes: u32,
     bytes_since_entry: u64,
     /// Largest timestamp of all batches noted so far with the last offset of the first batch that
@@ -49,6 +51,7 @@ impl SegmentIndex {
             times: TimeIndex::default(),
             has_bad_files: false,
             is_rebuilt: false,
+            is_dense: false,
             interval_bytes: interval_bytes.max(1),
             bytes_since_entry: 0,
             largest: None,

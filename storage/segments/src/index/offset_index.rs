@@ -50,6 +50,16 @@ impl OffsetIndex {
         entries.get(after.checked_sub(1)?).copied()
     }
 
+    /// The first entry whose offset is at least `relative_offset`, and the position of the next
+    /// one. The batch with that offset ends there at the latest.
+    pub(crate) fn ceiling(&self, relative_offset: u32) -> Option<(OffsetEntry, u32)> {
+        let entries = &self.entries;
+        let index = entries.partition_point(|entry| entry.relative_offset < relative_offset);
+        let next = entries.get(index + 1);
+        let end_position = next.map_or(u32::MAX, |next| next.position);
+        Some((*entries.get(index)?, end_position))
+    }
+
     /// Forgets entries before `position`; returns the first one left.
     pub fn keep_from(&mut self, position: u32) -> Option<OffsetEntry> {
         self.entries.retain(|entry| entry.position >= position);

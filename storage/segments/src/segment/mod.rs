@@ -26,6 +26,7 @@ mod reader;
 mod roll;
 mod salvage;
 mod scan;
+mod short_read;
 mod source;
 mod staging;
 mod store;
@@ -249,6 +250,25 @@ impl<D: Disk> Segment<D> {
         let source = self.source().await?;
         let ends = (self.end_position(), self.next_offset());
         Ok(SegmentReader::new(source, ends, Rc::clone(&self.index)))
+    }
+
+    /// As [`Self::reader`], for a read from the first batch or from a known position. It does not
+    /// load the index, which after a start may take a walk over the whole segment.
+    ///
+    /// # Errors
+    /// [`SegmentError::Disk`].
+    pub async fn reader_without_index(&self) -> Result<SegmentReader<D>, SegmentError> {
+        let source = self.source().await?;
+        let index = match self.state.borrow().indexed_from {
+            0 => Rc::clone(&self.index),
+            _ => {
+                let interval_bytes = self.store.index_interval_bytes();
+                let empty = SegmentIndex::new(self.base_offset, interval_bytes);
+                Rc::new(RefCell::new(empty))
+            }
+        };
+        let ends = (self.end_position(), self.next_offset());
+        Ok(SegmentReader::new(source, ends, index))
     }
 
     /// Lets go of file handles and the kept last block when nothing is unsynced: for partitions

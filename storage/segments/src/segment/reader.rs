@@ -24,6 +24,11 @@ use crate::segment::scan::crc_of_range;
 use crate::segment::source::{Source, Window, after};
 use crate::segment::survey::Hole;
 
+/// What a read takes beyond its batches: the header of the next one, which saves a read for that.
+pub(super) const NEXT_HEADER_BYTES: u32 = 61;
+
+const _: () = assert!(NEXT_HEADER_BYTES as usize == field::HEADER_BYTES);
+
 /// Whole batches from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadBatches {
@@ -39,6 +44,8 @@ pub struct ReadBatches {
     pub next_offset: i64,
     /// Size of the batch that follows, in bytes; 0 when it was not seen.
     pub next_batch_bytes: u32,
+    /// Its base offset, if it was seen.
+    pub next_batch_offset: Option<i64>,
 }
 
 /// What to read.
@@ -224,7 +231,7 @@ impl<D: Disk> SegmentReader<D> {
             return Ok(self.read_exactly(position, wish).await?);
         }
         let entry = self.index.borrow().lookup(wish.offset);
-        let mut from = entry.map_or(0, |entry| entry.position);
+        let from = entry.map_or(0, |entry| entry.position);
         // A lookup reads a window of its own, which would double the read of a short segment.
         let is_long =
             wish.bytes_max.min(self.end_position.saturating_sub(from)) >= READ_EXACT_BYTES_MIN;
@@ -238,30 +245,11 @@ impl<D: Disk> SegmentReader<D> {
         if is_long {
             return Ok(self.read_exactly(0, wish).await?);
         }
-        let read_max = wish.bytes_max.saturating_add(SEARCH_WINDOW_BYTES);
-        while from < self.end_position {
-            let bytes = self.read(from, read_max).await?;
-            if let Some(entry) = entry.filter(|entry| entry.position == from) {
-                self.check_entry(entry, BatchHeader::decode(&bytes).ok())?;
-            }
-            match self.skip_to(&bytes, from, (wish.offset, self.source.base_offset))? {
-                // Far past the entry of a sparse index, too little of what is wanted was read.
-                Skipped::Found(start) if start > SEARCH_WINDOW_BYTES as usize => {
-                    return Ok(self
-                        .read_exactly(offset_position(from, start), wish)
-                        .await?);
-                }
-                Skipped::Found(start) => {
-                    return Ok(self.take_batches(bytes, from, start, wish).await?);
-                }
-                Skipped::Beyond(position) => from = position,
-            }
-        }
-        Ok(None)
+        self.read_short(wish).await
     }
 
     /// Reads from a position where a batch begins.
-    async fn read_exactly(
+    pub(super) async fn read_exactly(
         &self,
         position: u32,
         wish: BatchWish,
@@ -269,7 +257,8 @@ impl<D: Disk> SegmentReader<D> {
         if position >= self.end_position {
             return Ok(None);
         }
-        let bytes_max = wish.bytes_max.max(SEARCH_WINDOW_BYTES);
+        let bytes_max = wish.bytes_max.saturating_add(NEXT_HEADER_BYTES);
+        let bytes_max = bytes_max.max(SEARCH_WINDOW_BYTES);
         let bytes = self.read(position, bytes_max).await?;
         // Where an earlier read ended nothing older can stand.
         let known = wish.position.map(|_| wish.offset);
@@ -318,7 +307,7 @@ impl<D: Disk> SegmentReader<D> {
     }
 
     /// The index files have no checksum: an entry counts only if its batch ends with its offset.
-    fn check_entry(
+    pub(super) fn check_entry(
         &self,
         entry: OffsetEntry,
         header: Option<BatchHeader>,
@@ -406,7 +395,7 @@ impl<D: Disk> SegmentReader<D> {
         Err(self.source.corrupt(position, &expected, got))
     }
 
-    fn skip_to(
+    pub(super) fn skip_to(
         &self,
         bytes: &Bytes,
         from: u32,
@@ -441,7 +430,7 @@ impl<D: Disk> SegmentReader<D> {
         }
     }
 
-    async fn take_batches(
+    pub(super) async fn take_batches(
         &self,
         bytes: Bytes,
         from: u32,
@@ -465,10 +454,12 @@ impl<D: Disk> SegmentReader<D> {
         }
         let end = position
             .saturating_add(taken.first_size_bytes)
+            .saturating_add(NEXT_HEADER_BYTES)
             .min(self.end_position);
         let bytes = self.source.read_range(position, end).await?;
         let taken = WholeBatches::take(Some(&bytes), 0, wish.end_offset);
-        Ok((taken.length > 0).then(|| taken.into_read(bytes, position)))
+        let batch = bytes.slice(..taken.length);
+        Ok((taken.length > 0).then(|| taken.into_read(batch, position)))
     }
 }
 
@@ -495,7 +486,7 @@ impl From<SegmentError> for WalkError {
     }
 }
 
-enum Skipped {
+pub(super) enum Skipped {
     /// Index into the bytes of the batch that was looked for.
     Found(usize),
     /// The bytes ended first; the next batch starts at this position.
@@ -513,6 +504,7 @@ pub struct WholeBatches {
     pub next_offset: i64,
     /// Size of the batch after them, 0 when its header is not there.
     next_batch_bytes: u32,
+    next_batch_offset: Option<i64>,
 }
 
 impl WholeBatches {
@@ -533,6 +525,7 @@ impl WholeBatches {
             let is_beyond = header.base_offset >= end_offset;
             if length > bytes.len() || too_much || is_beyond || goes_back {
                 taken.next_batch_bytes = u32::try_from(header.size_bytes).unwrap_or(u32::MAX);
+                taken.next_batch_offset = Some(header.base_offset);
                 break;
             }
             taken.length = length;
@@ -560,6 +553,7 @@ impl WholeBatches {
             base_offset: self.base_offset,
             next_offset: self.next_offset,
             next_batch_bytes: self.next_batch_bytes,
+            next_batch_offset: self.next_batch_offset,
         }
     }
 
@@ -571,6 +565,7 @@ impl WholeBatches {
             base_offset: self.base_offset,
             next_offset: self.base_offset,
             next_batch_bytes: self.first_size_bytes,
+            next_batch_offset: Some(self.base_offset),
         }
     }
 }
@@ -585,7 +580,7 @@ fn owned(piece: Bytes, read_bytes: usize) -> Bytes {
     piece
 }
 
-fn offset_position(from: u32, at: usize) -> u32 {
+pub(super) fn offset_position(from: u32, at: usize) -> u32 {
     u32::try_from(at).map_or(u32::MAX, |at| from.saturating_add(at))
 }
 

@@ -171,17 +171,27 @@ impl<D: Disk> Window<D> {
     /// Bytes of the file from `position`: at least `bytes_min` (at most half a window), fewer only
     /// at the end of the file.
     pub async fn at(&mut self, position: u64, bytes_min: usize) -> Result<&[u8], SegmentError> {
+        self.below(position, bytes_min, u32::MAX).await
+    }
+
+    /// As [`Self::at`], and reads no block of a log file from `read_end` on.
+    async fn below(
+        &mut self,
+        position: u64,
+        bytes_min: usize,
+        read_end: u32,
+    ) -> Result<&[u8], SegmentError> {
         let end = self.start + self.buffer.len() as u64;
         let inside = position >= self.start && position <= end && !self.buffer.is_empty();
         let enough = inside && end - position >= bytes_min as u64;
         if !(enough || inside && self.end_of_file) {
-            self.fill(position).await?;
+            self.fill(position, read_end).await?;
         }
         let skip = usize::try_from(position - self.start).unwrap_or(usize::MAX);
         Ok(self.buffer.as_slice().get(skip..).unwrap_or_default())
     }
 
-    async fn fill(&mut self, position: u64) -> Result<(), SegmentError> {
+    async fn fill(&mut self, position: u64, read_end: u32) -> Result<(), SegmentError> {
         let intact_end = self.source.intact_end(narrow(position))?;
         if let Some(packed) = &self.source.packed {
             let end_position = packed.size_bytes();
@@ -203,8 +213,8 @@ impl<D: Disk> Window<D> {
             buffer = AlignedBuffer::with_capacity(self.capacity_bytes as usize);
         }
         self.start = position & !(block - 1);
-        let intact_bytes = u64::from(intact_end).next_multiple_of(block) - self.start;
-        let length = self.capacity_bytes.min(narrow(intact_bytes));
+        let end = u64::from(intact_end.min(read_end)).next_multiple_of(block);
+        let length = self.capacity_bytes.min(narrow(end - self.start));
         let (disk, file) = (&self.source.disk, self.source.file()?);
         let (result, buffer) = disk.read(file, self.start, buffer, length).await;
         self.buffer = buffer;
@@ -235,7 +245,9 @@ impl<D: Disk> Window<D> {
         if let Some(hole) = self.source.hole_at(position) {
             return Ok(hole.header());
         }
-        let bytes = self.at(u64::from(position), field::HEADER_BYTES).await?;
+        // The file of an active segment goes on with preallocated blocks.
+        let bytes = self.below(position.into(), field::HEADER_BYTES, end);
+        let bytes = bytes.await?;
         match BatchHeader::decode(bytes) {
             Ok(header) if header.size_bytes as u64 <= u64::from(end - position) => Ok(Some(header)),
             Ok(header) => Err(self.source.corrupt(

@@ -2,10 +2,10 @@
 
 use kafka_lite::record_batch::BatchView;
 
-use super::{World, append_random, world};
+use super::{World, append, append_random, world};
 use crate::disk_budget::DiskBudget;
 use crate::segment::{BatchWish, ClosedSegment, Segment, SegmentStore, StoreOptions};
-use crate::testing::batches::headers;
+use crate::testing::batches::{headers, plain_batch};
 use crate::testing::{MemoryDisk, Random, block_on};
 
 /// Compares every lookup of a reader with a walk over the bytes.
@@ -227,4 +227,42 @@ fn a_reader_sees_what_was_there_when_it_was_made() {
     );
     let later = segment.max_timestamp().unwrap();
     assert_eq!(block_on(reader.lookup_timestamp(later, 0)).unwrap(), None);
+}
+
+#[test]
+fn a_short_read_takes_little_more_than_its_batch_or_its_index_interval() {
+    for (count, value_bytes, bytes_per_read_max) in [(1, 200, 15_000), (10, 1000, 16_000)] {
+        let world = world();
+        let segment = world.create(0);
+        for number in 0..200 {
+            let batch = plain_batch(number * count, count, value_bytes, 1);
+            append(&segment, &[batch]);
+        }
+        let reader = block_on(segment.reader()).unwrap();
+        let before = world.disk.read_bytes();
+        for number in 0..100 {
+            let offset = number * 73 % (200 * count);
+            let read = block_on(reader.read_batches(BatchWish::new(offset, 1000, i64::MAX)));
+            let read = read.unwrap().unwrap();
+            assert_eq!(read.base_offset, offset - offset % count);
+        }
+        let read_bytes = world.disk.read_bytes() - before;
+        assert!(read_bytes < 100 * bytes_per_read_max, "{read_bytes}");
+    }
+}
+
+#[test]
+fn a_reopened_segment_is_read_from_its_start_without_its_index_or_its_preallocated_rest() {
+    let world = world();
+    let batch = plain_batch(0, 16, 1000, 1);
+    let size_bytes = u32::try_from(batch.len()).unwrap();
+    append(&world.create(0), std::slice::from_ref(&batch));
+    let segment = world.reopen(0, size_bytes, 16);
+    let before = world.disk.read_bytes();
+    let reader = block_on(segment.reader_without_index()).unwrap();
+    let read = block_on(reader.read_batches(BatchWish::new(0, 1 << 20, 16)));
+    assert_eq!(read.unwrap().unwrap().bytes, batch);
+    assert!(world.disk.read_bytes() - before <= 16 * 1024);
+    block_on(segment.reader()).unwrap();
+    assert!(world.disk.read_bytes() - before <= 32 * 1024);
 }

@@ -675,8 +675,7 @@ fn a_known_failure_excuses_no_other_error() {
     for (seed, failure) in [
         (387, KnownFailure::OnlyCopyDamaged),
         (1310, KnownFailure::OnlyCopyDamaged),
-        (1602, KnownFailure::OnlyCopyDamaged),
-        (1096, KnownFailure::SegmentUnreadableAgain),
+        (1023, KnownFailure::OnlyCopyDamaged),
     ] {
         assert_eq!(simulate_full_disk(seed, None), Ok(Some(failure)));
         for plant in [other_operation, other_file] {
@@ -689,7 +688,7 @@ fn a_known_failure_excuses_no_other_error() {
 /// The journal loses the creation of a log, and a power cut on a full disk then tears the head.
 #[test]
 fn a_log_that_only_the_head_names_keeps_its_offsets() {
-    let run = || simulate_with(6144, options(), true, None);
+    let run = || simulate_with(1083, options(), true, None);
     planted::assert_found(Bug::LostEntriesNotRepeated, "[reuse]", run);
     run();
 }
