@@ -25,6 +25,8 @@ TABLE_COUNT = 10_000
 LARGE_VALUE_BYTES = 1100
 DEVICE_VALUE_COUNT = 20
 DEVICE_COUNT = 100
+COMMAND_COUNT = 5
+COMMAND_BYTES = 200
 
 
 def publish_readings(gateway: Broker, count: int) -> None:
@@ -67,6 +69,29 @@ def backlog(gateway: Broker, scale: int, topic_filter: str) -> Count:
         client.disconnect()
 
     return Count(cold_reads_of(gateway, drain), count * VALUE_BYTES)
+
+
+def sessions(gateway: Broker, scale: int) -> Count:
+    """Devices return, each for five commands that are scattered among the readings."""
+    source = random.Random(1)
+    for device in range(DEVICE_COUNT):
+        client = Client(gateway.mqtt_port, f"device-{device}", clean=False)
+        client.subscribe(1, (f"command/{device}", 1))
+        client.disconnect()
+    topics = [f"command/{device}" for device in range(DEVICE_COUNT)] * COMMAND_COUNT
+    topics += ["reading"] * 5 * RECORD_COUNT * scale
+    source.shuffle(topics)
+    publish(gateway.mqtt_port, ((topic, value(source, COMMAND_BYTES)) for topic in topics))
+
+    def drain() -> None:
+        for device in range(DEVICE_COUNT):
+            client = Client(gateway.mqtt_port, f"device-{device}", clean=False)
+            for _ in range(COMMAND_COUNT):
+                client.message(WAIT_SECONDS)
+            client.disconnect()
+
+    # No restart, after which the broker would scan the log once for all sessions.
+    return Count(reads_of(gateway, drain), DEVICE_COUNT * COMMAND_COUNT * COMMAND_BYTES)
 
 
 def table_of(count: int, value_bytes: int) -> dict[str, bytes]:

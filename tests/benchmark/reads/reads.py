@@ -39,34 +39,37 @@ PAGE = "admin/src/page/records.rs"
 READERS = {
     "fetch": Reader(log.fetch, FETCH, (1.2, 1.2)),
     "fetch-partitions": Reader(log.fetch_partitions, FETCH, (1.2, 1.2)),
-    "mirror-sticky": Reader(partial(log.mirror, mode="sticky"), MIRROR, (2, 2)),
-    "mirror-preserve": Reader(partial(log.mirror, mode="preserve"), MIRROR, (2, 2)),
-    "mirror-key": Reader(partial(log.mirror, mode="key"), MIRROR, (2, 2)),
-    "bridge": Reader(mqtt.bridge, "bridge/src/reads.rs", (2, 2)),
-    "transform": Reader(log.transform, "transform/src/lane.rs", (2, 2)),
-    "tier-upload": Reader(log.tier_upload, "tier/src/uploads.rs", (2, 2)),
-    "tier-download": Reader(log.tier_download, FETCH, (2, 2)),
-    "mqtt-backlog": Reader(partial(mqtt.backlog, topic_filter="plant/#"), MQTT, (2, 2)),
-    "mqtt-filter": Reader(partial(mqtt.backlog, topic_filter="plant/99"), MQTT, (2, 2)),
+    "mirror-sticky": Reader(partial(log.mirror, mode="sticky"), MIRROR, (1.3, 1.25)),
+    "mirror-preserve": Reader(partial(log.mirror, mode="preserve"), MIRROR, (1.3, 1.25)),
+    "mirror-key": Reader(partial(log.mirror, mode="key"), MIRROR, (1.25, 1.2)),
+    "bridge": Reader(mqtt.bridge, "bridge/src/reads.rs", (1.3, 1.3)),
+    "transform": Reader(log.transform, "transform/src/lane.rs", (1.2, 1.2)),
+    "tier-upload": Reader(log.tier_upload, "tier/src/uploads.rs", (1.2, 1.2)),
+    "tier-download": Reader(log.tier_download, FETCH, (1.2, 1.2)),
+    # After a start, one scan finds the messages of all sessions, and each is then read again.
+    "mqtt-backlog": Reader(partial(mqtt.backlog, topic_filter="plant/#"), MQTT, (2.6, 2.6)),
+    "mqtt-filter": Reader(partial(mqtt.backlog, topic_filter="plant/99"), MQTT, (1.6, 1.6)),
     # Tables are delivered in the order of topics, so each refill of the cache is a pass.
-    "retained": Reader(partial(mqtt.retained, value_bytes=LARGE_VALUE), MQTT, (3, 16)),
-    "retained-small": Reader(partial(mqtt.retained, value_bytes=100), MQTT, (2, 2)),
-    "desired": Reader(partial(mqtt.desired, value_bytes=LARGE_VALUE), MQTT, (3, 16)),
-    # A single value costs a lookup and its batch: 25 kB at most.
+    "retained": Reader(partial(mqtt.retained, value_bytes=LARGE_VALUE), MQTT, (2.7, 11)),
+    "desired": Reader(partial(mqtt.desired, value_bytes=LARGE_VALUE), MQTT, (2.2, 9)),
+    # At the usual size, the index holds these messages.
+    "retained-small": Reader(partial(mqtt.retained, value_bytes=100), MQTT, (0.2, 1.3)),
+    # A single message costs its whole batch.
     "retained-device": Reader(
-        partial(mqtt.retained, value_bytes=LARGE_VALUE, is_by_device=True), MQTT, (23, 23)
+        partial(mqtt.retained, value_bytes=LARGE_VALUE, is_by_device=True), MQTT, (11, 11)
     ),
     "desired-device": Reader(
-        partial(mqtt.desired, value_bytes=LARGE_VALUE, is_by_device=True), MQTT, (23, 23)
+        partial(mqtt.desired, value_bytes=LARGE_VALUE, is_by_device=True), MQTT, (4, 9)
     ),
-    "http": Reader(partial(log.http, batch_count=100), HTTP, (2, 2)),
-    "http-large-batches": Reader(partial(log.http, batch_count=LARGE_BATCH), HTTP, (2, 2)),
-    "search-forward": Reader(partial(log.search, link="Newer", batch_count=16), PAGE, (2, 2)),
-    "search-back": Reader(partial(log.search, link="Older", batch_count=16), PAGE, (2, 2)),
+    "mqtt-sessions": Reader(mqtt.sessions, MQTT, (55, 75)),
+    "http": Reader(partial(log.http, batch_count=100), HTTP, (1.2, 1.2)),
+    "http-large-batches": Reader(partial(log.http, batch_count=LARGE_BATCH), HTTP, (1.2, 1.2)),
+    "search-forward": Reader(partial(log.search, link="Newer", batch_count=16), PAGE, (1.2, 1.2)),
+    "search-back": Reader(partial(log.search, link="Older", batch_count=16), PAGE, (1.3, 1.3)),
     "search-large-batches": Reader(
-        partial(log.search, link="Older", batch_count=LARGE_BATCH), PAGE, (2, 2)
+        partial(log.search, link="Older", batch_count=LARGE_BATCH), PAGE, (1.3, 1.3)
     ),
-    "csv": Reader(log.csv, PAGE, (3, 3)),
+    "csv": Reader(log.csv, PAGE, (2.2, 2.2)),
 }
 
 # The other files that read a log, and why they have no load.
