@@ -15,6 +15,9 @@ use std::process::Command;
 /// Patterns of symbol names, in groups that each start with a line `# title`.
 const FUNCTIONS: &str = include_str!("code-order/functions.txt");
 
+/// The loader reads all relocations, which take over a megabyte unless they are packed.
+const PACKED_RELOCATIONS: &str = "-Wl,-z,pack-relative-relocs";
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=code-order/functions.txt");
     if env::var("PROFILE")? != "release" {
@@ -31,6 +34,9 @@ fn main() -> Result<(), Box<dyn Error>> {
              the broker will have more resident memory; build with cross/build, or run \
              daemon/code-order/record"
         );
+    }
+    if runs_with_packed_relocations(&directory)? {
+        println!("cargo::rustc-link-arg-bins={PACKED_RELOCATIONS}");
     }
     let script = directory.join("code-order.ld");
     fs::write(&script, linker_script())?;
@@ -63,6 +69,15 @@ fn mangling_matches(directory: &Path) -> Result<bool, Box<dyn Error>> {
     let output = probe_command(directory)?.arg("--emit=asm=-").output()?;
     let is_legacy = String::from_utf8_lossy(&output.stdout).contains("_ZN5probe4main");
     Ok(is_legacy == FUNCTIONS.contains("\n_ZN"))
+}
+
+/// They need glibc 2.36. `cross/build` decides for other machines than this one.
+fn runs_with_packed_relocations(directory: &Path) -> Result<bool, Box<dyn Error>> {
+    if env::var("TARGET")? != env::var("HOST")? || !linker_accepts(PACKED_RELOCATIONS, directory)? {
+        return Ok(false);
+    }
+    let output = Command::new(directory.join("probe")).output()?;
+    Ok(output.status.success())
 }
 
 /// Links an empty program with the argument. gold and mold do not support `INSERT`.
