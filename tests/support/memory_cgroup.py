@@ -56,6 +56,15 @@ class MemoryCgroup:
             return 0
         return int((self.path / "memory.kmem.tcp.max_usage_in_bytes").read_text())
 
+    def held_bytes(self):
+        """What the kernel cannot reclaim: anonymous memory, its own objects and socket buffers."""
+        rows = (line.split() for line in (self.path / "memory.stat").read_text().splitlines())
+        figures = {name: int(value) for name, value in rows}
+        if not self.is_version_1:
+            return figures["anon"] + figures["kernel"] + figures["sock"]
+        names = ("memory.kmem.usage_in_bytes", "memory.kmem.tcp.usage_in_bytes")
+        return figures["rss"] + sum(int((self.path / name).read_text()) for name in names)
+
     def processes(self):
         return [int(line) for line in (self.path / "cgroup.procs").read_text().split()]
 

@@ -101,13 +101,14 @@ def connect_devices(
     broker: Broker,
     names: Sequence[str],
     filters: Iterable[str] = ("cmd/{}",),
+    at_once: int = AT_ONCE,
     **options: object,
 ) -> dict[str, Client]:
     """The MQTT clients that were accepted with all their filters, in which `{}` is their name."""
     accepted, filters = {}, list(filters)
-    for first in range(0, len(names), AT_ONCE):
+    for first in range(0, len(names), at_once):
         clients = {
-            name: Client(broker.mqtt_port, connect=False) for name in names[first:][:AT_ONCE]
+            name: Client(broker.mqtt_port, connect=False) for name in names[first:][:at_once]
         }
         for name, client in clients.items():
             requests = b"".join(string(text.format(name)) + b"\1" for text in filters)
@@ -155,6 +156,9 @@ def connect_raw(address: tuple[str, int], count: int, request: bytes) -> list[so
 
 
 def close_all(links: Iterable[Client | socket.socket]) -> None:
-    """Closes them without a goodbye, as in an outage."""
+    """Closes them without a goodbye, as in an outage. A reset leaves no port in TIME_WAIT."""
     for link in links:
+        stream = link.socket if isinstance(link, Client) else link
+        with contextlib.suppress(OSError):
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         link.close()

@@ -190,6 +190,9 @@ pub const CONFIRMATION_TIMEOUT_MS: u64 = 3_000;
 /// Topic aliases of one connection, each up to [`TOPIC_BYTES_MAX`]. A higher one: 0x94.
 pub const TOPIC_ALIAS_MAX: u16 = 16;
 
+/// Memory in bytes of a topic alias, beside its topic.
+pub const TOPIC_ALIAS_BYTES: usize = 48;
+
 /// Acknowledged packet identifiers remembered per connection, so that a client that resends while
 /// the acknowledgement is on its way appends nothing twice. Older ones are forgotten.
 pub const ACKNOWLEDGED_IDS_KEPT: usize = 32;

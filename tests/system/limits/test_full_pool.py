@@ -6,17 +6,21 @@
 import contextlib
 import os
 import resource
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from support import Broker, memory_cgroup, pool, wait_until
-from support.crowds import anonymous_bytes
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
-from support.mqtt_client import PUBACK, Client
+from support.kafka import Connection, Record, batch
+from support.mqtt_client import PUBACK, Client, packet
 
 # `MemoryMax=130M` in systemd/sluice.service.
 LIMIT_BYTES = 130 << 20
+PROGRAM_COUNT = 8
 SITE = {
     "mqtt.topics.max": 50_000,
     "mqtt.rules": ["plant/+/# -> device.{1}"],
@@ -43,6 +47,7 @@ class Site:
         self.topics, self.devices, self.programs = [], {}, []
         self.retained_count = 0
         broker.cli("topic", "create", TOPIC, "-c", "cleanup.policy=compact")
+        broker.cli("topic", "create", "images")
 
     def names(self, count, pattern):
         self.serial += count
@@ -79,28 +84,80 @@ class Site:
         pool.close_all(pool.connect_devices(self.broker, ["panel"], ["setpoint/none"]).values())
         return not self.broker.metrics().total("sluice_limit_reached_total", limit="mqtt_desired")
 
-    def add_traffic(self):
-        """Readings to every partition, a stream of large messages, and commands to all devices."""
+    def store_readings(self):
         pool.produce_to_all(self.broker, self.topics, 5)
+        for name, device in self.devices.items():
+            device.publish(f"reading/{name}", "x" * 200, 1, 1)
+        for device in self.devices.values():
+            # After a crash, the last commands come again.
+            while (received := device.receive())[0] != PUBACK:
+                device.send(packet(PUBACK << 4, received[2][2 + len("cmd/all") :][:2]))
+
+    def store_images(self):
+        """Over MQTT, and from Kafka programs that also read them back."""
         server = Client(self.broker.mqtt_port, "server")
         for number in range(1, 201):
             server.publish("image", os.urandom(100_000), 1, number)
             server.expect(PUBACK, number)
-        for number in range(1, 4):
-            server.publish("cmd/all", str(number) * 200, 1, number)
-            server.expect(PUBACK, number)
-        for device in self.devices.values():
-            while device.message()[1][:1] != b"3":
-                pass
-        self.broker.status_text()
         server.close()
 
-    def reconnect(self):
+        def copy(_):
+            with Connection(self.broker.bootstrap, 120) as program:
+                records = batch([Record(None, os.urandom(900_000), int(time.time() * 1000))])
+                for offset in [program.produce("images", 0, records) for _ in range(8)]:
+                    assert program.fetch("images", 0, offset)
+
+        with ThreadPoolExecutor(PROGRAM_COUNT) as threads:
+            list(threads.map(copy, range(PROGRAM_COUNT)))
+
+    def send_commands(self):
+        """More than a send window of them, before any device reads."""
+        server = Client(self.broker.mqtt_port, "server")
+        commands = [os.urandom(200) for _ in range(25)]
+        for number, command in enumerate(commands, 1):
+            server.publish("cmd/all", command, 1, number)
+            server.expect(PUBACK, number)
+        server.close()
+        self.broker.status_text()
+        for device in self.devices.values():
+            while device.message()[1] != commands[-1]:
+                pass
+
+    def survive_outage(self):
+        """All clients lose their connections at once, and return at once."""
         pool.close_all([*self.devices.values(), *self.programs])
+        count = "sluice_mqtt_connections"
+        wait_until(lambda: self.broker.metrics().total(count) == 0, "the clients' ends")
         names = list(self.devices)
-        self.devices = pool.connect_devices(self.broker, names, [], clean=False)
+        self.devices = pool.connect_devices(self.broker, names, ["cmd/all"], 2_000, clean=False)
         assert len(self.devices) == len(names)
         self.programs = pool.connect_programs(self.broker, max(0, len(self.programs) - 10))
+
+    def wait_until_loaded(self):
+        count = "sluice_mqtt_retained_messages"
+        wait_until(lambda: self.broker.metrics().total(count) == self.retained_count, "the load")
+        assert "does not fit" not in pool.finding(self.broker)
+
+
+@contextlib.contextmanager
+def within_limit(cgroup, title):
+    """Version 1 of cgroups keeps the buffers of sockets outside its limit, so this samples them."""
+    done, samples = threading.Event(), [cgroup.held_bytes()]
+
+    def sample():
+        while not done.wait(0.01):
+            samples.append(cgroup.held_bytes())
+
+    sampler = threading.Thread(target=sample)
+    sampler.start()
+    try:
+        yield
+    finally:
+        done.set()
+        sampler.join()
+        print(f"{title}: {samples[0] / 1e6:.1f} MB before, at most {max(samples) / 1e6:.1f} MB")
+    assert max(samples) < LIMIT_BYTES
+    assert cgroup.oom_kills() == 0
 
 
 @pytest.mark.timeout(1800)
@@ -119,27 +176,25 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         broker.prefix = cgroup.prefix()
         site = Site(stack.enter_context(broker))
         kinds = [getattr(site, name) for name in dir(site) if name.startswith("add_")]
-        kinds.remove(site.add_traffic)
         weights = [seeded.random() ** 2 for _ in kinds]
+        # Devices vary most under traffic, so the first site has little else.
+        weights[kinds.index(site.add_devices)] += 100 * (mixture == 0)
         while seeded.choices(kinds, weights)[0]():
             pass
         # The test's own requests need these.
         pool.close_all(site.programs[-10:])
         print(f"\n{broker.settings['shards']} shards; {pool.finding(broker)}")
         assert pool.free(broker) < 3_000_000
+        traffic = [site.store_readings, site.store_images, site.send_commands, site.survive_outage]
         for end in (broker.kill, broker.stop):
-            site.add_traffic()
-            print(f"{anonymous_bytes(broker)} anonymous, {cgroup.socket_peak_bytes()} in sockets")
-            # Version 1 of cgroups keeps the buffers of sockets outside its limit.
-            sockets = (len(site.devices) + len(site.programs)) * 4_000 + cgroup.socket_peak_bytes()
-            assert anonymous_bytes(broker) + sockets < LIMIT_BYTES
+            for step in seeded.sample(traffic, len(traffic)):
+                with within_limit(cgroup, step.__name__):
+                    step()
             end()
-            broker.start()
-            site.reconnect()
-            count = "sluice_mqtt_retained_messages"
-            wait_until(lambda c=count: broker.metrics().total(c) == site.retained_count, "the load")
-            assert "does not fit" not in pool.finding(broker)
-        assert cgroup.oom_kills() == 0
+            with within_limit(cgroup, "start"):
+                broker.start()
+                site.survive_outage()
+                site.wait_until_loaded()
 
 
 def test_the_documented_number_of_mqtt_connections_fits(tmp_path, cgroup):
@@ -152,8 +207,8 @@ def test_the_documented_number_of_mqtt_connections_fits(tmp_path, cgroup):
         devices = pool.connect_devices(broker, names[::2], ["cmd/all"], clean=False)
         devices |= pool.connect_devices(broker, names[1::2], [])
         assert len(devices) == len(names)
-        server = Client(broker.mqtt_port, "server")
-        server.publish("cmd/all", "on", 1, 1)
-        assert all(devices[name].message()[1] == b"on" for name in names[::2])
         print(pool.finding(broker))
-        assert cgroup.oom_kills() == 0
+        with within_limit(cgroup, "a command"):
+            server = Client(broker.mqtt_port, "server")
+            server.publish("cmd/all", "on", 1, 1)
+            assert all(devices[name].message()[1] == b"on" for name in names[::2])

@@ -11,6 +11,7 @@ from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
 from support.mqtt5_client import Client5
 from support.mqtt_client import CONNACK, PINGRESP, PUBACK, Client, connect_packet
+from support.orders import Operator
 from support.readers import mirror_table
 from support.secure import MOSQUITTO_HASHES, secret_file
 from support.transforms import deploy_builtin, read, texts
@@ -220,6 +221,46 @@ def test_only_sockets_with_unsent_bytes_are_charged_a_page(tmp_path):
         for _, device in itertools.product(range(2), devices):
             assert len(device.message()[1]) == 8_000
         wait_until(lambda: pool.used(broker, kind="unsent") == 0, "the pages to return")
+
+
+@pytest.mark.default
+def test_a_burst_to_all_devices_of_a_full_site_arrives_in_order(tmp_path):
+    """They outnumber the pages of the pool, and the turns for subscribing and disconnecting."""
+    commands = [str(number).encode() for number in range(30)]
+    with Broker(tmp_path, SMALL) as broker:
+        devices = pool.connect_devices(broker, names(700), ["all"], 700, clean=False)
+        assert len(devices) == 700
+        server = Client(broker.mqtt_port, "server")
+        fill_with_partitions(broker)
+        for number, command in enumerate(commands, 1):
+            server.publish("all", command, 1, number)
+            server.expect(PUBACK, number)
+        absent = names(700)[::2]
+        pool.close_all(devices.pop(name) for name in absent)
+        for device in devices.values():
+            assert [device.message()[1] for _ in commands] == commands
+        wait_until(lambda: broker.metrics().total("sluice_mqtt_connections") == 351, "the ends")
+        returned = pool.connect_devices(broker, absent, [], 700, clean=False)
+        for name in absent:
+            assert [returned[name].message()[1] for _ in commands] == commands
+
+
+def test_a_site_that_does_not_fit_takes_an_order_and_sends_its_status(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        operator = Operator(tmp_path, centre)
+        settings = operator.node_settings() | SMALL
+        tables = operator.mirror("north", topics=["alarms"])
+        with Broker(tmp_path / "north", SMALL) as gateway:
+            assert pool.create_topics(gateway, ["raw"], 5_000)
+            gateway.kill()
+            gateway.settings |= settings
+            gateway.tables = operator.mirror("north")
+            gateway.start()
+            assert "does not forward" in pool.finding(gateway)
+            wait_until(lambda: "does not fit" in str(operator.status()), "the status")
+            state, details = operator.apply("north", tables)
+            assert state == "applied", details
+            wait_until(lambda: "does not fit" not in pool.finding(gateway), "the site to fit")
 
 
 def test_each_node_keeps_the_memory_of_the_mqtt_home(tmp_path):

@@ -4,6 +4,7 @@ A case adds objects twice, and measures the second time. It compares the growth 
 memory and of the sockets with that of the pool. `pytest -s` prints the figures.
 """
 
+import itertools
 import time
 
 import pytest
@@ -13,6 +14,8 @@ from support.cluster import Cluster
 from support.crowds import anonymous_bytes
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
+from support.mqtt5_client import Client5
+from support.mqtt_client import PINGRESP, PUBACK, Client
 from support.secure import SecureMqtt, Site
 from support.transforms import deploy, deploy_builtin
 
@@ -145,7 +148,39 @@ def test_mqtt_clients(tmp_path, name, options):
             assert len(clients) == len(numbers)
             return clients
 
-        check(name, [broker], add, 4_000, sockets=1)
+        check(name, [broker], add, 3_400, sockets=1)
+
+
+def test_subscribers_that_have_had_messages(tmp_path):
+    with Broker(tmp_path) as broker:
+        server = Client(broker.mqtt_port, "server")
+
+        def add(numbers):
+            names = [f"device-{n:05}" for n in numbers]
+            clients = pool.connect_devices(broker, names, clean=False)
+            for name, client in clients.items():
+                for _ in range(3):
+                    server.publish(f"cmd/{name}", "x" * 200, 1, 1)
+                    server.expect(PUBACK, 1)
+                assert [client.message() for _ in range(3)]
+            return clients
+
+        check("subscriber with messages", [broker], add, sockets=1)
+
+
+def test_topic_aliases(tmp_path):
+    with Broker(tmp_path) as broker:
+
+        def add(numbers):
+            clients = [Client5(broker.mqtt_port, f"device-{n:05}") for n in numbers]
+            for client, alias in itertools.product(clients, range(1, 17)):
+                client.publish(f"plant/{alias}/".ljust(200, "x"), "1", topic_alias=alias)
+            for client in clients:
+                client.ping()
+                assert client.receive()[0] == PINGRESP
+            return clients
+
+        check("publisher with aliases", [broker], add, sockets=1)
 
 
 def test_subscribers_of_their_own_partitions(tmp_path):
@@ -226,4 +261,4 @@ def test_desired_values(tmp_path):
             assert panel.message()
             panel.close()
 
-        check("desired value", [broker], add, 20_000)
+        check("desired value", [broker], add, 60_000)

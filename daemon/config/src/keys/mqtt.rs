@@ -149,7 +149,7 @@ pub(super) static KEYS: &[Key] = &[
             )
         }),
     Key::new("mqtt.connections.max", "auto", "N",
-        "MQTT connections open at once; auto is what the memory has room for",
+        "MQTT connections open at once; auto is as many as the memory allows",
         |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.mqtt_connections_max, parsed)

@@ -47,13 +47,16 @@ pub const KAFKA_CONNECTION_BYTES: u64 = 7_000;
 pub const HTTP_CONNECTION_BYTES: u64 = 32 * 1024;
 
 /// An MQTT connection that only publishes, without its socket.
-pub const MQTT_CONNECTION_BYTES: u64 = 3_750;
+pub const MQTT_CONNECTION_BYTES: u64 = 3_500;
 
 /// A last will, beside three copies of its topic, payload and properties.
-pub const MQTT_WILL_BYTES: u64 = 300;
+pub const MQTT_WILL_BYTES: u64 = 500;
 
-/// What an MQTT connection adds once it has subscribed.
-pub const MQTT_SUBSCRIBER_BYTES: u64 = 1_250;
+/// What an MQTT connection adds once it has subscribed, with the state of a burst of messages.
+pub const MQTT_SUBSCRIBER_BYTES: u64 = 3_750;
+
+/// What a subscriber adds while its socket takes nothing, without the kernel's page.
+pub const MQTT_STALLED_SUBSCRIBER_BYTES: usize = 4_000;
 
 /// Each partition that a subscriber or an offline session reads.
 pub const MQTT_PARTITION_READER_BYTES: u64 = 600;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::forwarding::{Demand, budget_bytes, fitting_counts};
 use super::prices::{
-    KAFKA_CONNECTION_BYTES, MIRRORED_PARTITION_BYTES, MQTT_DEVICE_BYTES, PARTITION_BYTES,
-    SOCKET_BYTES, TOPIC_BYTES,
+    KAFKA_CONNECTION_BYTES, MIRRORED_PARTITION_BYTES, MQTT_CONNECTION_BYTES, MQTT_DEVICE_BYTES,
+    PARTITION_BYTES, SOCKET_BYTES, TOPIC_BYTES,
 };
 use super::record::{Clients, HomeRecord};
 use super::{Kind, Ledger};
@@ -35,7 +35,8 @@ fn each_documented_capacity_fits_on_its_own() {
     let kafka_bytes = SOCKET_BYTES + KAFKA_CONNECTION_BYTES;
     assert!(count(Kind::Partitions, partition_bytes, 0) >= 10_000);
     assert!(count(Kind::Partitions, mirrored_bytes, kept_bytes) >= 7_700);
-    assert!(count(Kind::MqttClients, MQTT_DEVICE_BYTES, 0) >= 10_000);
+    let two_connections_bytes = MQTT_DEVICE_BYTES + SOCKET_BYTES + MQTT_CONNECTION_BYTES;
+    assert!(count(Kind::MqttClients, two_connections_bytes, 0) >= 5_000);
     assert!(count(Kind::KafkaConnections, kafka_bytes, 0) >= 2_200);
 }
 

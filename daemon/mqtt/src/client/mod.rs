@@ -16,6 +16,7 @@ pub(crate) mod subscribe;
 pub(crate) mod successor;
 pub(crate) mod sys;
 pub(crate) mod timers;
+mod turns;
 pub(crate) mod users;
 pub(crate) mod wills;
 
@@ -33,7 +34,7 @@ use runtime::memory_budget::MemoryBudget;
 
 use self::connection::MqttConnection;
 use self::connection::responses::Responses;
-use self::deliver::{SharedWindow, Unsaved};
+use self::deliver::{ResumeQueue, SharedWindow, Unsaved};
 use crate::base::limits::MQTT_LOG_READERS_MAX;
 use crate::state::owner::Holder;
 
@@ -59,7 +60,9 @@ pub(crate) struct ClientState {
     unsaved: Unsaved,
     /// Counts the subscribers that wait for a read of the log, not bytes.
     log_readers: Rc<MemoryBudget>,
+    turns: turns::ClientTurns,
     shared_window: SharedWindow,
+    resume_queue: ResumeQueue,
     charged_sockets: sender::ChargedSockets,
     held_payloads: sender::HeldPayloads,
     wills: wills::WillService,
@@ -89,9 +92,11 @@ impl ClientState {
             acknowledgements: member::Acknowledgements::default(),
             route_cache: Cell::new(None),
             bridge_states: sys::BridgeStates::default(),
-            unsaved: Unsaved::default(),
+            unsaved: Unsaved::new(shard),
             log_readers: MemoryBudget::new("turn", MQTT_LOG_READERS_MAX),
+            turns: turns::ClientTurns::new(shard),
             shared_window: SharedWindow::new(shard),
+            resume_queue: ResumeQueue::default(),
             charged_sockets: sender::ChargedSockets::default(),
             held_payloads: sender::HeldPayloads::default(),
             wills: wills::WillService::default(),

@@ -28,6 +28,7 @@ use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_TAKEOVER_PAUSE};
 use crate::base::{BaseState, refusals, role, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::successor::Successor;
+use crate::client::turns::run_in_turn;
 use crate::client::{ClientState, member, registry, users, wills};
 use crate::routing::router::offline;
 use crate::state::owner::{Holder, owner_of};
@@ -58,7 +59,7 @@ pub(crate) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut conn
         if !connection.is_closed() {
             connection.handle_opened(&shard, &connect, opened);
         } else if let Ok(opened) = opened {
-            abandon(&shard, &connection, &connect, opened).await;
+            Box::pin(abandon(&shard, &connection, &connect, opened)).await;
         }
         if connect.session_expiry_seconds != requested_expiry {
             // Its next CONNACK says that there is no session, and it subscribes again.
@@ -88,12 +89,12 @@ async fn abandon(
         .expiry_seconds
         .set(connect.session_expiry_seconds);
     let (client_id, unused) = (opened.client_id, Some(opened.session));
-    Box::pin(closing::finish(Ended {
+    closing::finish(Ended {
         shard,
         connection,
         client_id,
         unused,
-    }))
+    })
     .await;
 }
 
@@ -131,11 +132,26 @@ async fn check_login(
     checked
 }
 
+/// Thousands of clients may wait here for their turn, so each other step is boxed.
 async fn open(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     connect: &mut Connect,
 ) -> Result<Opened, ReasonCode> {
+    let client_id = Box::pin(admit(shard, connection, connect)).await?;
+    let turn = ClientState::of(shard).turns.opening.reserve(1);
+    let turn = connection.unless_closed(turn).await;
+    let turn = turn.ok_or(ReasonCode::Unspecified)?;
+    let opened = Box::pin(open_admitted(shard, connection, connect, client_id));
+    run_in_turn(turn, opened).await
+}
+
+/// Checks the login, the rights and the quota of a client, and returns its identifier.
+async fn admit(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    connect: &Connect,
+) -> Result<Arc<str>, ReasonCode> {
     check_login(shard, connection, connect).await?;
     connection.user.replace(connect.user_name.clone());
     let is_assigned = connect.client_id.is_empty();
@@ -161,6 +177,16 @@ async fn open(
     connection
         .wait_for_quota(shard, &client_id, connect)
         .await?;
+    Ok(client_id)
+}
+
+async fn open_admitted(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    connect: &mut Connect,
+    client_id: Arc<str>,
+) -> Result<Opened, ReasonCode> {
+    let is_assigned = connect.client_id.is_empty();
     let earlier = registry::claimants(shard, &client_id).await;
     let resumed = if earlier.is_empty() {
         acquire(shard, connection, &client_id).await?;

@@ -20,7 +20,8 @@ use crate::base::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
 use crate::base::{BaseState, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::sender::Sender;
-use crate::client::{ClientState, open};
+use crate::client::turns::run_in_turn;
+use crate::client::{ClientState, deliver, open};
 use crate::intake::batcher;
 use crate::routing::RoutingState;
 use crate::routing::router::offline;
@@ -68,13 +69,19 @@ pub fn serve(
     })
 }
 
-/// Gives back what the connection held.
 async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
-    connection.finish_held(shard).await;
+    Box::pin(connection.finish_held(shard)).await;
     connection.handle_lost(shard);
     if stall::is_disk_full(shard) {
         batcher::withdraw_closed(shard);
     }
+    let turn = ClientState::of(shard).turns.closing.reserve(1).await;
+    run_in_turn(turn, Box::pin(release(shard, connection))).await;
+}
+
+/// Gives back what the connection held.
+async fn release(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
+    deliver::resume_if_parked(shard, connection);
     open::finish(shard, connection).await;
     if connection.expiry_seconds.get() > 0 && !BaseState::of(shard).stopping.get() {
         offline::handle_disconnected(shard, connection.client_id());

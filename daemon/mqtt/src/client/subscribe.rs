@@ -32,6 +32,7 @@ use crate::base::{refusals, role};
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{self, Deliveries};
 use crate::client::owed::Values;
+use crate::client::turns::run_in_turn;
 use crate::client::{ClientState, member, missed_values, open, owed, sys};
 use crate::routing::RoutingState;
 use crate::routing::live::cut::Cut;
@@ -40,19 +41,46 @@ use crate::state::retained::{self, StateAtCut};
 use crate::state::sessions;
 
 /// Starts the subscriptions of a SUBSCRIBE now. SUBACK follows, and then what is retained.
-pub(crate) fn subscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet: Subscribe) {
+pub(crate) fn subscribe(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    packet: Subscribe,
+    turn: Reservation,
+) {
     let mut request = Request::new(shard, connection, &packet);
     if packet.filters.len() <= MQTT_FILTERS_PER_TURN {
         request.take_all(&packet.filters);
-        return respond_later(shard, connection, filter_bytes(&packet), request.start());
+        let rest = run_in_turn(turn, Box::pin(request.start()));
+        return respond_later(shard, connection, filter_bytes(&packet), rest);
     }
-    respond_later(shard, connection, None, async move {
+    let rest = async move {
         for filters in packet.filters.chunks(MQTT_FILTERS_PER_TURN) {
             request.take_all(filters);
             request.shard.yield_now().await;
         }
         request.start().await;
-    });
+    };
+    respond_later(shard, connection, None, run_in_turn(turn, Box::pin(rest)));
+}
+
+/// The turn for a SUBSCRIBE; `None` when the connection has to wait for it.
+pub(crate) fn take_turn(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> Option<Reservation> {
+    // A packet that needed memory to be read is limited by that.
+    let obtained = connection.waiting.borrow_mut().take_memory();
+    let turn = obtained.or_else(|| free_turn(shard));
+    if turn.is_none() {
+        connection.wait_for(shard, Wait::Subscriptions, async |shard, connection| {
+            let turn = ClientState::of(&shard).turns.subscribing.reserve(1);
+            let turn = connection.unless_closed(turn).await;
+            turn.map_or(Obtained::Nothing, Obtained::Memory)
+        });
+    }
+    turn
+}
+
+/// The turn for a SUBSCRIBE, if there is one now.
+pub(crate) fn free_turn(shard: &Shard) -> Option<Reservation> {
+    ClientState::of(shard).turns.subscribing.try_reserve(1)
 }
 
 /// Whether the connection would read on during this request.

@@ -148,10 +148,15 @@ impl ShardBudgets {
         self.elastic().into_iter().any(is_used)
     }
 
+    /// Whether the process is near its memory limit.
+    pub fn is_tight(&self) -> bool {
+        self.requests.is_tight()
+    }
+
     /// Lets fewer requests and answers in, or as many as planned again.
     pub fn set_tight(&self, is_tight: bool, shard_count: u16) {
         let floor_bytes = TIGHT_BUDGET_BYTES_MIN.div_euclid(u64::from(shard_count));
-        let of_subscribers = [&self.mqtt_read_ahead, &self.mqtt_unsent];
+        let of_subscribers = [&self.mqtt_read_ahead, &self.mqtt_unsent, &self.mqtt_sockets];
         for budget in self.elastic().into_iter().chain(of_subscribers) {
             budget.set_tight(is_tight, floor_bytes);
         }
@@ -202,7 +207,7 @@ impl ShardBudgets {
             collector.number(&HIGH_WATER, &labels, budget.high_water_bytes());
             collector.number(&WAITS, &labels, budget.waits());
         }
-        collector.number(&TIGHT, &[], u64::from(self.requests.is_tight()));
+        collector.number(&TIGHT, &[], u64::from(self.is_tight()));
         for (name, bytes) in self.plan.self_accounted() {
             let bytes = match name {
                 "mirrors" if self.has_mirrors.get() => self.plan.mirrors_need_bytes(),

@@ -12,7 +12,7 @@ use super::{Connection, Dropped, Output, State};
 use crate::encode::{self, Acknowledgement};
 use crate::framing::FramingError;
 use crate::inbound::{Admission, PublishToken};
-use crate::limits::{CONFIRMATION_TIMEOUT_MS, TOPIC_ALIAS_MAX};
+use crate::limits::{CONFIRMATION_TIMEOUT_MS, TOPIC_ALIAS_BYTES, TOPIC_ALIAS_MAX};
 use crate::message::Qos;
 use crate::packet::Version;
 use crate::reason::ReasonCode;
@@ -151,6 +151,14 @@ impl Connection {
             Admission::Exceeded => self.handle_overrun(),
         }
         None
+    }
+
+    /// The memory of its topic aliases, with the allocator's overhead.
+    #[must_use]
+    pub fn alias_bytes(&self) -> usize {
+        let topics = self.aliases.iter().flatten();
+        let topic_bytes: usize = topics.map(|topic| TOPIC_ALIAS_BYTES + topic.len()).sum();
+        topic_bytes + self.aliases.capacity() * size_of::<Option<Arc<str>>>()
     }
 
     fn resolve_alias(&mut self, alias: u16, topic: &str) -> Result<Arc<str>, ReasonCode> {

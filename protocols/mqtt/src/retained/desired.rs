@@ -13,7 +13,7 @@ use super::{IndexFull, search};
 use crate::session::{Cursor, PartitionName};
 
 /// The memory of an entry without its name, with the unused space of the tree's nodes.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_BYTES: usize = 144;
 
 /// The last record of an MQTT topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -30,7 +30,7 @@ mod quota;
 pub(crate) mod responses;
 mod takeover;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -45,6 +45,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Intents;
 use mqtt::websocket::{WebSocket, WebSocketError};
+use node::memory::{Charge, Kind};
 use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
@@ -59,6 +60,7 @@ use crate::client::publish::{Intake, Taken, must_wait_for_qos2};
 use crate::client::reader::Framing;
 use crate::client::registry::user_key;
 use crate::client::sender::Sender;
+use crate::client::turns::run_in_turn;
 use crate::client::{ClientState, open, subscribe};
 use crate::intake::publisher::Publishes;
 use crate::intake::{exact, unstorable};
@@ -87,7 +89,8 @@ pub(crate) struct MqttConnection {
     pub(crate) user: RefCell<Option<Arc<str>>>,
     /// The topic of its will, which the owner of its client identifier keeps.
     pub(crate) will_topic: RefCell<Option<Arc<str>>>,
-    pub(crate) will_memory: Cell<Option<node::memory::Charge>>,
+    pub(crate) will_memory: Cell<Option<Charge>>,
+    alias_memory: OnceCell<Charge>,
     /// Seconds that the session outlives the connection.
     pub(crate) expiry_seconds: Cell<u32>,
     deliveries: RefCell<Option<Rc<Deliveries>>>,
@@ -129,6 +132,7 @@ impl MqttConnection {
             user: RefCell::default(),
             will_topic: RefCell::default(),
             will_memory: Cell::new(None),
+            alias_memory: OnceCell::new(),
             expiry_seconds: Cell::new(0),
             deliveries: RefCell::default(),
             publishes: Publishes::default(),
@@ -282,6 +286,7 @@ impl MqttConnection {
             refusals::report(self.peer(), &self.client_id.borrow(), &fault);
         }
         self.flush(shard);
+        deliver::resume_if_parked(shard, self);
         self.room.notify();
     }
 
@@ -311,7 +316,15 @@ impl MqttConnection {
         if self.core.borrow().awaits_confirmations() {
             self.watch_timeout(shard);
         }
+        self.charge_aliases(shard);
         if self.is_closed() { bytes.len() } else { used }
+    }
+
+    fn charge_aliases(&self, shard: &Shard) {
+        if let bytes @ 1.. = self.core.borrow().alias_bytes() {
+            let empty = || shard.pool().charge(Kind::MqttClients, 0);
+            self.alias_memory.get_or_init(empty).set(bytes as u64);
+        }
     }
 
     /// Gives one frame to the core and returns its length, with its message if it has one; `None`
@@ -395,7 +408,10 @@ impl MqttConnection {
                 {
                     self.waiting.borrow_mut().hold(output);
                 }
-                Output::Subscribe(packet) => subscribe::subscribe(shard, self, packet),
+                Output::Subscribe(packet) => match subscribe::take_turn(shard, self) {
+                    Some(turn) => subscribe::subscribe(shard, self, packet, turn),
+                    None => self.waiting.borrow_mut().hold(Output::Subscribe(packet)),
+                },
                 Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
                 Output::Delivered(packet_id) => {
                     if let Some(deliveries) = self.deliveries_if_any() {
@@ -491,7 +507,8 @@ impl MqttConnection {
             let deliveries = Deliveries::new(shard, limits, &session, opened.gaps);
             *self.deliveries.borrow_mut() = Some(Rc::clone(&deliveries));
             self.wait_for(shard, Wait::Session, async move |shard, this| {
-                this.resume_session(&shard, &session).await;
+                let turn = ClientState::of(&shard).turns.subscribing.reserve(1).await;
+                run_in_turn(turn, Box::pin(this.resume_session(&shard, &session))).await;
                 Obtained::Nothing
             });
             deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());

@@ -63,8 +63,11 @@ impl MqttConnection {
         let Some(packet) = packet.filter(|packet| subscribe::needs_no_pause(shard, packet)) else {
             return false;
         };
+        let Some(turn) = subscribe::free_turn(shard) else {
+            return false;
+        };
         base.metrics.count_received_packet(frame.len());
-        subscribe::subscribe(shard, self, packet);
+        subscribe::subscribe(shard, self, packet, turn);
         true
     }
 }

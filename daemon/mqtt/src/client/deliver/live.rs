@@ -10,7 +10,8 @@ use mqtt::subscriptions::Match;
 use node::shard::Shard;
 use runtime::task;
 
-use super::{Deliveries, outbox, pending};
+use super::pending::{self, Blocked};
+use super::{Deliveries, outbox};
 use crate::base::limits::MQTT_LIVE_CLOSING_WAIT;
 use crate::base::{role, stall};
 use crate::client::connection::MqttConnection;
@@ -50,6 +51,9 @@ impl Receiver for Deliveries {
         let Some(connection) = connection.filter(|_| !awaits_statistics) else {
             return 0;
         };
+        if self.park_for_page(shard, &connection) {
+            return 0;
+        }
         let sent_count = outbox::coalesce(shard, &connection, &self, || {
             for (count, message) in messages.iter().enumerate() {
                 if !send_message(shard, &connection, &self, message) {
@@ -118,7 +122,11 @@ fn send_message(
         }
         return false;
     }
-    pending::send_matched(shard, connection, deliveries, (place, content), options).is_ok()
+    let sent = pending::send_matched(shard, connection, deliveries, (place, content), options);
+    if let Err(Blocked::ByClient { needs_window: true }) = sent {
+        deliveries.park_for_window(shard, connection);
+    }
+    sent.is_ok()
 }
 
 /// Waits until the cursors of a closed connection have passed the messages that it got live. Its

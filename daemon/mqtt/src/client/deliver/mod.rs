@@ -12,6 +12,7 @@
 mod live;
 mod orphans;
 mod outbox;
+mod parking;
 mod pending;
 mod quota;
 mod saving;
@@ -21,6 +22,7 @@ mod window;
 pub(crate) use self::live::settle;
 pub(crate) use self::orphans::Orphan;
 pub(crate) use self::outbox::{coalesce, release, send};
+pub(crate) use self::parking::{ResumeQueue, resume_if_parked};
 pub(crate) use self::saving::{Unsaved, schedule_save};
 pub(crate) use self::sources::{
     backlog_start_ms, handle_rules_changed, handle_topic_created, resume_sources, start_filters,
@@ -111,6 +113,8 @@ pub(crate) struct Deliveries {
     /// The stored session does not show yet that the client has had a command with an expiry.
     has_unsaved_command: Cell<bool>,
     is_throttled: Cell<bool>,
+    /// How often it has resumed after [`parking`].
+    resume_count: Cell<u8>,
     _memory: Charge,
 }
 
@@ -172,6 +176,7 @@ impl Deliveries {
             is_unsaved: Cell::new(false),
             has_unsaved_command: Cell::new(false),
             is_throttled: Cell::new(false),
+            resume_count: Cell::new(0),
         })
     }
 

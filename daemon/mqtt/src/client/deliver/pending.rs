@@ -139,6 +139,9 @@ pub(super) fn serve(
             let end = offsets.end.min(read.end);
             let messages = read.range(offsets.start..end);
             let rest = context.send_run(messages, end);
+            if let Some((_, Blocked::ByClient { needs_window: true })) = rest {
+                deliveries.park_for_window(shard, connection);
+            }
             handled = messages.len() - rest.map_or(0, |(rest, _)| rest.len());
         }
         (Some(_), _) => {}
@@ -156,13 +159,22 @@ fn start_reading(
     deliveries: &Rc<Deliveries>,
     source: &Rc<Source>,
 ) {
-    source.is_reading.set(true);
     if let Some(registration) = deliveries.registration.get() {
         lagging::watch(shard, registration.id);
     }
+    // It counts among the readers until its task runs.
+    let admission = ClientState::of(shard).log_readers.try_reserve(1);
+    if admission.is_none() {
+        deliveries.park_for_read(shard, connection);
+    }
+    if deliveries.park_for_page(shard, connection) {
+        return;
+    }
+    source.is_reading.set(true);
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let (deliveries, source) = (Rc::clone(deliveries), Rc::clone(source));
     task::spawn_unboxed(async move {
+        drop(admission);
         let context = Context {
             shard: &shard,
             connection: &connection,
@@ -223,12 +235,15 @@ impl Context<'_> {
         }
     }
 
-    /// Reads and sends until nothing is pending, or the connection or the partition ends.
+    /// Reads and sends until nothing is pending, the subscriber is parked, or the connection or the
+    /// partition ends.
     ///
     /// Thousands of subscribers may wait here for their clients, so each other step is boxed.
     async fn read_all(self) {
         let mut pause = DownloadPause::default();
-        while let Some(sendable) = self.sendable() {
+        while let Some(sendable) = self.sendable()
+            && !self.deliveries.park_for_page(self.shard, self.connection)
+        {
             if let Err(first) = sendable {
                 let gate = &self.deliveries.gate;
                 Box::pin(gate.wait(self.shard, first, pause.next_pause())).await;
@@ -246,6 +261,9 @@ impl Context<'_> {
             let turn = turn.reserve(1).await;
             let served = self.read_unless_socket_is_full().await;
             if let Ok(TurnEnd::WaitsForClient { needs_window }) = served {
+                if needs_window && self.deliveries.park_for_window(self.shard, self.connection) {
+                    return;
+                }
                 let progress = Box::pin(self.wait_for_client(needs_window));
                 let live = &self.deliveries.live;
                 live.while_stalled(self.shard, progress).await;
@@ -459,6 +477,10 @@ impl Context<'_> {
         };
         if self.follows_retained(offset) {
             return Err(Blocked::ByRetained);
+        }
+        // A task that has read the message sends it in any case, or it might never get a page.
+        if !self.source.is_reading.get() && deliveries.park_for_page(shard, connection) {
+            return Err(Blocked::ByClient { needs_window });
         }
         let options = (found, expiry_seconds);
         send_matched(

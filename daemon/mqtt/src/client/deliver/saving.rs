@@ -11,9 +11,10 @@ use runtime::task;
 use storage::Urgency;
 
 use super::Deliveries;
-use crate::base::limits::{MQTT_CURSOR_SAVE_INTERVAL, MQTT_CURSOR_SAVES_MAX};
+use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
 use crate::base::stall;
 use crate::client::connection::MqttConnection;
+use crate::client::turns::turn_count;
 use crate::client::{ClientState, open};
 use crate::state::owner::owner_of;
 use crate::state::sessions;
@@ -22,15 +23,15 @@ use crate::state::sessions;
 pub(crate) struct Unsaved {
     /// A task runs while there are any.
     connections: RefCell<Vec<Weak<MqttConnection>>>,
-    /// Counts the saves under way, not bytes.
+    /// Counts the saves under way, not bytes. The others follow with the next flush.
     turns: Rc<MemoryBudget>,
 }
 
-impl Default for Unsaved {
-    fn default() -> Self {
+impl Unsaved {
+    pub(crate) fn new(shard: &Shard) -> Self {
         Self {
             connections: RefCell::default(),
-            turns: MemoryBudget::new("turn", MQTT_CURSOR_SAVES_MAX),
+            turns: MemoryBudget::new("turn", turn_count(shard)),
         }
     }
 }

@@ -8,8 +8,9 @@ use mqtt::outbound::{Outbound, ReceiveLimits};
 use mqtt::session::{PartitionName, Session};
 use mqtt::window_size::WindowSize;
 use node::shard::Shard;
+use runtime::memory_budget::MemoryBudget;
 
-use crate::base::limits::MQTT_IN_FLIGHT_BYTES;
+use crate::base::limits::{MQTT_IN_FLIGHT_BYTES, MQTT_RATIONED_WINDOW};
 use crate::base::now_ms;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
@@ -19,6 +20,10 @@ use crate::state::StoredState;
 pub(crate) struct SharedWindow {
     capacity: usize,
     connected_count: Cell<usize>,
+    /// All unacknowledged messages of the connected subscribers, also in their own places.
+    in_flight_count: Cell<usize>,
+    /// Shows whether memory is short.
+    budget: Rc<MemoryBudget>,
 }
 
 impl SharedWindow {
@@ -31,7 +36,14 @@ impl SharedWindow {
         Self {
             capacity: usize::try_from(capacity).unwrap_or(usize::MAX),
             connected_count: Cell::new(0),
+            in_flight_count: Cell::new(0),
+            budget: Rc::clone(&shard.budgets().mqtt_unsent),
         }
+    }
+
+    /// Whether each subscriber gets only a few places, since a burst to thousands would not fit.
+    fn is_rationed(&self) -> bool {
+        self.budget.is_tight() && self.in_flight_count.get() > self.capacity >> 3
     }
 
     /// The places of all stored sessions above which a further one keeps fewer identifiers.
@@ -67,10 +79,13 @@ impl Window {
 
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Outbound) -> T) -> T {
         let mut outbound = self.outbound.borrow_mut();
-        let before = outbound.shared_count();
+        let (shared_before, in_flight_before) =
+            (outbound.shared_count(), outbound.in_flight().len());
         let result = change(&mut outbound);
-        let count = &self.clients.shared_window.connected_count;
-        count.set(count.get() + outbound.shared_count() - before);
+        let shared = &self.clients.shared_window;
+        let (connected, in_flight) = (&shared.connected_count, &shared.in_flight_count);
+        connected.update(|count| count + outbound.shared_count() - shared_before);
+        in_flight.update(|count| count + outbound.in_flight().len() - in_flight_before);
         result
     }
 
@@ -102,9 +117,17 @@ impl Window {
         is_known
     }
 
+    /// Whether it is full until the client acknowledges one of its messages.
+    pub(super) fn awaits_client(&self) -> bool {
+        !self.has_room() && !self.borrow().in_flight().is_empty()
+    }
+
     /// Whether another message may be sent. Stored sessions keep their places while offline.
     pub(super) fn has_room(&self) -> bool {
         let shared = &self.clients.shared_window;
+        if shared.is_rationed() && self.borrow().in_flight().len() >= MQTT_RATIONED_WINDOW {
+            return false;
+        }
         let stored_count = self.stored.sessions.store.borrow().shared_window_count();
         let used_count = shared.connected_count.get() + stored_count;
         let free_count = shared.capacity.saturating_sub(used_count);

@@ -116,6 +116,11 @@ impl Sender {
         self.shared.socket.has_response.set(true);
     }
 
+    /// Whether the socket has its first page of the kernel, or may take it.
+    pub(crate) fn has_page(&self, shard: &Shard) -> bool {
+        self.shared.socket.has_page(shard)
+    }
+
     /// How much the socket may be given now, at least.
     pub(crate) fn writable_bytes(&self, shard: &Shard) -> usize {
         self.shared.socket.writable_bytes(shard)

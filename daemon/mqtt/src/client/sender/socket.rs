@@ -1,8 +1,8 @@
 //! Writes to a socket within the budget of the kernel's buffers. The rule is [`SocketQueue`]'s.
 //!
-//! A socket counts as holding a page from a write until a check finds it empty. A message that
-//! needs a further such page waits while the pool has none unused. A response does not, since its
-//! client has just shown that it is there.
+//! A socket counts as holding a page from a write until a check finds it empty. A subscriber that
+//! needs a further such page is parked while the pool has none unused. A response does not wait,
+//! since its client has just shown that it is there.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use mqtt::limits::SOCKET_OWN_BYTES;
 use mqtt::socket_queue::SocketQueue;
-use node::memory::Kind;
+use node::memory::{Kind, prices};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::stream::Writer;
@@ -83,20 +83,20 @@ impl Socket {
         }
         let budget = &shard.budgets().mqtt_sockets;
         let own_bytes = self.memory.borrow().as_ref().map_or(0, Reservation::bytes);
-        let free_bytes = budget.limit_bytes() - budget.used_bytes() + own_bytes;
+        let free_bytes = (budget.mark_bytes() + own_bytes).saturating_sub(budget.used_bytes());
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         let queue = self.queue.get();
         let writable_bytes =
-            queue.writable_bytes(size(free_bytes), size(budget.limit_bytes()), page_bytes());
+            queue.writable_bytes(size(free_bytes), size(budget.mark_bytes()), page_bytes());
         // These have their part of the budget already.
         writable_bytes.max(self.encrypted_bytes.get())
     }
 
     /// Whether it has its first page, or may take it.
-    fn has_page(&self, shard: &Shard) -> bool {
+    pub(super) fn has_page(&self, shard: &Shard) -> bool {
         self.is_listed.get()
             || self.has_response.get()
-            || ClientState::of(shard).charged_sockets.has_free_page(shard)
+            || ClientState::of(shard).charged_sockets.free_pages(shard) > 0
     }
 
     /// Asks the kernel what it holds. Where it does not say, only its own limit applies.
@@ -161,8 +161,8 @@ impl Socket {
             (self.queue.get().shared_bytes(page_bytes()) + self.encrypted_bytes.get()) as u64;
         self.memory.take();
         if bytes > 0 {
-            self.memory
-                .replace(shard.budgets().mqtt_sockets.try_reserve(bytes));
+            let budget = &shard.budgets().mqtt_sockets;
+            self.memory.replace(budget.try_reserve_perishable(bytes));
         }
         bytes > 0
     }
@@ -187,6 +187,11 @@ fn send_start(
     }
 }
 
+/// The price of a socket with unsent bytes.
+fn waiting_socket_bytes() -> usize {
+    page_bytes() + prices::MQTT_STALLED_SUBSCRIBER_BYTES
+}
+
 impl ChargedSockets {
     fn add(shard: &Rc<Shard>, socket: &Rc<Socket>) {
         let charged = &ClientState::of(shard).charged_sockets;
@@ -199,12 +204,13 @@ impl ChargedSockets {
         }
     }
 
-    fn has_free_page(&self, shard: &Shard) -> bool {
+    /// How many further sockets may be written to.
+    pub(crate) fn free_pages(&self, shard: &Shard) -> usize {
         // A full pool still leaves as much as a quarter of the budget.
         let spare_bytes = usize::try_from(shard.budgets().mqtt_sockets.limit_bytes() >> 2);
-        let spare_count = spare_bytes.unwrap_or(0).div_euclid(page_bytes());
+        let spare_count = spare_bytes.unwrap_or(0).div_euclid(waiting_socket_bytes());
         let count_max = MQTT_UNCHECKED_SOCKETS_MAX + spare_count + self.page_count.get();
-        self.sockets.borrow().len() <= count_max
+        (count_max + 1).saturating_sub(self.sockets.borrow().len())
     }
 
     fn needs_sweep(&self, shard: &Shard) -> bool {
@@ -215,10 +221,12 @@ impl ChargedSockets {
     /// Charges the pool for the pages that wait, and finds how many more it has for this shard.
     fn settle(&self, shard: &Shard) {
         let count = (self.waiting_count.get()).saturating_sub(MQTT_UNCHECKED_SOCKETS_MAX);
-        shard.set_table_bytes(Kind::Unsent, (count * page_bytes()) as u64);
+        shard.set_table_bytes(Kind::Unsent, (count * waiting_socket_bytes()) as u64);
         let unused_bytes = shard.pool().ledger().unused_bytes();
         let own_bytes = usize::try_from(unused_bytes.div_euclid(shard.shard_count().into()));
-        let free_count = own_bytes.unwrap_or(usize::MAX).div_euclid(page_bytes());
+        let free_count = own_bytes
+            .unwrap_or(usize::MAX)
+            .div_euclid(waiting_socket_bytes());
         self.page_count.set(count + free_count);
     }
 

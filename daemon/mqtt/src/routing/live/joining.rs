@@ -35,16 +35,19 @@ pub(super) fn catch_up(shard: &Rc<Shard>, live: &LiveSubscriber) {
 }
 
 fn spawn(shard: &Rc<Shard>, receiver: Rc<dyn Receiver>, mut must_pause: bool) {
-    if !is_enabled(shard) || receiver.live().is_joining.replace(true) {
+    let live = receiver.live();
+    if !is_enabled(shard) || live.is_parked() || live.is_joining.replace(true) {
         return;
     }
     let shard = Rc::clone(shard);
     task::spawn(async move {
         let live = receiver.live();
-        let may_join = || live.mode() != Mode::Live && !live.is_stalled.get();
+        let is_waiting = || live.is_stalled.get() || live.is_parked();
+        let may_join = || live.mode() != Mode::Live && !is_waiting();
         while live.receiver().is_some() && may_join() && is_enabled(&shard) {
             if must_pause {
-                let ended = live.changed.until(|| live.receiver().is_none());
+                let has_ended = || live.receiver().is_none() || live.is_parked();
+                let ended = live.changed.until(has_ended);
                 let _elapsed: Result<(), _> = task::timeout(MQTT_LIVE_RETRY_PAUSE, ended).await;
             } else if let Some(registration) = receiver.registration() {
                 // Boxed, so that its state takes no memory while the subscriber lags.

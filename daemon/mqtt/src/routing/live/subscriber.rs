@@ -51,6 +51,8 @@ pub(crate) struct LiveSubscriber {
     pub(super) is_joining: Cell<bool>,
     /// See [`Self::while_stalled`].
     pub(super) is_stalled: Cell<bool>,
+    /// It waits for its client or for memory, and has no task until [`Self::unpark`].
+    is_parked: Cell<bool>,
     /// It gets no message from before this cut.
     pub(super) first_cut: Cell<CutId>,
     /// Its [`super::cut::Cut`]s.
@@ -133,6 +135,30 @@ impl LiveSubscriber {
         self.is_stalled.set(false);
         if self.mode() == Mode::Log {
             joining::catch_up(shard, self);
+        }
+    }
+
+    pub(crate) fn is_parked(&self) -> bool {
+        self.is_parked.get()
+    }
+
+    /// Ends its tasks, and with them an attempt to become live.
+    pub(crate) fn park(&self) {
+        self.is_parked.set(true);
+        if self.mode() != Mode::Live {
+            self.stop_listening();
+        }
+        self.changed.notify();
+    }
+
+    /// Continues with what it has put off while it was parked.
+    pub(crate) fn unpark(&self, shard: &Rc<Shard>) {
+        self.is_parked.set(false);
+        if self.mode() == Mode::Log {
+            joining::catch_up(shard, self);
+        }
+        if let Some(receiver) = self.receiver() {
+            serve(shard, &receiver);
         }
     }
 
@@ -288,7 +314,7 @@ pub(super) fn serve(shard: &Rc<Shard>, receiver: &Rc<dyn Receiver>) {
     if !live.fits_memory(shard) {
         live.fall_back(shard);
     }
-    if live.has_queued() && !live.is_draining.replace(true) {
+    if live.has_queued() && !live.is_parked() && !live.is_draining.replace(true) {
         task::spawn(drain(Rc::clone(shard), Rc::clone(receiver)));
     }
 }
@@ -301,7 +327,7 @@ async fn drain(shard: Rc<Shard>, receiver: Rc<dyn Receiver>) {
         if refused.is_some_and(|id| live.queue.borrow().is_late(now_ms(&shard), id)) {
             live.fall_back(&shard);
         }
-        if !live.has_queued() {
+        if !live.has_queued() || live.is_parked() {
             return live.is_draining.set(false);
         }
         let mut awaited = &state(&shard).resolved;

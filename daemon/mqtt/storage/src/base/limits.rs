@@ -47,9 +47,16 @@ pub(crate) const MQTT_FETCH_WAIT: Duration = Duration::from_secs(60);
 /// was acknowledged meanwhile again.
 pub const MQTT_CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sessions of a shard whose cursors are being stored, at about 6 kB each. The others follow with
-/// the next flush.
-pub const MQTT_CURSOR_SAVES_MAX: u64 = 1000;
+/// For so many bytes of a shard's plan for MQTT, one more client may connect, subscribe, disconnect
+/// or have its cursors stored at the same time. That is about 700 at 130 MB, at up to 7 kB each.
+pub const MQTT_PLAN_BYTES_PER_TURN: u64 = 24 * 1024;
+
+/// Partitions of a subscriber that may be parked for its send window. It visits each when it
+/// resumes. One with more has paid for a task with their prices.
+pub const MQTT_PARKED_PARTITIONS_MAX: usize = 8;
+
+/// Longest time for which a client that connects, subscribes or disconnects keeps others waiting.
+pub const MQTT_TURN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Time between two samples of the backlog of a subscriber that lags.
 pub const MQTT_LAG_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,6 +64,10 @@ pub const MQTT_LAG_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Memory in bytes of an unacknowledged delivery, at its connection and in its session. The shared
 /// send window has as many places as fit a shard's plan for MQTT.
 pub const MQTT_IN_FLIGHT_BYTES: u64 = 128;
+
+/// Unacknowledged messages of a subscriber while memory is short, and all subscribers of its shard
+/// together have as many as an eighth of the shared send window.
+pub const MQTT_RATIONED_WINDOW: usize = 4;
 
 /// Bytes of messages that a shard has read for others, and they have not routed yet. Beyond it the
 /// next read waits.
