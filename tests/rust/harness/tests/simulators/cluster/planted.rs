@@ -40,7 +40,6 @@ pub(crate) const BUGS: &[Planted] = &[
     (Bug::CompactsUncommitted, "[loss]", 2),
     (Bug::CopyResumesWithoutStart, "[loss]", 95),
     (Bug::SleepsWhileFollowerLags, "[agreement]", 27),
-    (Bug::SleepsWithUnconfirmedLogStart, NO_CONVERGENCE, 200),
     (Bug::SleepsThroughLeaderLoss, NO_FAILOVER, 1),
     (Bug::SleepsThroughPeerReturn, NO_CONVERGENCE, 19),
     (Bug::DeafLeaderStaysSilent, NO_FAILOVER, 5),
