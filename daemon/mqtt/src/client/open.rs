@@ -28,7 +28,7 @@ use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_TAKEOVER_PAUSE};
 use crate::base::{BaseState, refusals, role, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::successor::Successor;
-use crate::client::turns::run_in_turn;
+use crate::client::turns::{run_in_turn, turn_size};
 use crate::client::{ClientState, member, registry, users, wills};
 use crate::routing::router::offline;
 use crate::state::owner::{Holder, owner_of};
@@ -139,7 +139,10 @@ async fn open(
     connect: &mut Connect,
 ) -> Result<Opened, ReasonCode> {
     let client_id = Box::pin(admit(shard, connection, connect)).await?;
-    let turn = ClientState::of(shard).turns.opening.reserve(1);
+    let turn = ClientState::of(shard)
+        .turns
+        .opening
+        .reserve(turn_size(shard));
     let turn = connection.unless_closed(turn).await;
     let turn = turn.ok_or(ReasonCode::Unspecified)?;
     let opened = Box::pin(open_admitted(shard, connection, connect, client_id));

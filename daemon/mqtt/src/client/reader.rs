@@ -20,7 +20,7 @@ use crate::base::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
 use crate::base::{BaseState, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::sender::Sender;
-use crate::client::turns::run_in_turn;
+use crate::client::turns::{run_in_turn, turn_size};
 use crate::client::{ClientState, deliver, open};
 use crate::intake::batcher;
 use crate::routing::RoutingState;
@@ -75,7 +75,11 @@ async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     if stall::is_disk_full(shard) {
         batcher::withdraw_closed(shard);
     }
-    let turn = ClientState::of(shard).turns.closing.reserve(1).await;
+    let turn = ClientState::of(shard)
+        .turns
+        .closing
+        .reserve(turn_size(shard))
+        .await;
     run_in_turn(turn, Box::pin(release(shard, connection))).await;
 }
 

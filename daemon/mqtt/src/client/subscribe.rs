@@ -32,7 +32,7 @@ use crate::base::{refusals, role};
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{self, Deliveries};
 use crate::client::owed::Values;
-use crate::client::turns::run_in_turn;
+use crate::client::turns::{run_in_turn, turn_size};
 use crate::client::{ClientState, member, missed_values, open, owed, sys};
 use crate::routing::RoutingState;
 use crate::routing::live::cut::Cut;
@@ -70,7 +70,10 @@ pub(crate) fn take_turn(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> O
     let turn = obtained.or_else(|| free_turn(shard));
     if turn.is_none() {
         connection.wait_for(shard, Wait::Subscriptions, async |shard, connection| {
-            let turn = ClientState::of(&shard).turns.subscribing.reserve(1);
+            let turn = ClientState::of(&shard)
+                .turns
+                .subscribing
+                .reserve(turn_size(&shard));
             let turn = connection.unless_closed(turn).await;
             turn.map_or(Obtained::Nothing, Obtained::Memory)
         });
@@ -80,7 +83,10 @@ pub(crate) fn take_turn(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> O
 
 /// The turn for a SUBSCRIBE, if there is one now.
 pub(crate) fn free_turn(shard: &Shard) -> Option<Reservation> {
-    ClientState::of(shard).turns.subscribing.try_reserve(1)
+    ClientState::of(shard)
+        .turns
+        .subscribing
+        .try_reserve(turn_size(shard))
 }
 
 /// Whether the connection would read on during this request.

@@ -38,6 +38,11 @@ pub(crate) fn turn_count(shard: &Shard) -> u64 {
     plan_bytes.div_euclid(MQTT_PLAN_BYTES_PER_TURN)
 }
 
+/// What a client takes of a budget. While memory is short, fewer take a step at once.
+pub(crate) fn turn_size(shard: &Shard) -> u64 {
+    if shard.budgets().is_tight() { 4 } else { 1 }
+}
+
 /// Runs a step. If it takes long, it continues without its turn, so that it blocks no other client.
 pub(crate) async fn run_in_turn<F: Future>(turn: Reservation, mut step: Pin<Box<F>>) -> F::Output {
     // Boxed, so that a client which waits for its turn has no space for a timer.

@@ -27,6 +27,8 @@ pub(super) struct Pressure {
     resident: ResidentMemory,
     next_look: Cell<Duration>,
     next_relief: Cell<Duration>,
+    /// The resident memory after the last relief.
+    relieved_bytes: Cell<u64>,
 }
 
 impl Shard {
@@ -47,14 +49,18 @@ impl Shard {
             share(PRESSURE_WITH_SOCKETS_PERCENT).saturating_sub(self.socket_bytes());
         let mark_bytes = share(PRESSURE_PERCENT).min(beside_sockets);
         let mark_bytes = mark_bytes.saturating_sub(runtime::sandbox::resident_bytes());
-        let is_near = pressure.resident.bytes() > Some(mark_bytes);
+        let resident_bytes = pressure.resident.bytes();
+        let is_near = resident_bytes > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
-        let due = match self.budgets.is_busy() {
+        let has_grown = resident_bytes > Some(pressure.relieved_bytes.get() + share(1));
+        let due = match self.budgets.is_busy() || has_grown {
             true => pressure.next_relief.get(),
             false => pressure.next_relief.get() + IDLE_SWEEP_INTERVAL,
         };
         if is_near && now >= due {
             self.give_back_memory();
+            let left_bytes = pressure.resident.bytes().unwrap_or(0);
+            pressure.relieved_bytes.set(left_bytes);
             // A twentieth of the time at most, however large the heap is.
             let pause = self.clock.now().saturating_sub(now) * 20;
             pressure
@@ -63,8 +69,8 @@ impl Shard {
         }
     }
 
-    /// What the kernel charges to the service beside its resident memory, but for the waiting bytes
-    /// of other shards.
+    /// What the kernel charges to the service beside its resident memory, and what the stalled
+    /// subscribers of this shard take.
     fn socket_bytes(&self) -> u64 {
         let protocols = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http];
         let counts = protocols.map(|protocol| self.process.connection_count(protocol));

@@ -60,7 +60,7 @@ use crate::client::publish::{Intake, Taken, must_wait_for_qos2};
 use crate::client::reader::Framing;
 use crate::client::registry::user_key;
 use crate::client::sender::Sender;
-use crate::client::turns::run_in_turn;
+use crate::client::turns::{run_in_turn, turn_size};
 use crate::client::{ClientState, open, subscribe};
 use crate::intake::publisher::Publishes;
 use crate::intake::{exact, unstorable};
@@ -507,7 +507,11 @@ impl MqttConnection {
             let deliveries = Deliveries::new(shard, limits, &session, opened.gaps);
             *self.deliveries.borrow_mut() = Some(Rc::clone(&deliveries));
             self.wait_for(shard, Wait::Session, async move |shard, this| {
-                let turn = ClientState::of(&shard).turns.subscribing.reserve(1).await;
+                let turn = ClientState::of(&shard)
+                    .turns
+                    .subscribing
+                    .reserve(turn_size(&shard))
+                    .await;
                 run_in_turn(turn, Box::pin(this.resume_session(&shard, &session))).await;
                 Obtained::Nothing
             });
