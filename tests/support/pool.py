@@ -128,8 +128,12 @@ def _is_accepted(client: Client, filter_count: int) -> bool:
         kind, _, body = client.receive()
         if (kind, body[1]) != (CONNACK, 0):
             return False
+        messages = b""
         while filter_count and kind != SUBACK:
-            kind, _, body = client.receive()
+            kind, flags, body = client.receive()
+            messages += packet(kind << 4 | flags, body) * (kind != SUBACK)
+        # Those of a session that has resumed are still to be read.
+        client.buffer = messages + client.buffer
     except Closed:
         return False
     return not filter_count or body[2:] == b"\1" * filter_count

@@ -84,6 +84,16 @@ class Site:
         pool.close_all(pool.connect_devices(self.broker, ["panel"], ["setpoint/none"]).values())
         return not self.broker.metrics().total("sluice_limit_reached_total", limit="mqtt_desired")
 
+    def wait_for_connections(self):
+        """Sessions grow while they have unacknowledged messages. Kafka's clients would retry."""
+
+        def are_accepted():
+            programs = pool.connect_programs(self.broker, PROGRAM_COUNT + 1)
+            pool.close_all(programs)
+            return len(programs) > PROGRAM_COUNT
+
+        wait_until(are_accepted, "memory for the test's own connections")
+
     def store_readings(self):
         pool.produce_to_all(self.broker, self.topics, 5)
         for name, device in self.devices.items():
@@ -188,6 +198,7 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         traffic = [site.store_readings, site.store_images, site.send_commands, site.survive_outage]
         for end in (broker.kill, broker.stop):
             for step in seeded.sample(traffic, len(traffic)):
+                site.wait_for_connections()
                 with within_limit(cgroup, step.__name__):
                     step()
             end()
