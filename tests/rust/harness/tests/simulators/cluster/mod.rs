@@ -34,6 +34,7 @@ mod housekeeping;
 mod identity;
 mod known_failure;
 mod liveness;
+mod log_start;
 mod mirroring;
 mod model;
 mod moves;

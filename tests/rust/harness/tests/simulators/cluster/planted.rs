@@ -11,7 +11,7 @@ use crate::cluster::{DEFAULT_SEEDS, Run, simulate};
 pub(crate) type Planted = (Bug, &'static str, u64);
 
 const NO_FAILOVER: &str = "[progress] not within 8s: a sleeping group fails over";
-const NO_CONVERGENCE: &str = "[progress] not within 30s: the replicas of";
+pub(crate) const NO_CONVERGENCE: &str = "[progress] not within 30s: the replicas of";
 
 pub(crate) const BUGS: &[Planted] = &[
     (Bug::VoteBeforeFlush, "[vote]", 0),
