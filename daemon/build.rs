@@ -51,15 +51,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Each group stays together, so that a broker does not map the groups that it does not use.
+/// Each group stays together, so that a broker does not map the groups that it does not use. So do
+/// the instances of a generic function, most of which never run.
 fn linker_script() -> String {
     let mut script = String::from("SECTIONS { .text.common : {\n");
     for group in FUNCTIONS.split('#').skip(1) {
-        script += "*(\n";
         for name in group.lines().skip(1) {
-            script += &format!(".text.{name} .text.unlikely.{name}\n");
+            script += &format!("*(.text.{name} .text.unlikely.{name})\n");
         }
-        script += ")\n";
     }
     script + "} } INSERT BEFORE .text;\n"
 }
