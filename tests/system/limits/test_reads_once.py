@@ -115,3 +115,27 @@ def test_a_downlink_stores_desired_state_in_small_batches_around_a_refused_recor
                 assert [record.key for record in local.read(topic)] == keys
                 batches = MemoryRecords(local.fetch(topic, 0, 0))
             assert max(found.size_in_bytes for found in iter(batches.next_batch, None)) < 9000
+
+
+def test_a_batch_above_its_partitions_limit_starves_no_later_partition(tmp_path):
+    with Broker(tmp_path) as broker:
+        broker.cli("topic", "create", "t", "--partitions", 3)
+        for partition, size in enumerate([100, 70_000, 100]):
+            produce(broker, "t", [bytes(size)], partition)
+        restart(broker)
+        wanted = [
+            {"partition": index, "fetch_offset": 0, "partition_max_bytes": 10_000}
+            for index in range(3)
+        ]
+        topics = [{"topic": "t", "partitions": wanted}]
+        request = {"replica_id": -1, "max_wait_ms": 0, "min_bytes": 1, "max_bytes": 1 << 20}
+
+        def served():
+            with Connection(broker.bootstrap) as connection:
+                response = connection.ask(
+                    "Fetch", 11, topics=topics, forgotten_topics_data=[], **request
+                )
+            return [bool(found.records) for found in response.responses[0].partitions]
+
+        # A slow machine may stop after the first partition.
+        wait_until(lambda: served() == [True, False, True], "the last partition")

@@ -77,6 +77,9 @@ impl PartitionRead {
     }
 }
 
+/// Partitions whose next batch exceeds their own limit, beyond which a fetch counts as full.
+const MISSED_READS_MAX: usize = 4;
+
 /// What one shard reads for a fetch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadLimits {
@@ -117,6 +120,7 @@ pub(super) async fn read_orders(
     let began = shard.clock().now();
     let mut found_bytes = 0;
     let mut is_full = false;
+    let mut missed_count = 0;
     let mut reads = Vec::with_capacity(orders.len());
     for (place, order) in orders {
         let left = limits.left_bytes(found_bytes, shard.clock().now().saturating_sub(began));
@@ -133,7 +137,8 @@ pub(super) async fn read_orders(
             found_bytes += read.byte_count();
         }
         let has_more = read.progress.next_offset().is_some();
-        let is_cut_short = has_more && (left < order.max_bytes || read.pieces.is_empty());
+        missed_count += usize::from(has_more && read.pieces.is_empty());
+        let is_cut_short = has_more && left < order.max_bytes || missed_count > MISSED_READS_MAX;
         is_full |= is_cut_short && limits.may_stop(found_bytes);
         reads.push((*place, read));
     }
