@@ -141,7 +141,13 @@ class Site:
         names = list(self.devices)
         self.devices = pool.connect_devices(self.broker, names, ["cmd/all"], 2_000, clean=False)
         assert len(self.devices) == len(names)
-        self.programs = pool.connect_programs(self.broker, max(0, len(self.programs) - 10))
+        self.programs = pool.connect_programs(self.broker, len(self.programs))
+        self.make_way()
+
+    def make_way(self):
+        """Closes some programs' connections, whose memory the test's own requests need."""
+        pool.close_all(self.programs[-20:])
+        del self.programs[-20:]
 
     def wait_until_loaded(self):
         count = "sluice_mqtt_retained_messages"
@@ -191,8 +197,7 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         weights[kinds.index(site.add_devices)] += 100 * (mixture == 0)
         while seeded.choices(kinds, weights)[0]():
             pass
-        # The test's own requests need these.
-        pool.close_all(site.programs[-10:])
+        site.make_way()
         print(f"\n{broker.settings['shards']} shards; {pool.finding(broker)}")
         assert pool.free(broker) < 3_000_000
         traffic = [site.store_readings, site.store_images, site.send_commands, site.survive_outage]

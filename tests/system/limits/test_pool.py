@@ -2,6 +2,7 @@
 
 import itertools
 import socket
+import time
 
 import pytest
 
@@ -221,6 +222,39 @@ def test_only_sockets_with_unsent_bytes_are_charged_a_page(tmp_path):
         for _, device in itertools.product(range(2), devices):
             assert len(device.message()[1]) == 8_000
         wait_until(lambda: pool.used(broker, kind="unsent") == 0, "the pages to return")
+
+
+def test_stalled_sockets_get_no_more_pages_than_a_full_pool_has(tmp_path):
+    with Broker(tmp_path, SMALL) as broker:
+        devices = [small_subscriber(broker, name) for name in names(1_500)]
+        healthy = pool.connect_devices(broker, ["healthy"], ["news"])["healthy"]
+        publisher = Client5(broker.mqtt_port, "publisher")
+        fill_with_partitions(broker)
+        publisher.publish("news", bytes(8_000), 1, 1)
+        publisher.expect(PUBACK, 1)
+        wait_until(lambda: pool.used(broker, kind="unsent") > 0, "the charge")
+        # Each of these checks could grant further pages.
+        time.sleep(5)
+        assert pool.used(broker) < broker.metrics().total("sluice_memory_pool_bytes") + 1_000_000
+        healthy.ping()
+        assert len(healthy.message()[1]) == 8_000
+        assert all(len(device.message()[1]) == 8_000 for device in devices[:100])
+
+
+def test_devices_that_do_not_acknowledge_leave_a_collector_its_window(tmp_path):
+    with Broker(tmp_path, SMALL) as broker:
+        devices = pool.connect_devices(broker, names(1_500), ["all"])
+        collector = pool.connect_devices(broker, ["collector"], ["readings"])["collector"]
+        server = Client(broker.mqtt_port, "server")
+        fill_with_partitions(broker)
+        wait_until(lambda: broker.metrics().total("sluice_memory_tight") == 1, "tight memory")
+        for number, topic in enumerate(["all"] * 5 + ["readings"] * 19, 1):
+            server.publish(topic, "x", 1, number)
+            server.expect(PUBACK, number)
+            if number == 5:
+                assert all(d.message(acknowledge=False) for d in [*devices.values()] * 3)
+        assert all(collector.message() for _ in range(4))
+        assert all(collector.message(acknowledge=False) for _ in range(15))
 
 
 @pytest.mark.default

@@ -41,9 +41,11 @@ impl SharedWindow {
         }
     }
 
-    /// Whether each subscriber gets only a few places, since a burst to thousands would not fit.
-    fn is_rationed(&self) -> bool {
-        self.budget.is_tight() && self.in_flight_count.get() > self.capacity >> 3
+    /// Whether a subscriber gets only a few places, since a burst to thousands would not fit.
+    /// Devices that have lost their link leave places to the subscribers that take batches.
+    fn is_rationed(&self, takes_batches: bool) -> bool {
+        let count_max = self.capacity >> if takes_batches { 1 } else { 3 };
+        self.budget.is_tight() && self.in_flight_count.get() > count_max
     }
 
     /// The places of all stored sessions above which a further one keeps fewer identifiers.
@@ -56,6 +58,8 @@ impl SharedWindow {
 pub(super) struct Window {
     outbound: RefCell<Outbound>,
     pub(super) size: RefCell<WindowSize>,
+    /// Its client has acknowledged a message while it had at least a rationed window.
+    takes_batches: Cell<bool>,
     clients: Rc<ClientState>,
     stored: Rc<StoredState>,
 }
@@ -66,6 +70,7 @@ impl Window {
         let window = Self {
             outbound: RefCell::default(),
             size: RefCell::new(WindowSize::new(first_size)),
+            takes_batches: Cell::new(false),
             clients: Rc::clone(ClientState::of(shard)),
             stored: Rc::clone(StoredState::of(shard)),
         };
@@ -108,6 +113,9 @@ impl Window {
         packet_id: u16,
         handle: fn(&mut Outbound, u16) -> bool,
     ) -> bool {
+        if self.has_ration() {
+            self.takes_batches.set(true);
+        }
         let is_known = self.update(|window| handle(window, packet_id));
         if is_known {
             let request_ms = connection.core.borrow().last_request_ms();
@@ -115,6 +123,10 @@ impl Window {
             size.handle_completed(now_ms(shard), packet_id, request_ms);
         }
         is_known
+    }
+
+    fn has_ration(&self) -> bool {
+        self.borrow().in_flight().len() >= MQTT_RATIONED_WINDOW
     }
 
     /// Whether it is full until the client acknowledges one of its messages.
@@ -125,7 +137,7 @@ impl Window {
     /// Whether another message may be sent. Stored sessions keep their places while offline.
     pub(super) fn has_room(&self) -> bool {
         let shared = &self.clients.shared_window;
-        if shared.is_rationed() && self.borrow().in_flight().len() >= MQTT_RATIONED_WINDOW {
+        if shared.is_rationed(self.takes_batches.get()) && self.has_ration() {
             return false;
         }
         let stored_count = self.stored.sessions.store.borrow().shared_window_count();

@@ -218,16 +218,18 @@ impl ChargedSockets {
             || shard.budgets().mqtt_sockets.used_bytes() > 0
     }
 
-    /// Charges the pool for the pages that wait, and finds how many more it has for this shard.
+    /// Charges the pool for the pages that wait, and finds how many it has for this shard.
     fn settle(&self, shard: &Shard) {
         let count = (self.waiting_count.get()).saturating_sub(MQTT_UNCHECKED_SOCKETS_MAX);
         shard.set_table_bytes(Kind::Unsent, (count * waiting_socket_bytes()) as u64);
-        let unused_bytes = shard.pool().ledger().unused_bytes();
-        let own_bytes = usize::try_from(unused_bytes.div_euclid(shard.shard_count().into()));
-        let free_count = own_bytes
-            .unwrap_or(usize::MAX)
-            .div_euclid(waiting_socket_bytes());
-        self.page_count.set(count + free_count);
+        let ledger = shard.pool().ledger();
+        let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Unsent);
+        let others_bytes = others.map(|kind| ledger.used_bytes(kind)).sum();
+        let left_bytes = ledger.pool_bytes().saturating_sub(others_bytes);
+        let own_bytes = usize::try_from(left_bytes.div_euclid(shard.shard_count().into()));
+        let own_bytes = own_bytes.unwrap_or(usize::MAX);
+        self.page_count
+            .set(own_bytes.div_euclid(waiting_socket_bytes()));
     }
 
     /// Checks the sockets whose turn it is, and drops those that are empty.
