@@ -1,6 +1,7 @@
 """Everything that stays shares one pool of memory. A small `memory` keeps these cases short."""
 
 import itertools
+import selectors
 import socket
 import time
 
@@ -233,12 +234,20 @@ def test_stalled_sockets_get_no_more_pages_than_a_full_pool_has(tmp_path):
         publisher.publish("news", bytes(8_000), 1, 1)
         publisher.expect(PUBACK, 1)
         wait_until(lambda: pool.used(broker, kind="unsent") > 0, "the charge")
-        # Each of these checks could grant further pages.
-        time.sleep(5)
+        # Each check of the sockets could grant further pages, and so could each client's timer.
+        time.sleep(12)
         assert pool.used(broker) < broker.metrics().total("sluice_memory_pool_bytes") + 1_000_000
         healthy.ping()
         assert len(healthy.message()[1]) == 8_000
-        assert all(len(device.message()[1]) == 8_000 for device in devices[:100])
+        with selectors.DefaultSelector() as waiting:
+            for device in devices:
+                waiting.register(device.socket, selectors.EVENT_READ, device)
+            while waiting.get_map():
+                ready = waiting.select(60)
+                assert ready, f"{len(waiting.get_map())} devices get no page"
+                for key, _ in ready:
+                    assert len(key.data.message()[1]) == 8_000
+                    waiting.unregister(key.fileobj)
 
 
 def test_devices_that_do_not_acknowledge_leave_a_collector_its_window(tmp_path):

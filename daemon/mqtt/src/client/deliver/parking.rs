@@ -2,8 +2,8 @@
 //!
 //! A burst of messages to all devices of a full site makes thousands wait at once: for their send
 //! window, for a page of the kernel, or for a read of the log. The messages of a parked subscriber
-//! stay in its live queue or in the log. It resumes when its client sends anything. Unless it waits
-//! for its window, it is also in the [`ResumeQueue`].
+//! stay in its live queue or in the log. It resumes with an acknowledgement if it waits for its
+//! window, and otherwise from the [`ResumeQueue`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -97,15 +97,17 @@ async fn resume_all(shard: Rc<Shard>) {
     queue.is_resuming.set(false);
 }
 
-/// Resumes a parked subscriber whose packets have been handled, or whose connection has ended.
+/// Resumes a parked subscriber whose packets have been handled, or whose connection has ended. One
+/// that waits for a page has it if it has got a response.
 pub(crate) fn resume_if_parked(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     let deliveries = connection.deliveries_if_any();
-    if deliveries.is_some_and(|deliveries| deliveries.live.is_parked()) {
-        let queue = &ClientState::of(shard).resume_queue;
-        if queue.connections.borrow_mut().remove(&connection.id()) {
-            // As for a response, the client has shown that it is there.
-            connection.sender.handle_response();
-        }
+    if !deliveries.is_some_and(|deliveries| deliveries.live.is_parked()) {
+        return;
+    }
+    let queue = &ClientState::of(shard).resume_queue.connections;
+    let is_queued = queue.borrow().contains(&connection.id());
+    if !is_queued || connection.sender.has_page(shard) || connection.is_closed() {
+        queue.borrow_mut().remove(&connection.id());
         unpark(shard, connection);
     }
 }
