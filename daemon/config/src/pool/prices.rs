@@ -29,7 +29,7 @@ pub const LANE_BYTES: u64 = 3_000;
 pub const BRIDGED_PARTITION_BYTES: u64 = 1_000;
 
 /// A partition of the input of a transform between topics.
-pub const TRANSFORMED_PARTITION_BYTES: u64 = 18_000;
+pub const TRANSFORMED_PARTITION_BYTES: u64 = 19_000;
 
 /// The queue of a bridge that forwards, its last read and its echoes.
 const BRIDGE_QUEUE_BYTES: u64 = 3 << 20;
