@@ -202,6 +202,10 @@ def test_sessions_whose_clients_are_away_do_not_take_all_memory(start_broker):
     broker, granted = start_broker(flags=flags), []
     for number in range(HOARDERS):
         client, codes = Client(broker.mqtt_port, f"hoarder-{number}", clean=False, timeout=60), []
+        if client.code != 0:
+            # The pool has no memory for another session.
+            granted.append(0)
+            continue
         for packet_id in range(1, 11):
             filters = [(f"{packet_id}/{level}/".ljust(500, "x"), 1) for level in range(1_000)]
             codes += client.subscribe(packet_id, *filters)
