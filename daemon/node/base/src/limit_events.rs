@@ -48,6 +48,7 @@ pub struct Limit {
     /// The detail of a recent event, for `sluice status`.
     example: Mutex<String>,
     next_example_ms: AtomicU64,
+    last_event_ms: AtomicU64,
     registration: Once,
 }
 
@@ -61,6 +62,7 @@ impl Limit {
             events: EventRate::new(),
             example: Mutex::new(String::new()),
             next_example_ms: AtomicU64::new(0),
+            last_event_ms: AtomicU64::new(0),
             registration: Once::new(),
         }
     }
@@ -68,10 +70,8 @@ impl Limit {
     /// Counts one event and logs it unless a warning was logged recently. `detail` says who was
     /// affected and the limit's value; it is formatted at most about once a second.
     pub fn reached(&'static self, detail: impl Display) {
-        self.register();
-        let now = EPOCH.elapsed();
-        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let suppressed = self.events.record(now);
+        let now_ms = self.note_event();
+        let suppressed = self.events.record(Duration::from_millis(now_ms));
         if suppressed.is_none() && now_ms < self.next_example_ms.load(Ordering::Relaxed) {
             return;
         }
@@ -86,8 +86,16 @@ impl Limit {
 
     /// Counts one event without logging it, for a caller with its own rate-limited line.
     pub fn count(&'static self) {
-        self.register();
+        self.note_event();
         self.events.count();
+    }
+
+    /// Returns the time of the event.
+    fn note_event(&'static self) -> u64 {
+        self.register();
+        let now_ms = u64::try_from(EPOCH.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.last_event_ms.store(now_ms, Ordering::Relaxed);
+        now_ms
     }
 
     /// As [`Limit::count`], with a detail that `sluice status` shows.
@@ -132,7 +140,7 @@ pub fn collect(collector: &mut Collector) {
 pub fn describe(name: &str) -> Option<LimitFacts> {
     let limit = registered().into_iter().find(|one| one.name == name)?;
     let example = lock(&limit.example).clone();
-    let last_ms = limit.next_example_ms.load(Ordering::Relaxed);
+    let last_ms = limit.last_event_ms.load(Ordering::Relaxed);
     Some(LimitFacts {
         age: EPOCH
             .elapsed()
@@ -145,4 +153,23 @@ pub fn describe(name: &str) -> Option<LimitFacts> {
 
 fn registered() -> Vec<&'static Limit> {
     lock(&REGISTERED).clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, EPOCH, Instant, LazyLock, Limit, describe};
+
+    #[test]
+    fn an_event_that_is_only_counted_is_dated_too() {
+        static COUNTED: Limit = Limit::new("only_counted", "refused", "allow it");
+        LazyLock::force(&EPOCH);
+        std::thread::sleep(Duration::from_millis(100));
+        let before = Instant::now();
+        COUNTED.count();
+        let age = describe(COUNTED.name).unwrap().age;
+        assert!(
+            age <= before.elapsed() + Duration::from_millis(1),
+            "{age:?}"
+        );
+    }
 }
