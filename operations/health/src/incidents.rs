@@ -224,9 +224,9 @@ struct Series {
     count: u64,
     started_at: Duration,
     increased_at: Duration,
-    /// The last pause that was longer than the time of its warning.
+    /// The last pause that was longer than the time of its warning, or the longest while periodic.
     pause: Duration,
-    /// The pause before that one was as long: a client fails on a schedule.
+    /// It has returned twice in a row within [`REFUSAL_PERIOD_MAX`]: clients fail on a schedule.
     is_periodic: bool,
     /// The last pause after which it was shown as past, and yet increased again.
     relapse: Duration,
@@ -236,12 +236,12 @@ impl Series {
     fn handle_increase(&mut self, now: Duration, kind: Kind, increase: u64) {
         let pause = now.saturating_sub(self.increased_at);
         if self.count > 0 && pause >= kind.warning_time() {
-            self.is_periodic =
-                pause <= REFUSAL_PERIOD_MAX && pause.abs_diff(self.pause) <= LASTING_TIME;
-            self.pause = pause;
-            if !self.is_periodic {
-                self.count = 0;
-            }
+            let longest = pause.max(self.pause);
+            self.is_periodic = !self.pause.is_zero() && longest <= REFUSAL_PERIOD_MAX;
+            (self.pause, self.count) = match self.is_periodic {
+                true => (longest, self.count),
+                false => (pause, 0),
+            };
         }
         if self.count == 0 {
             self.started_at = now;
@@ -569,6 +569,16 @@ mod tests {
     fn a_client_that_fails_on_a_schedule_warns_until_it_has_stopped() {
         let expected = (0..300).chain(900..1200).chain(1800..9300).step_by(10);
         assert_eq!(warning_seconds("new", 10, 900), Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn two_clients_that_fail_on_their_own_schedules_do_not_hide_each_other() {
+        let mut incidents = Incidents::default();
+        for now in (0..86_400_u64).step_by(60) {
+            let total = now.div_euclid(3600) + 1 + (now + 2400).div_euclid(3600);
+            let findings = sample(&mut incidents, now, &[(LIMIT_METRIC, MQTT_REJECTED, total)]);
+            assert!(now < 3600 || !findings.is_empty(), "{now}");
+        }
     }
 
     #[test]
