@@ -140,8 +140,9 @@ fn of_slow_subscribers(all: &[&SlowSubscriber]) -> Option<Finding> {
     if all.len() > 1 {
         detail = format!("{detail}; {} subscribers are affected", all.len());
     }
-    let advice = "make it read and acknowledge faster, narrow its filters, or share the \
-                  subscription among more clients; its messages wait until retention deletes them";
+    let advice = "raise mqtt.send.window if it acknowledges in batches; otherwise make it read \
+                  and acknowledge faster, narrow its filters, or share the subscription among \
+                  more clients; its messages wait until retention deletes them";
     Some(Finding::warning("mqtt subscribers", detail).advise(advice))
 }
 

@@ -154,6 +154,10 @@ pub const SEND_WINDOW_QUEUE_MS: u64 = 100;
 /// Telegraf holds 800 messages for 10 seconds, and acknowledges them in about 30 ms.
 pub const SEND_WINDOW_BATCH_DIVISOR: u64 = 8;
 
+/// A collector makes at most this many requests in two batches. Paho acknowledges as many messages
+/// together as it has requests outstanding, and only a batch above 10 grows the default window.
+pub const SEND_WINDOW_REQUEST_GROUP: u8 = 4;
+
 /// The kernel's memory for one write, beside its bytes.
 pub const SOCKET_WRITE_OVERHEAD_BYTES: usize = 1024;
 

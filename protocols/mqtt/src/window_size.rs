@@ -11,7 +11,8 @@
 //! | Slow worker | Neither | |
 //!
 //! A worker's library may also acknowledge in groups while it waits for responses, as Paho does.
-//! So a client that has lately needed a PUBACK, PUBREC or PUBREL does not count as a collector.
+//! So a client that has lately needed several PUBACKs, PUBRECs or PUBRELs does not count as a
+//! collector. One that only reports each batch does.
 //!
 //! Invariants:
 //! 1. The window never shrinks, and changes only with an acknowledgement.
@@ -24,6 +25,7 @@ use std::collections::VecDeque;
 
 use crate::limits::{
     SEND_WINDOW_BATCH_DIVISOR, SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QUEUE_MS,
+    SEND_WINDOW_REQUEST_GROUP,
 };
 
 /// Grows a full window by a quarter. Thousands may stay just above their own slots, where doubling
@@ -34,12 +36,40 @@ pub(crate) fn reserve_slot<T>(window: &mut VecDeque<T>) {
     }
 }
 
+/// Dates a client's packets that need a response, in groups of [`SEND_WINDOW_REQUEST_GROUP`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Requests {
+    /// The requests of the latest group.
+    count: u8,
+    latest_group_ms: u64,
+    previous_group_ms: Option<u64>,
+}
+
+impl Requests {
+    /// The client has sent a PUBLISH with QoS 1 or 2, or a PUBREC.
+    pub fn add(&mut self, now_ms: u64) {
+        if self.count == SEND_WINDOW_REQUEST_GROUP {
+            (self.count, self.previous_group_ms) = (0, Some(self.latest_group_ms));
+        }
+        if self.count == 0 {
+            self.latest_group_ms = now_ms;
+        }
+        self.count += 1;
+    }
+
+    /// Whether a whole group has begun and ended since then.
+    fn has_group_since(self, time_ms: u64) -> bool {
+        self.previous_group_ms.is_some_and(|start| start >= time_ms)
+    }
+}
+
 /// The window of one connection.
 #[derive(Debug)]
 pub struct WindowSize {
     size: usize,
     /// The deliveries that lack their PUBACK or PUBCOMP, the oldest first.
     sent: VecDeque<Sent>,
+    /// Since the last message that was sent with no other in flight.
     lowest_latency_ms: u64,
     batch: Batch,
 }
@@ -94,23 +124,26 @@ impl WindowSize {
         self.remove(packet_id);
     }
 
-    /// A message has its PUBACK or PUBCOMP. `request_ms` is
-    /// [`Connection::last_request_ms`](crate::connection::Connection::last_request_ms).
-    pub fn handle_completed(&mut self, now_ms: u64, packet_id: u16, request_ms: Option<u64>) {
+    /// A message has its PUBACK or PUBCOMP.
+    pub fn handle_completed(&mut self, now_ms: u64, packet_id: u16, requests: Requests) {
         let Some(sent) = self.remove(packet_id) else {
             return;
         };
         let latency_ms = now_ms.saturating_sub(sent.time_ms);
-        self.lowest_latency_ms = self.lowest_latency_ms.min(latency_ms);
+        self.lowest_latency_ms = match sent.in_flight_count {
+            1 => latency_ms,
+            _ => self.lowest_latency_ms.min(latency_ms),
+        };
         // On a short link, a longer queue at the client would only hold back its later responses.
         let queue_ms_max = self.lowest_latency_ms.min(SEND_WINDOW_QUEUE_MS);
         if latency_ms <= self.lowest_latency_ms + queue_ms_max {
             self.grow_for(sent.in_flight_count.into());
         }
         self.batch.add(now_ms, sent.time_ms);
-        // A worker makes a request in this round or the one before.
-        let is_recent = |time_ms: u64| time_ms + 2 * self.batch.held_ms >= self.batch.start_ms;
-        if self.batch.held_ms >= SEND_WINDOW_QUEUE_MS && !request_ms.is_some_and(is_recent) {
+        // A worker makes its requests in this round or the one before.
+        let rounds_start_ms = (self.batch.start_ms).saturating_sub(2 * self.batch.held_ms);
+        let is_worker = requests.has_group_since(rounds_start_ms);
+        if self.batch.held_ms >= SEND_WINDOW_QUEUE_MS && !is_worker {
             self.grow_for(self.batch.count);
         }
     }

@@ -43,6 +43,7 @@ use crate::outbound::ReceiveLimits;
 use crate::packet::{Connect, Incoming, Subscribe, Unsubscribe, Version};
 use crate::reason::ReasonCode;
 use crate::view::PublishView;
+use crate::window_size::Requests;
 
 /// What a connection may be told once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +138,7 @@ pub struct Connection {
     aliases: Vec<Option<Arc<str>>>,
     keep_alive_ms: u64,
     last_heard_ms: u64,
-    last_request_ms: Option<u64>,
+    requests: Requests,
     client_receive_maximum: u16,
     client_packet_bytes_max: u32,
     /// Of CONNECT: whether the session outlives the connection.
@@ -170,7 +171,7 @@ impl Connection {
             aliases: Vec::new(),
             keep_alive_ms: 0,
             last_heard_ms: now_ms,
-            last_request_ms: None,
+            requests: Requests::default(),
             client_receive_maximum: u16::MAX,
             client_packet_bytes_max: u32::MAX,
             keeps_session: false,
@@ -244,7 +245,7 @@ impl Connection {
             (_, Incoming::Pingreq) => encode::pingresp(&mut self.out),
             (_, Incoming::Disconnect(disconnect)) => self.handle_disconnect(disconnect),
             (_, Incoming::Pubrec(id)) => {
-                self.last_request_ms = Some(self.last_heard_ms);
+                self.requests.add(self.last_heard_ms);
                 self.outputs.push(Output::Received(id));
             }
             (_, Incoming::Pubcomp(id)) => self.outputs.push(Output::Completed(id)),
@@ -390,10 +391,10 @@ impl Connection {
         }
     }
 
-    /// When the client last sent a PUBLISH or a PUBREC that needs a response.
+    /// The client's latest packets that need a response.
     #[must_use]
-    pub fn last_request_ms(&self) -> Option<u64> {
-        self.last_request_ms
+    pub fn requests(&self) -> Requests {
+        self.requests
     }
 
     /// The client's Maximum Packet Size.

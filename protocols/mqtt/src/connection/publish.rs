@@ -143,7 +143,7 @@ impl Connection {
         dup: bool,
         digest: u32,
     ) -> Option<PublishToken> {
-        self.last_request_ms = Some(self.last_heard_ms);
+        self.requests.add(self.last_heard_ms);
         match self.inbound.handle_publish(qos, packet_id, dup, digest) {
             Admission::Publish(token) => return Some(token),
             Admission::Waiting => {}

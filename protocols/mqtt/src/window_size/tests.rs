@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::WindowSize;
+use super::{Requests, WindowSize};
 use crate::limits::SEND_WINDOW_MAX;
 use crate::simulation::Random;
 
@@ -16,7 +16,7 @@ struct Model {
     /// Packet identifiers and the times at which they were sent.
     in_flight: VecDeque<(u16, u64)>,
     last_id: u16,
-    request_ms: Option<u64>,
+    requests: Requests,
     completed_count: usize,
 }
 
@@ -28,7 +28,7 @@ impl Model {
             backlog: usize::MAX,
             in_flight: VecDeque::new(),
             last_id: 0,
-            request_ms: None,
+            requests: Requests::default(),
             completed_count: 0,
         }
     }
@@ -58,7 +58,7 @@ impl Model {
         let (packet_id, _) = self.in_flight.remove(index).unwrap();
         let size_before = self.window.size;
         self.window
-            .handle_completed(self.now_ms, packet_id, self.request_ms);
+            .handle_completed(self.now_ms, packet_id, self.requests);
         assert!((size_before..=SEND_WINDOW_MAX).contains(&self.window.size));
         self.completed_count += 1;
         self.fill();
@@ -120,9 +120,9 @@ fn a_worker_that_publishes_may_acknowledge_in_groups() {
             usize::from(model.now_ms == step_ms)
         });
         model.run(600, |model| {
-            // Its results follow the acknowledgements.
-            if model.now_ms % (20 * step_ms) == 1 || model.request_ms.is_none() {
-                model.request_ms = Some(model.now_ms);
+            // Its results follow the acknowledgements, but precede the first group.
+            if model.now_ms % (20 * step_ms) == 1 || model.now_ms == 19 * step_ms {
+                (0..START).for_each(|_| model.requests.add(model.now_ms));
             }
             model.every(20 * step_ms, START)
         });
@@ -136,7 +136,7 @@ fn a_long_link_fills_although_its_client_publishes() {
         let (mut random, mut model) = (Random(seed), Model::new(START));
         let mut latency_ms = 600;
         model.run(15, |model| {
-            model.request_ms = Some(model.now_ms);
+            model.requests.add(model.now_ms);
             if model.now_ms.is_multiple_of(50) {
                 latency_ms = 500 + random.below(200) as u64;
             }
@@ -150,7 +150,7 @@ fn a_long_link_fills_although_its_client_publishes() {
 fn a_collector_doubles_its_window_with_each_flush() {
     // Its first flush comes at once, and it has announced itself with QoS 1.
     let mut model = Model::new(START);
-    model.request_ms = Some(0);
+    model.requests.add(0);
     model.run(1, |model| usize::from(model.now_ms == 1));
     model.run(81, |model| match model.now_ms % 10_000 {
         // A slow machine takes a while for the acknowledgements.
@@ -158,6 +158,31 @@ fn a_collector_doubles_its_window_with_each_flush() {
         _ => 0,
     });
     assert_eq!(model.window.size, 1280);
+}
+
+#[test]
+fn a_collector_may_publish_a_report_of_each_batch() {
+    let mut model = Model::new(START);
+    model.run(1, |model| usize::from(model.now_ms == 1));
+    model.run(81, |model| {
+        if model.now_ms % 10_000 == 1 {
+            model.requests.add(model.now_ms);
+        }
+        model.every(10_000, model.in_flight.len())
+    });
+    assert_eq!(model.window.size, SEND_WINDOW_MAX);
+}
+
+#[test]
+fn one_quick_acknowledgement_does_not_hold_back_a_client_with_a_long_pipeline() {
+    let mut model = Model::new(START);
+    model.backlog = 1;
+    model.run(1, |_| 1);
+    model.run(20, |model| {
+        model.backlog += model.every(20, 1);
+        model.older_than(1000)
+    });
+    assert!(model.backlog <= 1, "{} messages wait", model.backlog);
 }
 
 #[test]
@@ -184,10 +209,14 @@ fn a_message_that_is_withdrawn_or_stuck_changes_nothing() {
     model.fill();
     let (withdrawn_id, _) = model.in_flight.pop_back().unwrap();
     model.window.handle_withdrawn(withdrawn_id);
-    model.window.handle_completed(0, withdrawn_id, None);
+    model
+        .window
+        .handle_completed(0, withdrawn_id, model.requests);
     model.in_flight.pop_front();
     assert_eq!((model.window.size, model.window.is_full()), (START, false));
-    model.request_ms = Some(u64::from(u32::MAX));
-    model.run(10, |model| model.older_than(600));
+    model.run(10, |model| {
+        model.requests.add(model.now_ms);
+        model.older_than(600)
+    });
     assert_eq!(model.in_flight.len(), SEND_WINDOW_MAX - 1);
 }

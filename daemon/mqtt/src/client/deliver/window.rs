@@ -118,9 +118,9 @@ impl Window {
         }
         let is_known = self.update(|window| handle(window, packet_id));
         if is_known {
-            let request_ms = connection.core.borrow().last_request_ms();
+            let requests = connection.core.borrow().requests();
             let mut size = self.size.borrow_mut();
-            size.handle_completed(now_ms(shard), packet_id, request_ms);
+            size.handle_completed(now_ms(shard), packet_id, requests);
         }
         is_known
     }
