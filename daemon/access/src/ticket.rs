@@ -10,6 +10,9 @@ use node::memory::{Charge, Kind, prices};
 use node::shard::{Process, Protocol, Shard, ShardId};
 use runtime::lock::lock;
 
+/// The Kafka connections that the owner's commands may open beyond the limit.
+const OWNER_CONNECTION_COUNT: u64 = 16;
+
 static MAX_CONNECTIONS: Limit = Limit::new(
     "max_connections",
     "connection refused: too many Kafka connections",
@@ -141,21 +144,22 @@ impl ConnectionTicket {
         shard: ShardId,
     ) -> Result<Self, (&'static Limit, u64)> {
         let (limit, count) = (total_limit(protocol), process.connection_count(protocol));
-        if let Some(count_max) = process
-            .connections_max(protocol)
-            .filter(|max| count >= *max)
+        let (kind, bytes) = price(protocol, transport);
+        // Without logins there is no socket for the owner, whose commands come from loopback.
+        let may_be_owner = kind == Kind::KafkaConnections
+            && address.to_canonical().is_loopback()
+            && !super::proof::has_logins();
+        let has_extra_count = kind == Kind::Administration
+            || may_be_owner && process.config.max_connections.is_none();
+        let extra_count = u64::from(has_extra_count) * OWNER_CONNECTION_COUNT;
+        if let Some(count_max) = process.connections_max(protocol)
+            && count >= count_max + extra_count
         {
             return Err((limit, count_max));
         }
-        let (kind, bytes) = price(protocol, transport);
         let pool = &process.memory.pool;
-        let memory = pool.try_reserve(kind, bytes).or_else(|| {
-            // Without logins there is no socket for the owner, whose commands come from loopback.
-            let may_be_owner = kind == Kind::KafkaConnections
-                && address.to_canonical().is_loopback()
-                && !super::proof::has_logins();
-            may_be_owner.then(|| pool.try_reserve(Kind::Administration, bytes))?
-        });
+        let memory = (pool.try_reserve(kind, bytes))
+            .or_else(|| may_be_owner.then(|| pool.try_reserve(Kind::Administration, bytes))?);
         let memory = memory.ok_or((limit, count))?;
         // The other half of the descriptors is for the logs.
         let [kafka, mqtt, http] = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http]

@@ -116,6 +116,21 @@ def test_the_owner_gets_in_when_programs_have_filled_the_pool(tmp_path):
         assert pool.connect_programs(broker, 1)
 
 
+@pytest.mark.default
+def test_a_program_that_leaks_connections_leaves_the_pool_to_sensors_and_topics(tmp_path):
+    passwords = secret_file(tmp_path / "passwords", f"ada:{MOSQUITTO_HASHES['pbkdf2']}")
+    settings = SMALL | {"mqtt.password.file": str(passwords), "mqtt.anonymous": True}
+    with Broker(tmp_path, settings) as broker:
+        leaked = pool.connect_programs(broker, 3000)
+        assert 800 <= len(leaked) < 3000
+        assert len(pool.connect_devices(broker, names(500))) == 500
+        variables = {
+            "SLUICE_DATA_DIR": str(broker.data_dir),
+            "SLUICE_KAFKA_LISTEN": broker.bootstrap,
+        }
+        run_sluice("topic", "create", "new", "-p", 100, "-b", broker.bootstrap, variables=variables)
+
+
 def test_desired_values_that_did_not_fit_are_served_once_they_do(tmp_path):
     rules = {"mqtt.publish.rules": [f"{TOPIC} -> setpoint/{{key}} retain=true"]}
     with Broker(tmp_path, SMALL | rules) as broker:

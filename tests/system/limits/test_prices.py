@@ -229,13 +229,14 @@ def test_offline_sessions(tmp_path):
 
 
 def test_kafka_connections(tmp_path):
-    with Broker(tmp_path) as broker:
+    with Broker(tmp_path, {"max.connections": 2 * COUNT + 100}) as broker:
         check("Kafka", [broker], lambda ns: pool.connect_programs(broker, len(ns)), sockets=1)
 
 
 def test_http_connections(tmp_path):
     address, request = ("127.0.0.1", free_port()), b"GET /topics HTTP/1.1\r\nHost: x\r\n\r\n"
-    with Broker(tmp_path, {"http.listen": f"{address[0]}:{address[1]}"}) as broker:
+    settings = {"http.listen": f"{address[0]}:{address[1]}", "http.connections.max": 2_100}
+    with Broker(tmp_path, settings) as broker:
         check("HTTP", [broker], lambda ns: pool.connect_raw(address, len(ns), request), 1_000, 1)
 
 

@@ -25,7 +25,7 @@ pub(super) static KEYS: &[Key] = &[
         }),
     Key::new("http.connections.max", "auto", "N",
         "Maximum number of connections for HTTP ingest and the schema registry; auto follows from \
-         the memory that MQTT clients leave",
+         the memory limit",
         |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.http_connections_max, parsed)

@@ -659,26 +659,26 @@ impl Process {
         }
     }
 
-    /// The configured limit on the connections of a protocol. Without one, only the pool limits
-    /// them.
+    /// The limit on the connections of a protocol. Without one, only the pool limits them. Kafka
+    /// and HTTP always have one, so that a program that leaks connections cannot empty the pool.
     pub fn connections_max(&self, protocol: Protocol) -> Option<u64> {
         match protocol {
-            Protocol::Kafka => self.config.max_connections,
             Protocol::Mqtt | Protocol::MqttWebSocket => self.config.mqtt_connections_max,
-            Protocol::Http | Protocol::Schemas => self.config.http_connections_max,
+            Protocol::Kafka | Protocol::Http | Protocol::Schemas => {
+                Some(self.connection_scale(protocol))
+            }
         }
     }
 
-    /// That limit, or else the connections of a large site: about 2,200, 5,300 and 400 at 130 MB.
-    /// It sizes the limits for each user and before a login.
+    /// The configured limit, or else the connections of a large site: about 2,200, 5,300 and 400 at
+    /// 130 MB. It sizes the limits for each user and before a login.
     pub fn connection_scale(&self, protocol: Protocol) -> u64 {
-        let memory_bytes_each = match protocol {
-            Protocol::Kafka => 58_500,
-            Protocol::Mqtt | Protocol::MqttWebSocket => 24_500,
-            Protocol::Http | Protocol::Schemas => 325_000,
+        let (configured, memory_bytes_each) = match protocol {
+            Protocol::Kafka => (self.config.max_connections, 58_500),
+            Protocol::Mqtt | Protocol::MqttWebSocket => (self.config.mqtt_connections_max, 24_500),
+            Protocol::Http | Protocol::Schemas => (self.config.http_connections_max, 325_000),
         };
-        let scale = self.memory_bytes.div_euclid(memory_bytes_each);
-        self.connections_max(protocol).unwrap_or(scale)
+        configured.unwrap_or_else(|| self.memory_bytes.div_euclid(memory_bytes_each))
     }
 
     /// The shard with the fewest connections of a protocol.
