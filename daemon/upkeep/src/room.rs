@@ -236,6 +236,7 @@ impl RoomMaker {
         let mut failed = BTreeSet::new();
         let target_bytes = capacity::target_bytes(&self.shard).await;
         let free_bytes = capacity::free_bytes(&self.shard).await;
+        (self.device_backoff.borrow_mut()).handle_free_space(free_bytes.unwrap_or(0));
         let space = || self.space(target_bytes, free_bytes);
         let spare = self.shard.process().disk_use.spare();
         let goal_bytes = space().device_goal_bytes(wanted);
@@ -274,12 +275,14 @@ impl RoomMaker {
     fn space(&self, target_bytes: u64, free_bytes: Option<u64>) -> Space {
         let disk_use = &self.shard.process().disk_use;
         let limit_bytes = disk_use.limit_bytes(self.shard.config().storage_bytes_max);
-        let free_bytes = free_bytes.filter(|_| self.device_backoff.borrow().allows(self.now()));
+        let backoff = self.device_backoff.borrow();
+        let free_bytes = free_bytes.filter(|_| backoff.allows(self.now()));
         Space {
             used_bytes: disk_use.bytes(),
             limit_bytes: limit_bytes.unwrap_or(u64::MAX),
             target_bytes,
             device_bytes: free_bytes.map(|bytes| bytes + disk_use.spare().bytes()),
+            is_device_exhausted: backoff.is_exhausted(),
         }
     }
 

@@ -109,12 +109,13 @@ pub struct BudgetPlan {
 pub fn plan_room(logs: &[BudgetLog<'_>], space: Space, wanted: RoomWanted) -> Option<BudgetPlan> {
     let allowance_bytes = space.limit_bytes.div_euclid(SPARED_PARTS);
     let spared = smallest(logs, allowance_bytes);
-    let needed_ahead = space.needed_ahead(wanted);
-    let bytes = space.above_target(wanted).max(needed_ahead);
+    let bytes = space.excess_bytes(wanted);
     let plan = plan_budget(logs, bytes, &spared, Reach::Delivered);
     if plan.unmet_bytes == 0 {
         return Some(plan).filter(|_| bytes > 0);
     }
+    let space = space.for_undelivered();
+    let needed_ahead = space.needed_ahead(wanted);
     let plan = plan_budget(logs, needed_ahead, &spared, Reach::Undelivered);
     if plan.unmet_bytes == 0 {
         return Some(plan).filter(|_| needed_ahead > 0);

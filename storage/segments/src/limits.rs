@@ -38,6 +38,9 @@ pub const SPARE_METADATA_BYTES: u64 = 16 * 1024;
 /// takes faster than the spare file. The pause starts at a second, and doubles.
 pub const SPARE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
 
+/// After this many such deletions in a row, no undelivered record is deleted for the device.
+pub const SPARE_FAILURES_MAX: u32 = 3;
+
 /// Largest single preallocation in bytes: a reservation of 32 MiB and more was measured to take
 /// half a second on some file systems.
 pub const PREALLOCATION_BYTES_MAX: u32 = 16 * 1024 * 1024;

@@ -101,11 +101,12 @@ def test_giving_letters_up_spares_those_of_another_mirror(tmp_path):
         assert len(values(gateway, LETTERS)) == 1
 
 
-def test_the_topics_own_retention_ends_the_hold(tmp_path):
+@pytest.mark.parametrize("setting", ["retention.ms=500", "retention.bytes=0"])
+def test_the_topics_own_retention_ends_the_hold(tmp_path, setting):
     with site_with_a_dead_letter(tmp_path) as (gateway, _centre):
         outlast_retention(gateway)
         assert values(gateway, LETTERS) == [LARGE]
-        gateway.cli("topic", "alter", LETTERS, "--set", "retention.ms=500")
+        gateway.cli("topic", "alter", LETTERS, "--set", setting)
         wait_until(lambda: has_expired(gateway, LETTERS), "the end of the hold")
 
 

@@ -195,7 +195,7 @@ impl Partition {
                 holds.add_local(hold);
             }
             if let Some(first_offset) = store.first_awaiting_operator(shard, self) {
-                holds.add_awaiting_operator(first_offset, self.own_retention_ms(shard));
+                holds.add_awaiting_operator(first_offset, self.has_own_retention(shard));
             }
             if self.awaits_load(shard, store) {
                 holds.add_unloaded(self.first_offset(), load::is_overdue(shard, store.kind()));
@@ -204,11 +204,13 @@ impl Partition {
         holds
     }
 
-    /// `retention.ms`, if it is set on the topic itself and is not unlimited.
-    fn own_retention_ms(&self, shard: &Shard) -> Option<i64> {
-        let catalog = shard.catalog();
-        let is_own = (catalog.topic(self.topic())?.configs).contains_key("retention.ms");
-        self.config().retention_ms.filter(|_| is_own)
+    /// Whether the topic itself limits the age or the size of its records.
+    fn has_own_retention(&self, shard: &Shard) -> bool {
+        let (catalog, config) = (shard.catalog(), self.config());
+        let topic = catalog.topic(self.topic());
+        let is_own = |key: &str| topic.is_some_and(|topic| topic.configs.contains_key(key));
+        config.retention_ms.is_some() && is_own("retention.ms")
+            || config.retention_bytes.is_some() && is_own("retention.bytes")
     }
 
     /// The upload's position is stored in the log itself.

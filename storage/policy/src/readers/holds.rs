@@ -72,10 +72,10 @@ impl Holds {
     }
 
     /// Adds records that are sent only if an operator asks for it: dead letters, and what the
-    /// centre has lost. They are held like an orphan's, unless the topic itself limits their age.
-    /// `own_retention_ms` is `None` if the topic has the broker's, or an unlimited one.
-    pub fn add_awaiting_operator(&mut self, first_offset: i64, own_retention_ms: Option<i64>) {
-        if own_retention_ms.is_none() {
+    /// centre has lost. They are held like an orphan's, unless the topic has a limited retention of
+    /// its own.
+    pub fn add_awaiting_operator(&mut self, first_offset: i64, has_own_retention: bool) {
+        if !has_own_retention {
             self.add_orphaned(first_offset);
         }
     }

@@ -109,8 +109,8 @@ impl Log {
         });
         let mut holds = Holds::of(reader.as_slice(), false);
         if let Some(offset) = self.awaits_operator {
-            holds
-                .add_awaiting_operator(offset, self.retention_ms.filter(|_| self.is_retention_own));
+            let has_own_retention = self.is_retention_own && self.retention_ms.is_some();
+            holds.add_awaiting_operator(offset, has_own_retention);
         }
         holds
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::disk_budget::{RoomWanted, device_headroom_bytes};
-use crate::limits::SPARE_RETRY_PAUSE_MAX;
+use crate::limits::{SPARE_FAILURES_MAX, SPARE_RETRY_PAUSE_MAX};
 
 /// The disk space of the logs of all shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub struct Space {
     pub target_bytes: u64,
     /// What the device has for new records; `None` if no record is deleted for that.
     pub device_bytes: Option<u64>,
+    /// See [`DeviceBackoff::is_exhausted`].
+    pub is_device_exhausted: bool,
 }
 
 impl Space {
@@ -26,6 +28,15 @@ impl Space {
             limit_bytes,
             target_bytes: limit_bytes,
             device_bytes: None,
+            is_device_exhausted: false,
+        }
+    }
+
+    /// The space for which undelivered records may be deleted.
+    pub(super) fn for_undelivered(self) -> Self {
+        Self {
+            device_bytes: self.device_bytes.filter(|_| !self.is_device_exhausted),
+            ..self
         }
     }
 
@@ -40,7 +51,7 @@ impl Space {
     }
 
     /// Only delivered records are deleted for this.
-    pub(super) fn above_target(&self, wanted: RoomWanted) -> u64 {
+    fn above_target(&self, wanted: RoomWanted) -> u64 {
         let bytes = self.used_bytes.saturating_add(wanted.ahead_bytes);
         bytes.saturating_sub(self.target_bytes)
     }
@@ -67,21 +78,37 @@ impl Space {
 }
 
 /// Pauses the deletions for a full device while they only feed another program, which takes the
-/// space before the spare file can.
+/// space before the spare file can, or only refill the blocks that ext4 reserves for root.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeviceBackoff {
     pause: Duration,
     until: Duration,
+    /// Deletions in a row whose space was not kept.
+    failure_count: u32,
 }
 
 impl DeviceBackoff {
     /// Segments were deleted for the device. `is_kept` says whether the broker has their space.
     pub fn handle_deletion(&mut self, now: Duration, is_kept: bool) {
-        self.pause = match is_kept {
-            true => Duration::ZERO,
-            false => (self.pause * 2).clamp(Duration::from_secs(1), SPARE_RETRY_PAUSE_MAX),
-        };
+        if is_kept {
+            *self = Self::default();
+            return;
+        }
+        self.pause = (self.pause * 2).clamp(Duration::from_secs(1), SPARE_RETRY_PAUSE_MAX);
         self.until = now + self.pause;
+        self.failure_count = self.failure_count.saturating_add(1);
+    }
+
+    /// The device has this much free space for the broker.
+    pub fn handle_free_space(&mut self, free_bytes: u64) {
+        if free_bytes > 0 {
+            self.failure_count = 0;
+        }
+    }
+
+    /// Whether only delivered records may be deleted for the device, until it has space again.
+    pub fn is_exhausted(&self) -> bool {
+        self.failure_count >= SPARE_FAILURES_MAX
     }
 
     /// Whether segments may be deleted for the device.

@@ -288,3 +288,30 @@ fn a_program_that_takes_all_freed_space_gets_few_segments() {
     backoff.handle_deletion(later, true);
     assert!(backoff.allows(later));
 }
+
+#[test]
+fn a_device_that_gains_nothing_from_deletions_costs_only_delivered_records() {
+    let segments = closed(&[1, 2, 3]);
+    let wanted = RoomWanted {
+        device_bytes: 1,
+        ..RoomWanted::default()
+    };
+    let removed_count = |backoff: &super::DeviceBackoff, log: BudgetLog<'_>| {
+        let mut space = Space::with_limit(350, 1000);
+        space.device_bytes = Some(space.device_goal_bytes(wanted) - 100);
+        space.is_device_exhausted = backoff.is_exhausted();
+        plan_room(&[log], space, wanted).map_or(0, |plan| plan.remove.len())
+    };
+    let delivered = log(1, &segments);
+    let backlog = held(delivered, 0, Unmirrored::Goes { priority: 0 });
+    let mut backoff = super::DeviceBackoff::default();
+    for _ in 0..crate::limits::SPARE_FAILURES_MAX {
+        assert_eq!(removed_count(&backoff, backlog), 1);
+        backoff.handle_deletion(std::time::Duration::ZERO, false);
+        backoff.handle_free_space(0);
+    }
+    assert_eq!(removed_count(&backoff, backlog), 0);
+    assert_eq!(removed_count(&backoff, delivered), 1);
+    backoff.handle_free_space(4096);
+    assert_eq!(removed_count(&backoff, backlog), 1);
+}
