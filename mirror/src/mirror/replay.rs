@@ -47,7 +47,7 @@ impl Mirror {
         if lane.reached_skipped().is_none() || lane.awaits_rewind() {
             return;
         }
-        if self.is_compacted(lane) {
+        if self.may_be_compacted(lane) {
             lane.send_skipped();
         } else if self.require_settings(now, lane) {
             lane.pass_skipped(now);
@@ -57,7 +57,7 @@ impl Mirror {
     fn ranges_of(&self, lane: &Lane, resend: Resend) -> Vec<Range<i64>> {
         match (resend, lane.centre_lost()) {
             (Resend::From(first_offset), _) => lane.replayable_from(first_offset),
-            (Resend::Lost, Some(lost)) if self.is_compacted(lane) => {
+            (Resend::Lost, Some(lost)) if self.may_be_compacted(lane) => {
                 lane.replayable_from(lost.start)
             }
             (Resend::Lost, _) => lane.replayable_lost(),

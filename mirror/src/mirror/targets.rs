@@ -213,11 +213,11 @@ impl Mirror {
         policy.copied().unwrap_or(CleanupPolicy::Delete)
     }
 
-    /// Whether the source or the target of a lane is known to be compacted.
-    pub(super) fn is_compacted(&self, lane: &Lane) -> bool {
-        let target = self.targets.entries.get(&lane.target_topic);
+    /// Whether the source or the target of a lane is compacted, or the centre has refused to say.
+    pub(super) fn may_be_compacted(&self, lane: &Lane) -> bool {
+        let target = self.targets.settings(&lane.target_topic, Duration::ZERO);
         self.targets.compacted_sources.contains_key(&lane.topic)
-            || target.is_some_and(|entry| entry.settings.cleanup.is_compact())
+            || target.is_some_and(|settings| settings.cleanup != CleanupPolicy::Delete)
     }
 
     /// Whether the settings of a lane's target have been read. If not, they are requested, and the

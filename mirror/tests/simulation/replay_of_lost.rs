@@ -102,17 +102,17 @@ fn a_compacted_topic_gets_everything_after_the_first_loss() {
 
 #[test]
 fn a_request_after_a_start_without_a_link_follows_the_targets_policy() {
-    for policy in ["compact", "delete"] {
+    for policy in [Some("compact"), Some("delete"), None] {
         let mut world = with_two_losses(1);
-        world.centre.configs.cleanup_policy = Some(policy);
+        world.centre.configs.cleanup_policy = policy;
         world.cut_for(60_000);
         world.restart();
         wait(&mut world, 1_000);
         request(&mut world, Resend::Lost);
         wait(&mut world, 200_000);
         match policy {
-            "compact" => assert_centre_has(&world, &[0..10, 20..50, 60..90, 10..90]),
-            _ => assert_centre_has(&world, &[0..10, 20..50, 60..90, 10..20, 50..60]),
+            Some("delete") => assert_centre_has(&world, &[0..10, 20..50, 60..90, 10..20, 50..60]),
+            _ => assert_centre_has(&world, &[0..10, 20..50, 60..90, 10..90]),
         }
     }
 }
