@@ -7,6 +7,7 @@ import pytest
 from support import Broker, site_settings, stored, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection
+from support.producers import publish
 from support.secure import table
 
 
@@ -74,6 +75,18 @@ def test_a_compacted_merged_target_warns_unless_the_owner_accepts_it(tmp_path):
             for topic in ("first", "second"):
                 forward(gateway, topic)
             assert bool(warnings(gateway)) == is_warned
+
+
+def test_only_the_connection_events_may_be_compacted_without_a_warning(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        centre.cli("topic", "create", "presence", "readings", "-c", "cleanup.policy=compact")
+        settings = {"mqtt.events.topic": "presence"}
+        with Broker(tmp_path / "gateway", settings, mirror(centre)) as gateway:
+            publish(gateway.mqtt_port, [("plant/1", b"1")])
+            wait_until(lambda: centre.cli("consume", "presence", "-e").stdout, "the event")
+            forward(gateway, "readings")
+            [warning] = wait_until(lambda: warnings(gateway), "the warning")
+            assert "topic readings" in warning["detail"] and "other" not in warning["detail"]
 
 
 def test_one_replica_among_several_brokers_is_a_warning(tmp_path):
