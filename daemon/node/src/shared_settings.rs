@@ -173,6 +173,11 @@ pub fn has_member_with_login(shard: &Shard) -> bool {
     entries.any(|(key, value)| key.parse().is_ok_and(is_member) && value == [1])
 }
 
+/// Whether a node has never run a release after 0.7.0, all of which register their logins.
+pub fn awaits_upgrade(catalog: &CatalogSnapshot, node: i32) -> bool {
+    catalog.entry(LOGINS_SPACE, &node.to_string()).is_none()
+}
+
 /// The listeners for clients that this node lacks, each with a member that has it.
 pub(crate) fn missing_listeners(shard: &Shard) -> Vec<(String, i32)> {
     let catalog = shard.catalog();

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from support import Broker, wait_until
+from support import Broker, site_settings, wait_until
 from support.cluster import Cluster
 from support.command import run_sluice
 from support.kafka_cluster import KafkaCluster
@@ -335,6 +335,28 @@ def test_the_last_release_refuses_the_order_until_it_is_upgraded(operator):
         gateway.start()
         assert operator.apply(SITE, text)[0] == "applied"
         wait_until(lambda: running_hash(gateway) == wanted, "the module")
+
+
+def test_new_keys_wait_for_an_absent_node_of_the_last_release(tmp_path, operator):
+    cluster = Cluster(tmp_path / "site")
+    *_, old = cluster.nodes
+    old.program = old_binary()
+    text = operator.mirror(SITE)
+    with cluster:
+        first = cluster.nodes[0]
+
+        def up_count():
+            return len(cluster.ask("Metadata", 9, via=first, topics=[]).brokers)
+
+        old.stop()
+        wait_until(lambda: up_count() == 2, "the absence")
+        site_settings.apply(first, text)
+        text += 'unchecked.topics = ["raw"]\n'
+        assert "upgrade or remove that node" in site_settings.refusal(first, text)
+        old.program = None
+        old.start()
+        wait_until(lambda: up_count() == 3 and old.is_ready(), "the return")
+        site_settings.apply(first, text)
 
 
 def test_a_module_with_a_variable_reaches_three_gateways_through_apache_kafka(tmp_path):
