@@ -355,7 +355,6 @@ impl OrderTopic {
                 Err(_) if topic_id.is_none() => (address, connection),
                 Err(problem) => return Err(problem),
             },
-            None if topic_id.is_some() => return Err(self.problem("it has no leader")),
             Some(_) | None => (address, connection),
         };
         self.address = Some(address);
@@ -395,7 +394,8 @@ impl OrderTopic {
         seeds
     }
 
-    /// Requests the topic's metadata from the first broker of the centre that responds.
+    /// Requests the topic's metadata from the first broker of the centre that knows its leader.
+    /// One that is cut off from its cluster may respond without it.
     fn ask_any_broker(
         &self,
         open: &dyn Fn(&HostPort) -> Result<Connection, Problem>,
@@ -411,6 +411,11 @@ impl OrderTopic {
                 || (self.known.as_ref()).is_some_and(|known| known.cluster_id == cluster_id);
             if !is_centre || response.brokers.is_empty() {
                 return Err(self.problem(&format!("{seed} lists no brokers of the centre")));
+            }
+            if let Ok((Some(_), leader)) = self.find_leader(&response)
+                && !(response.brokers.iter()).any(|broker| Some(broker.node_id) == leader)
+            {
+                return Err(self.problem("it has no leader"));
             }
             drop(response);
             Ok((address, connection, frame))

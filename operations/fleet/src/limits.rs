@@ -61,5 +61,9 @@ pub const MODULE_INDEXES_MAX: usize = 256;
 /// First and longest pause of a download that cannot go on.
 pub const DOWNLOAD_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
+/// For this long after a piece, failures count as a slow download. Kafka applies a fetch quota with
+/// empty responses.
+pub const DOWNLOAD_STALL_TIME: Duration = Duration::from_secs(120);
+
 /// Time without a new chunk, beyond `fleet.interval`, after which a site's next node downloads.
 pub const DOWNLOAD_TAKEOVER_TIME: Duration = Duration::from_secs(120);

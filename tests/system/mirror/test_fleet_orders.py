@@ -469,3 +469,21 @@ def test_a_gateway_without_keys_fetches_nothing(operator):
         assert result.returncode == 1 and "fleet.keys" in result.stderr
         assert "sluice_orders" not in gateway.admin("GET", "/metrics")[1]
         assert "audit" not in gateway.cli("topic", "list", "--internal").stdout
+
+
+def test_orders_arrive_although_the_first_bootstrap_broker_is_cut_off(tmp_path, make_cluster):
+    centre = make_cluster(namespaces=True)
+    first, second, _ = centre.nodes
+    operator = Operator(tmp_path, second)
+    text = operator.mirror("plant", bootstrap=centre.bootstrap)
+    with operator.gateway("plant", bootstrap=centre.bootstrap) as gateway:
+        assert operator.apply("plant", text)[0] == "applied"
+        gateway.stop()
+        centre.isolate(first)
+
+        def lists_only_itself():
+            return len(centre.ask("Metadata", 9, via=first, topics=[]).brokers) == 1
+
+        wait_until(lists_only_itself, "the isolation")
+        gateway.start()
+        assert operator.apply("plant", text + 'compression = "gzip"\n')[0] == "applied"

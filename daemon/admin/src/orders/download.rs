@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use config::fleet::order_topic;
 use config::mirror::MirrorConfig;
-use fleet::limits::{DOWNLOAD_PAUSE, DOWNLOAD_TAKEOVER_TIME, MODULE_BYTES_MAX, MODULE_CHUNK_BYTES};
+use fleet::limits::{
+    DOWNLOAD_PAUSE, DOWNLOAD_STALL_TIME, DOWNLOAD_TAKEOVER_TIME, MODULE_BYTES_MAX,
+    MODULE_CHUNK_BYTES,
+};
 use fleet::modules::{Download, Fault, Index, Indexes, Turn};
 use kafka_lite::backoff::Backoff;
 use node::shard::Shard;
@@ -165,9 +168,10 @@ impl Downloader {
         };
         let longest_pause = DOWNLOAD_PAUSE.1.min(config.fleet.interval);
         let mut backoff = Backoff::default();
+        let mut advanced_at = attempt.started;
         loop {
             let step = self.step(&mut attempt).await;
-            let state = if step.is_ok() {
+            let state = if step.is_ok() || advanced_at.elapsed() < DOWNLOAD_STALL_TIME {
                 State::Running
             } else {
                 State::Stalled
@@ -180,6 +184,7 @@ impl Downloader {
                 Step::Ended(result) => return Some(result),
                 Step::Advanced => {
                     backoff.reset();
+                    advanced_at = Instant::now();
                     self.report(state, subject, &progress);
                 }
                 Step::Waits(reason) => {
