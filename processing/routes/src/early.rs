@@ -58,6 +58,21 @@ impl EarlyRecords {
         })
     }
 
+    /// Whether they have missed only modules, and the owner has let every destination have them.
+    fn is_released(&self, site: &Site) -> bool {
+        let topics = site.with_derived(&self.topic);
+        let uplinks = site.settings.uplinks.iter();
+        let mut permissions = Vec::new();
+        for uplink in uplinks.filter(|uplink| uplink.destination != Destination::RetainedBackup) {
+            let read = topics.iter().filter(|topic| site.reads(uplink, topic));
+            permissions.extend(read.map(|topic| uplink.allows(topic)));
+        }
+        let mut missed = self.missed(site).into_iter();
+        missed.all(|transform| transform.builtin.is_none())
+            && !permissions.is_empty()
+            && !permissions.contains(&false)
+    }
+
     /// Whether the stored records have the form that the redactions expect, early or not.
     fn can_be_redacted(&self, site: &Site) -> bool {
         let converts =
@@ -79,8 +94,9 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<EarlyRecords> 
     let mut kept = BTreeSet::new();
     for mut early in all {
         early.is_held |= site.is_new && !early.can_be_redacted(site);
-        let is_needed =
-            early.redaction(site).is_some() && (early.is_held || early.can_be_redacted(site));
+        let is_needed = early.redaction(site).is_some()
+            && (early.is_held || early.can_be_redacted(site))
+            && !early.is_released(site);
         // The next order of a new gateway may add the redaction to which a rule leads.
         if site.catalog.topic(&early.topic).is_some() && (site.is_new || is_needed) {
             kept.insert(early);

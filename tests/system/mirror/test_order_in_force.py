@@ -373,6 +373,11 @@ def test_those_records_are_held_back_if_they_have_missed_a_module(operator, is_i
             allowed = operator.mirror(SITE, topics=["raw", "other"], unredacted=["raw"])
             assert operator.apply(SITE, allowed + on_ingest)[0] == "applied"
         assert arrived(operator.centre, 1) == ['{"ssn":null}']
+        # The site's usual file does not bring the hold back.
+        usual = operator.mirror(SITE, topics=["raw", "other"])
+        assert operator.apply(SITE, usual + on_ingest)[0] in ("applied", "unchanged")
+        store(gateway, '{"ssn":3}')
+        assert arrived(operator.centre, 2) == ['{"ssn":null}'] * 2
 
 
 @pytest.mark.parametrize("has_older_order", [False, pytest.param(True, marks=pytest.mark.default)])
