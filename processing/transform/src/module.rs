@@ -150,14 +150,6 @@ impl Module {
         })
     }
 
-    /// Checks the size and the first bytes of a file, without compiling it.
-    ///
-    /// # Errors
-    /// [`ModuleError`].
-    pub fn check_header(bytes: &[u8]) -> Result<(), ModuleError> {
-        check_file(bytes)
-    }
-
     /// The memory that a module of this size is charged.
     #[must_use]
     pub const fn compiled_bytes(file_bytes: usize) -> usize {

@@ -10,6 +10,7 @@ import tomllib
 import pytest
 
 from support import free_port, run_sluice
+from support.transforms import module
 
 pytestmark = pytest.mark.default
 
@@ -223,7 +224,7 @@ def test_a_new_site_reports_to_the_fleet_and_bounds_its_disk_unless_told_otherwi
 
 def test_a_bundle_carries_the_modules_that_its_settings_name(site, root):
     run_sluice("site", "init", site, "--nodes", "gw1")
-    contents, installed = b"\0asm\1\0\0\0\xff", "/etc/sluice/site-files/filters/a.wasm"
+    contents, installed = module("identity").read_bytes(), "/etc/sluice/site-files/filters/a.wasm"
     settings = (
         f'[[transform]]\nname = "a"\nfile = "{installed}"\non = "ingest"\ninput.topic = "t"\n'
     )
@@ -233,6 +234,9 @@ def test_a_bundle_carries_the_modules_that_its_settings_name(site, root):
     assert f"this machine lacks {installed}" in run_sluice("site", *join).stderr
 
     (site / "site-files/filters").mkdir(parents=True)
+    (site / "site-files/filters/a.wasm").write_bytes(contents[: len(contents) // 2])
+    refused = run_sluice("site", "init", site, check=False)
+    assert refused.returncode != 0 and "filters/a.wasm" in refused.stderr
     (site / "site-files/filters/a.wasm").write_bytes(contents)
     (site / "site-files/unnamed.password").write_text("secret")
     assert "lack" not in run_sluice("site", "init", site).stderr

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use fleet::bundle::{ARCHIVE_BYTES_MAX, DIRECTORY, FILE_BYTES_MAX, FILES};
 use fleet::bundle_modules::{BundleModules, is_module_name};
-use transform::{Module, ModuleHash};
+use transform::{MemoryPool, Module, ModuleHash};
 
 use crate::transform::{TransformConfig, read_module};
 
@@ -46,7 +46,8 @@ pub fn collect(
             continue;
         }
         let bytes = read_module(&file)?;
-        Module::check_header(&bytes).map_err(|error| format!("{}: {error}", file.display()))?;
+        let compiled = Module::compile(&bytes, &MemoryPool::new(usize::MAX));
+        compiled.map_err(|error| format!("{}: {error}", file.display()))?;
         if table
             .sha256
             .is_some_and(|hash| hash != ModuleHash::of(&bytes))
