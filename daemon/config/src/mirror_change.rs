@@ -95,7 +95,7 @@ fn has_same_target(old: &MirrorConfig, new: &MirrorConfig) -> bool {
 }
 
 fn is_renamed(old: &MirrorConfig, new: &MirrorConfig) -> bool {
-    old.bootstrap == new.bootstrap && has_same_target(old, new)
+    old.bootstrap == new.bootstrap && old.topics == new.topics && has_same_target(old, new)
 }
 
 fn of_added<'a>(
@@ -123,8 +123,8 @@ fn of_added<'a>(
     let mut all = vec![start.to_owned()];
     for old in removed.filter(|old| has_same_target(old, new)) {
         all.push(format!(
-            "continues where mirror {} stopped instead, if the new addresses lead to the same \
-             centre",
+            "may continue where mirror {} stopped instead, if that has sent one of its topics to \
+             the same centre. If mirrors are split or merged, some topics are sent again",
             old.name
         ));
     }

@@ -74,7 +74,8 @@ pub(crate) fn examine(facts: &Facts) -> Option<Finding> {
     if let others @ 1.. = all().count() - 1 {
         detail = format!("{detail} (and {others} more ids)");
     }
-    Some(Finding::warning("client ids", detail).advise("give each device its own client id"))
+    let advice = "give each device its own client id, or let a device that sleeps disconnect first";
+    Some(Finding::warning("client ids", detail).advise(advice))
 }
 
 #[cfg(test)]

@@ -93,8 +93,8 @@ impl RetryArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let records = show(&self.post("retry", "")?, self.output)?;
         write_to_terminal(&format!(
-            "retrying this bridge's among {records} dead letters, and all denied topics and \
-             subscriptions\n"
+            "searching {records} dead letters for those of this bridge, and retrying them and all \
+             denied topics and subscriptions\n"
         ));
         Ok(())
     }

@@ -121,6 +121,19 @@ fn only_a_changed_connection_is_tried() {
 }
 
 #[test]
+fn only_a_mirror_with_the_same_topics_is_promised_to_continue() {
+    let plan = |keys: &str| {
+        let new = parse(&format!("{}{keys}", MIRROR.replace("\"hq\"", "'other'")));
+        let old = parse(MIRROR);
+        let effects = crate::mirror_change::effects(&old.mirrors, &new.mirrors);
+        Vec::from_iter(effects.into_iter().map(|(_, sentence)| sentence)).join(" ")
+    };
+    assert!(plan("").contains("Mirror hq is renamed to other."));
+    let split = plan("topics = ['x']");
+    assert!(!split.contains("is renamed") && split.contains("may continue where mirror hq"));
+}
+
+#[test]
 fn reordered_rules_are_a_change() {
     let old = parse("mqtt.rules = ['a -> a', 'b/c -> b', '+/c -> c', 'd -> d']");
     let new = parse("mqtt.rules = ['a -> a', '+/c -> c', 'b/+ -> b', 'd -> d']");

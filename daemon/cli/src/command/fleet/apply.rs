@@ -214,8 +214,9 @@ const fn advice(stop: &Stop) -> &'static str {
         Stop::NoResult(_) => NO_RESULT_ADVICE,
         Stop::Refused(_) => "correct the cause, and run the command again",
         Stop::Silent(_) | Stop::Worse(..) | Stop::Replaced(_) => {
-            "to go back, apply the earlier files without --first; to continue, run the command \
-             again once the site is well, or without its file"
+            "to go back, apply the earlier files without --first, and send what a wrong transform \
+             has rejected with `sluice fleet replay`; to continue, run the command again once the \
+             site is well, or without its file"
         }
     }
 }

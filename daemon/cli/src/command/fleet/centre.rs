@@ -34,7 +34,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// What to check when a site has not responded.
 pub(super) const NO_RESULT_ADVICE: &str = "the order stays at the centre until a newer one \
     replaces it; check that the site is online, and that its fleet.keys has this key, which an \
-    order with a later key retires";
+    order with a later key retires; a new module also waits for a paused mirror";
 
 /// Why an order has no result although its site may be online.
 pub(super) const REPLACED: &str = "another command has replaced the order before it had a result; \
