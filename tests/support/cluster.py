@@ -172,6 +172,9 @@ class Cluster:
 
     def make_node(self, directory: Path, index: int, settings: dict[str, Any], host: str) -> Node:
         """Overridden for other brokers."""
+        if self.network:
+            # The tests' commands come from another namespace.
+            settings = {"admin.remote.changes": True} | settings
         return Node(directory, index, settings, host)
 
     def __enter__(self) -> Self:

@@ -205,15 +205,15 @@ def test_a_mirror_transform_delivers_once_over_replacements_and_failovers(make_c
 
 
 def test_every_node_refuses_replicas_that_need_the_memory_of_a_transform(make_cluster):
-    cluster = make_cluster(settings={"memory": "130M", "shards": 1})
+    cluster = make_cluster(settings={"memory": "80M", "shards": 1})
 
     def fits():
-        topic = {"name": "wide", "num_partitions": 6000, "replication_factor": 3}
+        topic = {"name": "wide", "num_partitions": 7000, "replication_factor": 3}
         fields = {"topics": [topic], "timeout_ms": 30_000, "validate_only": True}
         return cluster.ask("CreateTopics", 5, **fields).topics[0].error_code == 0
 
     assert fits()
-    deploy(cluster, "large", "probe", "-i raw --on ingest --memory 30M")
+    deploy(cluster, "large", "probe", "-i raw --on ingest --memory 18M")
     wait_until(lambda: not fits(), "the lower limit")
     cluster.cli("transform", "delete", "large")
     wait_until(fits, "the planned limit")

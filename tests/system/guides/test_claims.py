@@ -31,4 +31,4 @@ def test_as_many_partitions_fit_as_the_reference_says(machine, has_mirror, claim
         [example] = blocks("docs/features/packages/without-a-site.md", "toml")
         gateway.path("/etc/sluice/conf.d/example.toml").write_text(example.text)
     gateway.run(f"systemctl start sluice; sluice topic create mqtt -p {count}")
-    assert "memory" in gateway.attempt("sluice topic create more -p 500 2>&1").stdout
+    assert "memory" in gateway.attempt(f"sluice topic create second third -p {count} 2>&1").stdout

@@ -187,7 +187,7 @@ def test_python_and_sql_make_the_same_table(site, centre):
         centre.follow_blocks(way)
         centre.follow(guide, "Query the table")
         rows = centre.run("sqlite3 readings.db 'SELECT * FROM readings; DELETE FROM readings'")
-        tables.append([row.split("|") for row in sorted(rows.splitlines())])
+        tables.append(sorted((row.split("|") for row in rows.splitlines()), key=lambda row: row[3]))
     assert tables[0] == tables[1]
     _, sites, sensors, times, values = zip(*tables[0], strict=True)
     assert sites == ("plant-7", "plant-7", "")

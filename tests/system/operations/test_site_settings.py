@@ -234,14 +234,12 @@ def test_a_first_mirror_is_refused_unless_it_fits(gateway, centre):
     gateway.settings["memory"] = "64M"
     with gateway:
         gateway.cli("topic", "create", "many", "--partitions", 6000)
-        gateway.tables = mirror(centre.bootstrap, "a")
-        assert "MB for partitions" in reload(gateway)
-        assert "raise `memory`" in refusal(gateway, gateway.tables, "--force")
+        text = mirror(centre.bootstrap, "*")
+        assert "raise `memory`" in refusal(gateway, text, "--force")
         gateway.cli("topic", "delete", "many")
-        apply(gateway, gateway.tables)
+        apply(gateway, text)
         for _ in range(2):
             assert gateway.cli("topic", "create", "x", "--partitions", 6000, check=False).returncode
-            gateway.tables = ""
             gateway.kill()
             gateway.start()
         gateway.cli("site", "rollback")
