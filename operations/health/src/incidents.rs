@@ -576,7 +576,11 @@ mod tests {
         let mut incidents = Incidents::default();
         for now in (0..86_400_u64).step_by(60) {
             let total = now.div_euclid(3600) + 1 + (now + 2400).div_euclid(3600);
-            let findings = sample(&mut incidents, now, &[(LIMIT_METRIC, MQTT_REJECTED, total)]);
+            let findings = sample(
+                &mut incidents,
+                now,
+                &[(LIMIT_METRIC, "mqtt_rejected", total)],
+            );
             assert!(now < 3600 || !findings.is_empty(), "{now}");
         }
     }

@@ -69,7 +69,7 @@ pub struct WindowSize {
     size: usize,
     /// The deliveries that lack their PUBACK or PUBCOMP, the oldest first.
     sent: VecDeque<Sent>,
-    /// Since the last message that was sent with no other in flight.
+    /// Since the last message that was sent with no other in flight, unless the client is a worker.
     lowest_latency_ms: u64,
     batch: Batch,
 }
@@ -129,20 +129,20 @@ impl WindowSize {
         let Some(sent) = self.remove(packet_id) else {
             return;
         };
+        self.batch.add(now_ms, sent.time_ms);
+        // A worker makes its requests in this round or the one before.
+        let rounds_start_ms = (self.batch.start_ms).saturating_sub(2 * self.batch.held_ms);
+        let is_worker = requests.has_group_since(rounds_start_ms);
         let latency_ms = now_ms.saturating_sub(sent.time_ms);
-        self.lowest_latency_ms = match sent.in_flight_count {
-            1 => latency_ms,
-            _ => self.lowest_latency_ms.min(latency_ms),
+        self.lowest_latency_ms = match sent.in_flight_count == 1 && !is_worker {
+            true => latency_ms,
+            false => self.lowest_latency_ms.min(latency_ms),
         };
         // On a short link, a longer queue at the client would only hold back its later responses.
         let queue_ms_max = self.lowest_latency_ms.min(SEND_WINDOW_QUEUE_MS);
         if latency_ms <= self.lowest_latency_ms + queue_ms_max {
             self.grow_for(sent.in_flight_count.into());
         }
-        self.batch.add(now_ms, sent.time_ms);
-        // A worker makes its requests in this round or the one before.
-        let rounds_start_ms = (self.batch.start_ms).saturating_sub(2 * self.batch.held_ms);
-        let is_worker = requests.has_group_since(rounds_start_ms);
         if self.batch.held_ms >= SEND_WINDOW_QUEUE_MS && !is_worker {
             self.grow_for(self.batch.count);
         }

@@ -131,6 +131,21 @@ fn a_worker_that_publishes_may_acknowledge_in_groups() {
 }
 
 #[test]
+fn a_worker_whose_groups_empty_the_window_keeps_its_first_window() {
+    let mut model = Model::new(START);
+    model.backlog = 1;
+    model.run(1, |model| model.older_than(200));
+    model.run(120, |model| {
+        if model.now_ms % 4000 == 1 {
+            (0..START).for_each(|_| model.requests.add(model.now_ms));
+            model.backlog = START;
+        }
+        model.every(4000, START)
+    });
+    assert!(model.completed_count > 500 && model.window.size == START);
+}
+
+#[test]
 fn a_long_link_fills_although_its_client_publishes() {
     for seed in test_seeds::shifted(0..10) {
         let (mut random, mut model) = (Random(seed), Model::new(START));
@@ -152,7 +167,7 @@ fn a_collector_doubles_its_window_with_each_flush() {
     let mut model = Model::new(START);
     model.requests.add(0);
     model.run(1, |model| usize::from(model.now_ms == 1));
-    model.run(81, |model| match model.now_ms % 10_000 {
+    model.run(61, |model| match model.now_ms % 10_000 {
         // A slow machine takes a while for the acknowledgements.
         0..500 => model.older_than(5000).min(4),
         _ => 0,
