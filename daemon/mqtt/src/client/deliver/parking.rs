@@ -46,9 +46,14 @@ impl Deliveries {
         self.live.is_parked()
     }
 
-    /// Too many others read the log. Parks the subscriber if memory is short.
+    /// Too many others read the log. Parks the subscriber if memory is short, unless one of its
+    /// partitions has been admitted: that read would end before it has sent anything.
     pub(super) fn park_for_read(&self, shard: &Rc<Shard>, connection: &MqttConnection) {
-        if shard.budgets().is_tight() {
+        let is_reading = || {
+            let sources = self.sources.borrow();
+            sources.iter().any(|(_, source)| source.is_reading.get())
+        };
+        if shard.budgets().is_tight() && !self.live.is_parked() && !is_reading() {
             self.park_in_queue(shard, connection);
         }
     }
