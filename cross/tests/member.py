@@ -131,7 +131,7 @@ class SiteWithMachine(full_site.FullSite):
         def is_loaded() -> bool:
             time.sleep(1)
             if [one.leader for one in self.partitions(MQTT_HOME_TOPIC, other)] != [home.node_id]:
-                other.cli("cluster", "transfer", MQTT_HOME_TOPIC, "--to", home.node_id, check=False)
+                self.cli("cluster", "transfer", MQTT_HOME_TOPIC, "--to", home.node_id, check=False)
             self.ask("ElectLeaders", 2, other, election_type=0, topic_partitions=None)
             for topic in workload.topics.values():
                 if node.node_id not in {one.leader for one in self.partitions(topic, other)}:

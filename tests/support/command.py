@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from .waiting import PATIENCE_SECONDS
@@ -25,10 +25,11 @@ def run_sluice(
     stdin: str = "",
     variables: Mapping[str, str] | None = None,
     check: bool = True,
+    prefix: Sequence[str] = (),
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command to its end. With `check`, an exit code other than 0 fails the test."""
     result = subprocess.run(
-        [binary(), *map(str, arguments)],
+        [*prefix, binary(), *map(str, arguments)],
         input=stdin,
         env=environment(variables),
         capture_output=True,

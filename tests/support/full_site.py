@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import ssl
+import subprocess
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -131,8 +132,8 @@ class Login(Access):
 class FullSite(Cluster):
     """Needs `namespaces`. The centre and the bucket run outside them, and are never disturbed.
 
-    Clients use the listeners of `login`. The test itself administers the cluster through
-    `kafka.listen` and `admin.listen`.
+    Clients use the listeners of `login`. The test's commands run on a node, whose local socket
+    proves that they are the owner's.
     """
 
     def __init__(self, directory: Path, **options: bool) -> None:
@@ -160,6 +161,14 @@ class FullSite(Cluster):
     def close(self) -> None:
         with self._stack:
             super().close()
+
+    def cli(
+        self, *arguments: object, stdin: str = "", check: bool = True
+    ) -> subprocess.CompletedProcess[str]:
+        assert self.network
+        node = self.live()[-1]
+        prefix, variables = self.network.prefix(node.index), node.client_variables()
+        return run_sluice(*arguments, stdin=stdin, variables=variables, check=check, prefix=prefix)
 
     def addresses(self, protocol: str) -> list[str]:
         """The secured listeners of all nodes."""

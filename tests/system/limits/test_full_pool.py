@@ -16,12 +16,13 @@ from support import Broker, memory_cgroup, pool, wait_until
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
 from support.kafka import Connection, Record, batch
-from support.mqtt_client import PUBACK, Client, packet
+from support.mqtt_client import PUBACK, Client, Closed, packet
 
 # `MemoryMax=130M` in systemd/sluice.service.
 LIMIT_BYTES = 130 << 20
 PROGRAM_COUNT = 8
 SITE = {
+    "max.connections": 20_000,
     "mqtt.topics.max": 50_000,
     "mqtt.rules": ["plant/+/# -> device.{1}"],
     "mqtt.publish.rules": [f"{TOPIC} -> setpoint/{{key}} retain=true"],
@@ -145,9 +146,10 @@ class Site:
         self.make_way()
 
     def make_way(self):
-        """Closes some programs' connections, whose memory the test's own requests need."""
+        """Closes some connections, whose memory the test's own requests need."""
         pool.close_all(self.programs[-20:])
         del self.programs[-20:]
+        pool.close_all([self.devices.pop(name) for name in list(self.devices)[-3:]])
 
     def wait_until_loaded(self):
         count = "sluice_mqtt_retained_messages"
@@ -195,8 +197,10 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         weights = [seeded.random() ** 2 for _ in kinds]
         # Devices vary most under traffic, so the first site has little else.
         weights[kinds.index(site.add_devices)] += 100 * (mixture == 0)
-        while seeded.choices(kinds, weights)[0]():
-            pass
+        # A full pool also refuses the connection that was to add something.
+        with contextlib.suppress(Closed):
+            while seeded.choices(kinds, weights)[0]():
+                pass
         site.make_way()
         print(f"\n{broker.settings['shards']} shards; {pool.finding(broker)}")
         assert pool.free(broker) < 3_000_000

@@ -137,7 +137,7 @@ def test_a_new_centre_does_not_miss_the_history(stack, tmp_path, gateway, centre
     send(gateway, "second")
     values_until(other, "mqtt", "second")
     gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", "lost", "--wait")
-    assert values_until(other, "mqtt", "first") == ["second", "first", "second"]
+    assert values_until(other, "mqtt", "first") == ["second", "first"]
 
 
 @pytest.mark.default

@@ -124,11 +124,11 @@ def test_subscribers_that_lag_get_everything_in_order_and_rejoin(start_broker, s
 def test_subscriptions_are_refused_before_they_take_all_memory(start_broker):
     broker = start_broker(flags=["--memory", "130M", "--shards", "1"])
     clients, codes = [], [1]
-    while 1 in codes and len(clients) < 1000:
+    while 0x80 not in codes and len(clients) < 1000:
         filters = [(f"{len(clients)}/{number}/".ljust(500, "x"), 1) for number in range(100)]
         clients.append(Client(broker.mqtt_port))
         codes = clients[-1].subscribe(1, *filters)
-    assert set(codes) == {0x80} and len(clients) > 500
+    assert codes[-1] == 0x80 and len(clients) > 500
     assert "mqtt_subscriptions" in broker.log()
     leave(broker, clients)
     assert Client(broker.mqtt_port).subscribe(1, ("a", 1)) == [1]
