@@ -27,10 +27,10 @@ def test_topics_that_rules_make_end_at_a_limit_that_is_told_once(start_broker):
 
 
 def test_rules_make_no_more_partitions_than_the_memory_allows(start_broker):
-    # Memory for about 6,000 of them.
+    # Memory for about 9,000 of them.
     broker = start_broker.without_start(flags=("--memory", "51M", "--shards", "1"))
     broker.environment = {
-        "SLUICE_NUM_PARTITIONS": "2700", "SLUICE_MQTT_RULES": "plant/+ -> plant.{1}"}
+        "SLUICE_NUM_PARTITIONS": "3500", "SLUICE_MQTT_RULES": "plant/+ -> plant.{1}"}
     broker.start()
     for number in range(5):
         publish(broker.mqtt_port, f"plant/{number}", str(number))

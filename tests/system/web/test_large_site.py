@@ -51,9 +51,10 @@ def last_night(zone):
 
 
 @contextlib.contextmanager
-def new_tab(page, screen, zone):
+def new_tab(page, screen, zone, **options):
     """A tab in which an error of a script fails the test."""
-    tab, errors = page.context.browser.new_page(viewport=SCREENS[screen], timezone_id=zone), []
+    tab = page.context.browser.new_page(viewport=SCREENS[screen], timezone_id=zone, **options)
+    errors = []
     tab.on("pageerror", lambda error: errors.append(str(error)))
     tab.on("console", lambda line: "Security Policy" in line.text and errors.append(line.text))
     yield tab
@@ -117,9 +118,13 @@ def test_a_technician_finds_one_of_3000_sensors_on_a_desktop_and_on_a_phone(tmp_
         SecureMqtt(site, "boiler", "boiler-7", password="old").close()
         wait_until(lambda: len(values(site)) == SENSORS, "all topics")
 
-        base = f"http://{site.admin_address}"
+        # The page's actions need a login.
+        site.add_user("root")
+        base = f"https://{site.address('admin')}"
+        login = {"username": "root", "password": PASSWORD}
+        options = {"http_credentials": login, "ignore_https_errors": True}
         for number, screen in enumerate(SCREENS, 2000):
-            with new_tab(page, screen, ZONE.key) as tab:
+            with new_tab(page, screen, ZONE.key, **options) as tab:
 
                 def check(name, tab=tab, screen=screen):
                     tab.screenshot(path=tmp_path / f"{screen}-{name}.png", full_page=True)
