@@ -21,12 +21,15 @@ const TRANSFORM_REJECTED_METRIC: &str = "sluice_transform_rejected_records_total
 /// The limit that counts MQTT messages which can never be stored, whatever the cause.
 const MQTT_REJECTED: &str = "mqtt_rejected";
 
+/// The limit that counts the requests of Kafka and MQTT clients that an ACL denies.
+const CLIENT_DENIED: &str = "client_denied";
+
 /// The limit that counts long waits for a handshake or a login, which may still succeed.
 const LOGIN_WAIT: &str = "login_wait";
 
 /// The limits that count the cause of such a message as well.
 const REJECTION_CAUSES: &[&str] = &[
-    "client_denied",
+    CLIENT_DENIED,
     "max_message_bytes",
     "mqtt_packet_fields",
     "mqtt_packet_size",
@@ -130,7 +133,7 @@ const LIMITS: &[(&str, Kind)] = &[
     ("transform_stalled", Kind::Lasting),
     // A single one of these needs no action.
     ("audit_append", Kind::Repeated),
-    ("client_denied", Kind::Repeated),
+    (CLIENT_DENIED, Kind::Repeated),
     ("http_request", Kind::Repeated),
     ("invalid_request", Kind::Repeated),
     ("login_failed", Kind::Login),
@@ -226,18 +229,21 @@ struct Series {
     increased_at: Duration,
     /// The last pause that was longer than the time of its warning, or the longest while periodic.
     pause: Duration,
-    /// It has returned twice in a row within [`REFUSAL_PERIOD_MAX`]: clients fail on a schedule.
+    /// It keeps returning within [`REFUSAL_PERIOD_MAX`]: clients fail on a schedule.
     is_periodic: bool,
     /// The last pause after which it was shown as past, and yet increased again.
     relapse: Duration,
 }
 
 impl Series {
-    fn handle_increase(&mut self, now: Duration, kind: Kind, increase: u64) {
+    /// The pauses of a schedule are equal, unless several devices may have made the same mistake.
+    fn handle_increase(&mut self, now: Duration, (kind, name): (Kind, &str), increase: u64) {
         let pause = now.saturating_sub(self.increased_at);
         if self.count > 0 && pause >= kind.warning_time() {
             let longest = pause.max(self.pause);
-            self.is_periodic = !self.pause.is_zero() && longest <= REFUSAL_PERIOD_MAX;
+            let is_mistake = kind == Kind::Login || [CLIENT_DENIED, MQTT_REJECTED].contains(&name);
+            let is_regular = is_mistake || pause.abs_diff(self.pause) <= LASTING_TIME;
+            self.is_periodic = is_regular && !self.pause.is_zero() && longest <= REFUSAL_PERIOD_MAX;
             (self.pause, self.count) = match self.is_periodic {
                 true => (longest, self.count),
                 false => (pause, 0),
@@ -338,7 +344,7 @@ impl Incidents {
             let total = total - u64::from(key.0 == SESSIONS_LOST_METRIC);
             let mut series = before.get(&key).copied().unwrap_or_default();
             if let increase @ 1.. = total.saturating_sub(series.total) {
-                series.handle_increase(now, kind, increase);
+                series.handle_increase(now, (kind, &key.1), increase);
             }
             self.0.insert(key, Series { total, ..series });
         }
@@ -583,6 +589,16 @@ mod tests {
             );
             assert!(now < 3600 || !findings.is_empty(), "{now}");
         }
+    }
+
+    #[test]
+    fn failovers_at_irregular_times_are_no_schedule() {
+        let mut incidents = Incidents::default();
+        let mut at = |now, total| sample(&mut incidents, now, &[(LIMIT_METRIC, "new", total)]);
+        for (now, total) in [(0, 1), (1200, 2), (3600, 3)] {
+            at(now, total);
+        }
+        assert!(at(4000, 3).is_empty());
     }
 
     #[test]

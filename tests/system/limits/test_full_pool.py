@@ -91,6 +91,9 @@ class Site:
         def are_accepted():
             programs = pool.connect_programs(self.broker, PROGRAM_COUNT + 1)
             pool.close_all(programs)
+            if len(programs) <= PROGRAM_COUNT and self.programs:
+                # The reserve of the devices takes what is freed first.
+                pool.close_all([self.programs.pop()])
             return len(programs) > PROGRAM_COUNT
 
         wait_until(are_accepted, "memory for the test's own connections")
