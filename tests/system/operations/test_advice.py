@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import time
 
 import pytest
 
@@ -9,7 +10,8 @@ from support import Broker, free_port, wait_until
 from support.activity import sensor
 from support.mqtt_client import PUBACK, Client
 from support.orders import Operator
-from support.secure import PASSWORD, Site, secret_file, table
+from support.rules import findings
+from support.secure import PASSWORD, SecureMqtt, Site, secret_file, table
 from support.site_settings import apply, reload, reloadable
 from support.transforms import read
 
@@ -150,3 +152,17 @@ def test_a_denied_publish_names_its_user(tmp_path):
             client.publish("plant/boiler", b"1", qos=1, packet_id=1)
             client.expect(PUBACK, 1)
         assert 'user "pump"' in finding(broker, "the ACLs deny it")["detail"]
+
+
+def test_denials_also_warn_long_after_the_start(tmp_path):
+    with Site(tmp_path) as site:
+        site.add_user("pump")
+        site.allow("pump", "write", "--mqtt", "plant/pump")
+        time.sleep(35)  # A refusal is past after 30 seconds.
+        with contextlib.closing(SecureMqtt(site, "pump")) as client:
+
+            def is_warned():
+                client.subscribe(1, ("cmd/pump", 1))
+                return "no ACL allows" in " ".join(findings(site, "refusals"))
+
+            wait_until(is_warned, "the warning", 40)

@@ -154,22 +154,3 @@ pub fn describe(name: &str) -> Option<LimitFacts> {
 fn registered() -> Vec<&'static Limit> {
     lock(&REGISTERED).clone()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::{Duration, EPOCH, Instant, LazyLock, Limit, describe};
-
-    #[test]
-    fn an_event_that_is_only_counted_is_dated_too() {
-        static COUNTED: Limit = Limit::new("only_counted", "refused", "allow it");
-        LazyLock::force(&EPOCH);
-        std::thread::sleep(Duration::from_millis(100));
-        let before = Instant::now();
-        COUNTED.count();
-        let age = describe(COUNTED.name).unwrap().age;
-        assert!(
-            age <= before.elapsed() + Duration::from_millis(1),
-            "{age:?}"
-        );
-    }
-}
