@@ -158,11 +158,11 @@ def test_denials_also_warn_long_after_the_start(tmp_path):
     with Site(tmp_path) as site:
         site.add_user("pump")
         site.allow("pump", "write", "--mqtt", "plant/pump")
-        time.sleep(35)  # A refusal is past after 30 seconds.
+        time.sleep(50)  # Well beyond the 30 seconds after which a refusal is past.
         with contextlib.closing(SecureMqtt(site, "pump")) as client:
 
             def is_warned():
                 client.subscribe(1, ("cmd/pump", 1))
                 return "no ACL allows" in " ".join(findings(site, "refusals"))
 
-            wait_until(is_warned, "the warning", 40)
+            wait_until(is_warned, "the warning", 30)
