@@ -48,7 +48,8 @@ impl Quota {
     #[must_use]
     pub fn request_bytes_max(&self) -> usize {
         let rate = self.rate.per_second.unwrap_or(u64::MAX);
-        let bytes = rate.saturating_mul(PASSING_TIME_URGENT.as_secs());
+        // After a rise, the rate can be twice the quota.
+        let bytes = rate.saturating_mul(PASSING_TIME_URGENT.as_secs()) >> 1;
         usize::try_from(bytes.max(PACE_BYTES.0)).unwrap_or(usize::MAX)
     }
 

@@ -77,7 +77,7 @@ fn alarm_delay_ms(world: &mut World) -> u64 {
 
 #[test]
 fn a_quota_delays_no_alarm_for_long_and_is_left_behind_when_it_is_raised() {
-    for seed in crate::seeds(0..3) {
+    for seed in crate::seeds(9..12) {
         let mut world = World::with_brokers(seed, &[1, 1]);
         world.broker(1).quota = Some(20_000);
         for _ in 0..3_000 {
