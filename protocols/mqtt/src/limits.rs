@@ -195,7 +195,7 @@ pub const CONFIRMATION_TIMEOUT_MS: u64 = 3_000;
 pub const TOPIC_ALIAS_MAX: u16 = 16;
 
 /// Memory in bytes of a topic alias, beside its topic.
-pub const TOPIC_ALIAS_BYTES: usize = 48;
+pub const TOPIC_ALIAS_BYTES: usize = 64;
 
 /// Acknowledged packet identifiers remembered per connection, so that a client that resends while
 /// the acknowledgement is on its way appends nothing twice. Older ones are forgotten.

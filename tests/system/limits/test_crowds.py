@@ -24,7 +24,7 @@ LEFT_BYTES_MAX = 15_000_000
 # MQTT subscribers with messages in 1,000 partitions that fit.
 READERS = 43
 # What so many subscribers of 1,000 partitions reserve, with the partitions' feeds.
-READERS_BYTES = READERS * 602_000 + 2_500_000
+READERS_BYTES = READERS * 1_002_000 + 2_500_000
 PUBLISHED = ("--mqtt-publish-rules", "t -> t/{key}")
 GREETING = framed("ApiVersions", 0)
 JOIN = framed("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS, rebalance_timeout_ms=WAIT_MS,

@@ -11,7 +11,7 @@ import pytest
 
 from support import Broker, free_port, pool, wait_until
 from support.cluster import Cluster
-from support.crowds import anonymous_bytes
+from support.crowds import anonymous_bytes, produce, subscribed
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
 from support.mqtt5_client import Client5
@@ -191,6 +191,20 @@ def test_subscribers_of_their_own_partitions(tmp_path):
             return pool.connect_devices(broker, [f"{n:05}" for n in numbers], ["plant/{}/cmd"])
 
         check("subscriber with a partition", [broker], add, 500, sockets=1)
+
+
+def test_further_partitions_of_subscribers(tmp_path):
+    partitions = 1_000
+    with Broker(tmp_path, {"mqtt.publish.rules": ["t -> t/{key}"]}) as broker:
+        pool.create_topics(broker, ["t"], partitions)
+
+        def add(numbers):
+            clients = [subscribed(broker, f"reader-{n}") for n in numbers[::partitions]]
+            produce(broker, "t", range(partitions), 10)
+            assert all(client.message() for client in clients)
+            return clients
+
+        check("further partition of a subscriber", [broker], add, 20 * partitions)
 
 
 def test_tls_clients(tmp_path):

@@ -29,7 +29,7 @@ pub const LANE_BYTES: u64 = 3_000;
 pub const BRIDGED_PARTITION_BYTES: u64 = 1_000;
 
 /// A partition of the input of a transform between topics.
-pub const TRANSFORMED_PARTITION_BYTES: u64 = 19_000;
+pub const TRANSFORMED_PARTITION_BYTES: u64 = 20_000;
 
 /// The queue of a bridge that forwards, its last read and its echoes.
 const BRIDGE_QUEUE_BYTES: u64 = 3 << 20;
@@ -58,8 +58,11 @@ pub const MQTT_SUBSCRIBER_BYTES: u64 = 3_750;
 /// What a subscriber adds while its socket takes nothing, without the kernel's page.
 pub const MQTT_STALLED_SUBSCRIBER_BYTES: usize = 4_000;
 
-/// Each partition that a subscriber or an offline session reads.
+/// The first partition that a subscriber reads, or each one of an offline session.
 pub const MQTT_PARTITION_READER_BYTES: u64 = 600;
+
+/// Each further partition of a subscriber, with the task that waits while the subscriber lags.
+pub const MQTT_FURTHER_PARTITION_BYTES: u64 = 1_000;
 
 /// A partition that is read for the MQTT subscribers of a shard.
 pub const MQTT_FEED_BYTES: u64 = 2_500;

@@ -34,7 +34,11 @@ use crate::routing::router::offline;
 
 /// Reserves for a further partition of a subscriber that reads `count` others.
 fn reserve_source(shard: &Shard, count: usize) -> Option<(Charge, Option<Reservation>)> {
-    let (pool, bytes) = (shard.pool(), prices::MQTT_PARTITION_READER_BYTES);
+    let pool = shard.pool();
+    let bytes = match count {
+        0 => prices::MQTT_PARTITION_READER_BYTES,
+        _ => prices::MQTT_FURTHER_PARTITION_BYTES,
+    };
     if count < MQTT_OWN_SOURCES_MAX {
         return Some((pool.charge(Kind::MqttClients, bytes), None));
     }
