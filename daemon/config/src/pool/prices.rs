@@ -41,7 +41,7 @@ pub const SOCKET_BYTES: u64 = 4_000;
 pub const TLS_BYTES: u64 = 10_200;
 
 /// A Kafka connection with the small read buffer, without its socket.
-pub const KAFKA_CONNECTION_BYTES: u64 = 7_000;
+pub const KAFKA_CONNECTION_BYTES: u64 = 7_200;
 
 /// An HTTP connection with its buffers and a small body, without its socket.
 pub const HTTP_CONNECTION_BYTES: u64 = 32 * 1024;
