@@ -302,6 +302,8 @@ def older_snapshot(life, _chance):
     plant.start()
     waived, end_number = set(life.consumer.waived), books.next_number
     life.remove(books.select([HISTORY], first_number))
+    newer = books.select([HISTORY, ALARMS, METERS], first_number)
+    life.discarded |= {reading.number for reading in newer}
     continue_from(life, first_number, positions)
     with life.blocked(life.objects):
         life.step(16)
