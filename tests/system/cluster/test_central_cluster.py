@@ -167,7 +167,6 @@ def test_a_fleet_returns_together_after_an_outage_of_the_centre(make_cluster, tl
         node.tables = table("listener", keys)
     centre.start()
     centre.cli("acl", "create", "--user", "*", "--allow", "all", "--topic", "*")
-    admin = AdminClient({"bootstrap.servers": centre.nodes[0].bootstrap, "log_level": 0})
     empty, fleet = usage(centre), {}
 
     def wait_for_all(count, seconds):
@@ -182,7 +181,7 @@ def test_a_fleet_returns_together_after_an_outage_of_the_centre(make_cluster, tl
 
     with contextlib.ExitStack() as stack:
         for site in (f"plant-{number}" for number in range(GATEWAYS)):
-            create_user(admin, site)
+            centre.nodes[0].cli("user", "create", site, stdin=PASSWORD + "\n")
             keys = {"target": "{site}.{topic}", "status.interval": "5m"}
             gateway = Broker(tmp_path / site, tables=mirror(tls, addresses, site, **keys))
             fleet[site] = stack.enter_context(gateway)

@@ -63,9 +63,11 @@ def test_the_window_of_a_collector_doubles_and_that_of_a_worker_does_not(tmp_pat
         for count in (20, 40, 80):
             batch, jobs = take_window(collector, 1), take_window(worker, 1)
             assert (len(batch), len(jobs)) == (count, 20)
+            for client, result_count in ((collector, 1), (worker, len(jobs))):
+                for _ in range(result_count):
+                    client.publish("result", "done", 1, 1)
+                    client.expect(PUBACK, 1)
             collector.send(acknowledgements(batch))
-            worker.publish("result", "done", 1, 1)
-            worker.expect(PUBACK, 1)
             worker.send(acknowledgements(jobs))
 
 
