@@ -28,13 +28,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo::rustc-link-arg-bins=-Wl,--wrap=memcpy");
     }
     let directory = PathBuf::from(env::var("OUT_DIR")?);
-    if !mangling_matches(&directory)? {
-        println!(
-            "cargo::warning=this compiler's symbol names differ from code-order/functions.txt, so \
-             the broker will have more resident memory; build with cross/build, or run \
-             daemon/code-order/record"
-        );
-    }
     if runs_with_packed_relocations(&directory)? {
         println!("cargo::rustc-link-arg-bins={PACKED_RELOCATIONS}");
     }
@@ -63,13 +56,6 @@ fn linker_script() -> String {
     script + "} } INSERT BEFORE .text;\n"
 }
 
-/// Whether the compiler mangles names as in the list. Rust 1.97 changes the default to `v0`.
-fn mangling_matches(directory: &Path) -> Result<bool, Box<dyn Error>> {
-    let output = probe_command(directory)?.arg("--emit=asm=-").output()?;
-    let is_legacy = String::from_utf8_lossy(&output.stdout).contains("_ZN5probe4main");
-    Ok(is_legacy == FUNCTIONS.contains("\n_ZN"))
-}
-
 /// They need glibc 2.36. `cross/build` decides for other machines than this one.
 fn runs_with_packed_relocations(directory: &Path) -> Result<bool, Box<dyn Error>> {
     if env::var("TARGET")? != env::var("HOST")? || !linker_accepts(PACKED_RELOCATIONS, directory)? {
@@ -79,24 +65,18 @@ fn runs_with_packed_relocations(directory: &Path) -> Result<bool, Box<dyn Error>
     Ok(output.status.success())
 }
 
-/// Links an empty program with the argument. gold and mold do not support `INSERT`.
+/// Links an empty program with the argument, and with the target, linker and flags of this build.
+/// gold and mold do not support `INSERT`.
 fn linker_accepts(argument: &str, directory: &Path) -> Result<bool, Box<dyn Error>> {
-    let output = probe_command(directory)?
-        .arg(format!("-Clink-arg={argument}"))
-        .output()?;
-    Ok(output.status.success())
-}
-
-/// Compiles an empty program with the target, linker and flags of this build.
-fn probe_command(directory: &Path) -> Result<Command, Box<dyn Error>> {
     let source = directory.join("probe.rs");
     fs::write(&source, "fn main() {}")?;
     let flags = env::var("CARGO_ENCODED_RUSTFLAGS")?;
-    let mut command = Command::new(env::var("RUSTC")?);
-    command
+    let output = Command::new(env::var("RUSTC")?)
         .args(["--target", &env::var("TARGET")?, "--out-dir"])
         .args([directory, &source])
         .args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
-        .args(flags.split_terminator('\x1f'));
-    Ok(command)
+        .args(flags.split_terminator('\x1f'))
+        .arg(format!("-Clink-arg={argument}"))
+        .output()?;
+    Ok(output.status.success())
 }

@@ -1,4 +1,5 @@
 # A minimal image with Sluice for qemuarm64: kas build yocto/kas.yml
+# Add a layer that provides Rust 1.100 first (meta-sluice/README.md).
 header:
   version: 14
 

@@ -17,6 +17,7 @@ pub fn to_postcard(value: &impl Serialize) -> Vec<u8> {
 /// If postcard cannot represent the type.
 #[must_use]
 #[expect(clippy::expect_used, reason = "see the module")]
-pub fn append_postcard(prefix: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, prefix).expect("postcard can represent the type")
+pub fn append_postcard<B: Extend<u8>>(mut prefix: B, value: &impl Serialize) -> B {
+    postcard::to_extend(value, &mut prefix).expect("postcard can represent the type");
+    prefix
 }

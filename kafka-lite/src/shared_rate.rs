@@ -30,7 +30,7 @@ impl SharedRate {
             .div_ceil(bytes_per_second.max(1));
         let after = |before: u64| before.max(now_ns).saturating_add(cost_ns);
         let order = Ordering::Relaxed;
-        let updated = (self.paid_until_ns).fetch_update(order, order, |before| Some(after(before)));
+        let updated = (self.paid_until_ns).try_update(order, order, |before| Some(after(before)));
         let (Ok(before) | Err(before)) = updated;
         Duration::from_nanos(after(before))
     }

@@ -73,7 +73,8 @@ impl LossList {
     pub(crate) fn decode(mut bytes: &[u8]) -> Self {
         let latest_ms = bytes.try_get_i64().unwrap_or(0);
         let count = bytes.try_get_u64().unwrap_or(0);
-        let ranges = bytes.chunks_exact(16).take(LOST_RANGES_MAX);
+        let ranges = bytes.as_chunks::<16>().0.iter().take(LOST_RANGES_MAX);
+        let ranges = ranges.map(|range| range.as_slice());
         Self {
             latest_ms,
             count,

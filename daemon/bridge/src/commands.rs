@@ -248,7 +248,7 @@ impl Resend {
             cursor.rewind(found);
             records.extend(cursor.records(now, key));
         }
-        records.insert(0, (ROUTES, encode(&routes)));
+        records.insert(0, (ROUTES, Some(encode(&routes))));
         Ok((queued, records))
     }
 
@@ -292,7 +292,7 @@ impl Resend {
         }
         let mut letters: LetterCounts = history::read(stored, LETTERS);
         letters.retain(|topic, _| only.as_ref().is_some_and(|only| only != topic));
-        records.push((LETTERS, encode(&letters)));
+        records.push((LETTERS, Some(encode(&letters))));
         Ok((queued, records))
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn read<T: DeserializeOwned + Default>(stored: &Stored, key: SourceKe
 pub(super) fn current_rules(shard: &Shard) -> StateRecord {
     (
         RULES_VERSION,
-        history::encode(&rules::history(shard).version()),
+        Some(history::encode(&rules::history(shard).version())),
     )
 }
 
@@ -170,7 +170,7 @@ pub(super) async fn adopt(
     state::save(Rc::clone(shard), config.name.clone(), records).await?;
     super::removed::update(shard, config, &before, now).await?;
     // Last, so that a crash before it only repeats messages.
-    let records = vec![(ROUTES, history::encode(&routes))];
+    let records = vec![(ROUTES, Some(history::encode(&routes)))];
     state::save(Rc::clone(shard), config.name.clone(), records).await?;
     Ok(Adopted {
         stored: load().await?,

@@ -240,8 +240,10 @@ impl BridgeTask {
             };
             session.clone().put_first(sessions);
             loop {
-                let (name, records) =
-                    (self.config.name.clone(), vec![(SESSIONS, encode(sessions))]);
+                let (name, records) = (
+                    self.config.name.clone(),
+                    vec![(SESSIONS, Some(encode(sessions)))],
+                );
                 if control
                     .ask_async(self.shard, |shard| state::save(shard, name, records))
                     .await

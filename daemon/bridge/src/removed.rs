@@ -43,7 +43,7 @@ pub(super) async fn update(
     {
         return Ok(());
     }
-    let mut records = vec![(REMOVED, encode(&removed))];
+    let mut records = vec![(REMOVED, Some(encode(&removed)))];
     let catalog = shard.catalog();
     for (key, cursor) in cursors(&own) {
         let topic = catalog.topic_by_id(&key.topic_id.0);

@@ -126,13 +126,13 @@ impl NodeClock {
     fn store(&self) -> io::Result<()> {
         let _files = lock(&self.files);
         match self.encode() {
-            Some(bytes) => clock_files::store(&self.root, bytes?),
+            Some(bytes) => clock_files::store(&self.root, bytes),
             None => Ok(()),
         }
     }
 
     /// The contents of the files; `None` if there is nothing to save.
-    fn encode(&self) -> Option<io::Result<Vec<u8>>> {
+    fn encode(&self) -> Option<Vec<u8>> {
         let mut started = lock(&self.ages);
         let timeline = lock(&self.timeline).clone()?;
         let mut stored;
@@ -145,11 +145,8 @@ impl NodeClock {
             }
             None => return None,
         };
-        let bytes = timeline::encode(&timeline).and_then(|sections| {
-            ages.timelines = sections;
-            ages.encode()
-        });
-        Some(bytes.map_err(|error| io::Error::other(error.to_string())))
+        ages.timelines = timeline::encode(&timeline);
+        Some(ages.encode())
     }
 }
 

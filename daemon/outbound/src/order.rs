@@ -112,7 +112,7 @@ mod tests {
     fn addresses_beyond_the_bound_get_their_turn() {
         let all = Vec::from_iter((0..300).map(|port| SocketAddr::from(([127, 0, 0, 1], port))));
         let mut failures = Failures::default();
-        for expected in all.chunks_exact(ADDRESSES_MAX) {
+        for expected in all.as_chunks::<ADDRESSES_MAX>().0 {
             assert_eq!(failures.order(all.clone()), expected);
             expected.iter().for_each(|one| failures.insert(*one));
         }

@@ -54,7 +54,7 @@ impl EventRate {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let postpone = |due_ms| (ms(now) >= due_ms).then(|| ms(now + WARNING_INTERVAL));
         let order = Ordering::Relaxed;
-        let taken = self.next_warning_ms.fetch_update(order, order, postpone);
+        let taken = self.next_warning_ms.try_update(order, order, postpone);
         taken.ok().map(|_| self.suppressed.swap(0, order))
     }
 }

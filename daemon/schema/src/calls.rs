@@ -144,7 +144,7 @@ fn no_leader() -> Error {
 }
 
 fn encode(value: &impl Serialize) -> Result<Bytes, Error> {
-    let encoded = postcard::to_allocvec(value).map(Bytes::from);
+    let encoded = postcard::to_vec(value).map(Bytes::from);
     encoded.map_err(|error| Error::new(Error::FORWARDING_FAILED, error.to_string()))
 }
 

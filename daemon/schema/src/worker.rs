@@ -59,15 +59,15 @@ pub(crate) struct Isolated {
 
 impl Parser for Isolated {
     fn run(&self, job: &Job, payloads: &[u8]) -> Result<Reply, Failure> {
-        let unavailable = |error: postcard::Error| Failure::Unavailable(error.to_string());
-        let request = postcard::to_allocvec(job).map_err(unavailable)?;
+        let request = to_postcard(job);
         let cpu_time_max = match (self.lane, job) {
             (Lane::Fast, _) => FAST_CPU_TIME_MAX,
             (Lane::Slow, Job::Apply(..)) => RECORD_CPU_TIME_MAX,
             (Lane::Slow, _) => SCHEMA_CPU_TIME_MAX,
         };
         match self.call([&request, payloads], cpu_time_max) {
-            Ok(response) => postcard::from_bytes(&response).map_err(unavailable)?,
+            Ok(response) => postcard::from_bytes(&response)
+                .map_err(|error| Failure::Unavailable(format!("{error:?}")))?,
             Err(fault) if fault.is_fatal() => {
                 self.cpu_time.set(self.cpu_time.get() + cpu_time_max);
                 if self.lane == Lane::Slow {
@@ -158,7 +158,7 @@ pub fn serve_sandbox(invocation: &Invocation) -> ExitCode {
     invocation.serve(|[job, payloads]| {
         let start = Instant::now();
         let job =
-            postcard::from_bytes(job).map_err(|error| Failure::Unavailable(error.to_string()));
+            postcard::from_bytes(job).map_err(|error| Failure::Unavailable(format!("{error:?}")));
         let reply =
             job.and_then(|job| engine.run_until(&job, payloads, &|| start.elapsed() > TURN_TIME));
         to_postcard(&reply)

@@ -157,7 +157,7 @@ async fn ask_one(
         let result = task::timeout(timeout, respond(&shard, request)).await;
         return result.map_err(|_elapsed| CallError::Unknown);
     }
-    let payload = postcard::to_extend(&request, Vec::new()).map_err(|_| CallError::NotSent)?;
+    let payload = to_postcard(&request);
     let ((), payload) = peers::call(&shard, node, SiteCall, payload.into(), timeout).await?;
     postcard::from_bytes(&payload).map_err(|_| CallError::Unknown)
 }

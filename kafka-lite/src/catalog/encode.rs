@@ -22,6 +22,7 @@ use super::moves::Moves;
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::Catalog;
 use crate::order::CollectByInsert;
+use crate::serialize::append_postcard;
 use crate::topic_config::ConfigMap;
 
 /// A command starts with the protocol version that introduced it, so that an older release can
@@ -79,7 +80,7 @@ impl Command {
             true => SITE_VERSION,
             false => u8::try_from(self.protocol_version()).map_err(malformed)?,
         };
-        postcard::to_extend(self, vec![version]).map_err(malformed)
+        Ok(append_postcard(vec![version], self))
     }
 
     /// Decodes a command of the controller's log.
@@ -136,12 +137,12 @@ impl CatalogSnapshot {
         };
         out.extend_from_slice(&version.to_be_bytes());
         out.extend_from_slice(&[0; 6]);
-        let mut out = postcard::to_extend(&Image::of(self), out).map_err(malformed)?;
+        let mut out = append_postcard(out, &Image::of(self));
         if let Some(additions) = additions {
-            out = postcard::to_extend(&additions, out).map_err(malformed)?;
+            out = append_postcard(out, &additions);
         }
         if let Some(moves) = moves {
-            out = postcard::to_extend(&moves, out).map_err(malformed)?;
+            out = append_postcard(out, &moves);
         }
         let crc = crc32c::crc32c(out.get(PREFIX_BYTES..).unwrap_or_default());
         if let Some(target) = out.get_mut(PREFIX_BYTES - 4..PREFIX_BYTES) {
@@ -320,7 +321,8 @@ impl Image {
 
 /// Decodes all of `body`; bytes left over are a fault.
 fn whole<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, CatalogFormatError> {
-    let (value, rest) = postcard::take_from_bytes(body).map_err(malformed)?;
+    let (value, rest) =
+        postcard::take_from_bytes(body).map_err(|error| malformed(format!("{error:?}")))?;
     if rest.is_empty() {
         Ok(value)
     } else {

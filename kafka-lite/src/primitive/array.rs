@@ -18,7 +18,7 @@ use crate::limits::SPLICE_BYTES_MIN;
 const ELEMENT_HEAD_BYTES: usize = 272;
 
 /// An array that mostly has one element, and takes no heap then.
-pub type ShortArray<T> = SmallVec<[T; 1]>;
+pub type ShortArray<T> = SmallVec<T, 1>;
 
 /// Reads the count of an array of `T` and charges its heap; `None` is null.
 fn checked_count<'a, T: Wire<'a>>(decoder: &mut Decoder<'a>) -> Result<Option<usize>, DecodeError> {

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::serialize::append_postcard;
 use mqtt_wire::filter::{covers, matches};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,8 +23,8 @@ pub type PartitionKey = ([u8; 16], i32);
 pub type Offsets = BTreeMap<PartitionKey, i64>;
 
 /// The value of a record.
-pub fn encode(value: &impl Serialize) -> Option<Vec<u8>> {
-    postcard::to_extend(value, vec![VERSION]).ok()
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    append_postcard(vec![VERSION], value)
 }
 
 /// `None` for a value of another version, or a damaged one.
@@ -237,7 +238,7 @@ mod tests {
     const KEY: PartitionKey = ([1; 16], 0);
 
     fn start(routes: &mut Routes, prefix: &str, filters: &str, cursor: i64) -> Change {
-        *routes = decode(&encode(routes).unwrap()).unwrap();
+        *routes = decode(&encode(routes)).unwrap();
         let destination = Destination {
             address: "b:1".to_owned(),
             prefix: prefix.to_owned(),

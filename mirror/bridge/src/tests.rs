@@ -138,7 +138,7 @@ impl World {
             ..Chunk::default()
         };
         let is_failing = self.random.below(1000) < self.loss;
-        let read = Some(chunk).filter(|_| !is_failing);
+        let read = (!is_failing).then_some(chunk);
         (self.forwarder).handle_read((source, first), read.ok_or_else(String::new));
     }
 

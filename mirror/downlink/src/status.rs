@@ -165,7 +165,7 @@ fn inlet_status(inlet: &Inlet, centre_end: Option<i64>) -> InletStatus {
         key: inlet.key,
         topic: inlet.topic.clone(),
         local_topic: inlet.local.clone(),
-        next_offset: Some(cursor.next_offset).filter(|_| inlet.has_start()),
+        next_offset: inlet.has_start().then_some(cursor.next_offset),
         centre_end,
         last_success_ms: inlet.last_success_ms,
         records: cursor.records,

@@ -4,7 +4,7 @@
 //! of the plotting library. The colours here only mark elements for the style sheet, which has a
 //! light and a dark palette.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use plotters::prelude::{
     AreaSeries, ChartBuilder, Circle, Color, IntoDrawingArea, LineSeries, RGBColor, Rectangle,
     SVGBackend, TRANSPARENT,
@@ -29,12 +29,12 @@ pub(crate) struct Plot {
 
 impl Plot {
     /// `description` is for those who do not see the plot.
-    pub(crate) fn render(&self, description: &str) -> Markup {
+    pub(crate) fn render(&self, description: &str) -> Html {
         let mut svg = String::new();
         match self.draw(&mut svg) {
             // The library escapes its text, and the labels are our own numbers.
             Some(()) => {
-                html! { div.plot role="img" aria-label=(description) { (PreEscaped(svg)) } }
+                html! { div.plot role="img" aria-label=(description) { (Html::from_already_escaped(svg)) } }
             }
             None => html! { p.note { "The plot could not be drawn." } },
         }

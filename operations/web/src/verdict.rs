@@ -1,7 +1,7 @@
 //! The banner of the overview: the verdict of `sluice status` in a few words, and details below.
 
 use health::{Finding, Status};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::display::visible;
 
@@ -29,16 +29,16 @@ fn without_error_numbers(text: &str) -> String {
 
 /// A text that was written for a terminal. Commands in backticks become code, and `sluice doctor`
 /// at the start of a clause becomes a link to its page.
-pub(crate) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Html {
     marked_up(text, Some("/ui/doctor"))
 }
 
 /// As [`prose`], for a text from another machine, whose Doctor page cannot be linked.
-pub(crate) fn remote_prose(text: &str) -> Markup {
+pub(crate) fn remote_prose(text: &str) -> Html {
     marked_up(text, None)
 }
 
-fn marked_up(text: &str, doctor_path: Option<&str>) -> Markup {
+fn marked_up(text: &str, doctor_path: Option<&str>) -> Html {
     let text = visible(&without_error_numbers(text));
     let pieces = Vec::from_iter(text.split('`'));
     html! {
@@ -66,7 +66,7 @@ pub(crate) fn without_doctor(advice: &str) -> String {
 }
 
 /// The banner names the first of the worst findings. Its detail and its remedy follow.
-pub(crate) fn banner(findings: &[Finding], records_per_second: f64) -> Markup {
+pub(crate) fn banner(findings: &[Finding], records_per_second: f64) -> Html {
     let Some(worst) = Finding::headline(findings) else {
         return html! {
             div.verdict.ok {

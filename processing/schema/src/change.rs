@@ -207,7 +207,7 @@ impl Index {
         }
         records.push(Record::DeleteSubject(
             subject.to_owned(),
-            Some(last).filter(|_| !is_permanent),
+            (!is_permanent).then_some(last),
         ));
         let scope = Some(subject.to_owned());
         records.extend(

@@ -63,7 +63,7 @@ impl Charge {
                 .filter(|sum| *sum <= pool.limit_bytes)
         };
         let relaxed = Ordering::Relaxed;
-        let is_granted = pool.used_bytes.fetch_update(relaxed, relaxed, add).is_ok();
+        let is_granted = pool.used_bytes.try_update(relaxed, relaxed, add).is_ok();
         if is_granted {
             self.bytes += more;
         }

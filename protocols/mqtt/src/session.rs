@@ -5,6 +5,7 @@
 //! Source            MQTT 5.0 §4.1.
 
 use kafka_lite::record_batch::{BatchBuilder, BuildError};
+use kafka_lite::serialize::append_postcard;
 use kafka_lite::wall_clock::ExpiryClock;
 pub use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
@@ -469,14 +470,11 @@ impl Intent {
         intent: Option<&Self>,
         now_ms: i64,
     ) -> Result<(), BuildError> {
-        let mut key = SmallVec::<[u8; 512]>::from_slice(&[INTENT]);
-        key.extend_from_slice(&packet_id.to_be_bytes());
-        key.extend_from_slice(client_id.as_bytes());
-        let head = SmallVec::<[u8; 64]>::from_slice(&[VERSION]);
-        let value = intent
-            .map(|intent| postcard::to_extend(intent, head))
-            .transpose();
-        let value = value.map_err(|_| BuildError::TooLarge)?;
+        let mut key = SmallVec::<u8, 512>::from([INTENT]);
+        key.extend(packet_id.to_be_bytes());
+        key.extend(client_id.as_bytes());
+        let head = SmallVec::<u8, 64>::from([VERSION]);
+        let value = intent.map(|intent| append_postcard(head, intent));
         builder.append(now_ms, Some(&key), value.as_deref(), &[])
     }
 
@@ -495,14 +493,10 @@ impl Intent {
     }
 }
 
-#[expect(
-    clippy::expect_used,
-    reason = "postcard writes these types to a vector without failing"
-)]
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64);
     bytes.push(VERSION);
-    postcard::to_extend(value, bytes).expect("a vector takes everything")
+    append_postcard(bytes, value)
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, SessionFormatError> {

@@ -490,14 +490,14 @@ impl Access {
 fn substitute<'a>(
     pattern: &'a str,
     (user, client_id): (&str, &str),
-    filter: &'a mut SmallVec<[u8; 256]>,
+    filter: &'a mut SmallVec<u8, 256>,
 ) -> Option<&'a str> {
     if !pattern.contains('%') {
         return Some(pattern);
     }
     let mut parts = pattern.split('%');
     filter.clear();
-    filter.extend_from_slice(parts.next()?.as_bytes());
+    filter.extend(parts.next()?.as_bytes());
     for part in parts {
         let (name, rest) = match part.split_at_checked(1) {
             Some(("u", rest)) => (user, rest),
@@ -508,8 +508,8 @@ fn substitute<'a>(
         if name.is_empty() || name.contains(['/', '+', '#']) || is_reserved {
             return None;
         }
-        filter.extend_from_slice(name.as_bytes());
-        filter.extend_from_slice(rest.as_bytes());
+        filter.extend(name.as_bytes());
+        filter.extend(rest.as_bytes());
     }
     std::str::from_utf8(filter).ok()
 }

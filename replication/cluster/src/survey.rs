@@ -273,7 +273,7 @@ mod tests {
             older.standby,
             &older.leaving,
         );
-        let bytes = postcard::to_allocvec(&fields).unwrap();
+        let bytes = postcard::to_vec(&fields).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(older));
     }
 

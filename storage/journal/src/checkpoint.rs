@@ -234,7 +234,7 @@ impl Checkpoint {
 }
 
 /// Encodes version 1 unless a log is replicated.
-fn framed(magic: [u8; 8], value: &impl Framed) -> postcard::Result<AlignedBuffer> {
+fn framed(magic: [u8; 8], value: &impl Framed) -> std::io::Result<AlignedBuffer> {
     let logs = value.checkpoints().iter().flat_map(|one| &one.logs);
     let replicas = logs.map(|log| log.replica);
     if replicas.clone().all(|replica| replica.is_none()) {
@@ -248,7 +248,7 @@ pub(crate) fn encode(
     magic: [u8; 8],
     version: u32,
     value: &impl Serialize,
-) -> postcard::Result<AlignedBuffer> {
+) -> std::io::Result<AlignedBuffer> {
     encode_into(None, magic, version, value)
 }
 
@@ -258,15 +258,14 @@ pub(crate) fn encode_into(
     magic: [u8; 8],
     version: u32,
     value: &impl Serialize,
-) -> postcard::Result<AlignedBuffer> {
-    let counter = postcard::ser_flavors::Size::default();
-    let body_bytes = postcard::serialize_with_flavor(value, counter)?;
+) -> std::io::Result<AlignedBuffer> {
+    let body_bytes = postcard::serialized_size(value).map_err(std::io::Error::other)?;
     let spare = spare.filter(|spare| spare.capacity() >= HEADER_BYTES + body_bytes);
     let mut buffer =
         spare.unwrap_or_else(|| AlignedBuffer::with_capacity(HEADER_BYTES + body_bytes));
     buffer.set_len(HEADER_BYTES + body_bytes);
     let (header, body) = buffer.as_mut_slice().split_at_mut(HEADER_BYTES);
-    let crc = crc32c::crc32c(postcard::to_slice(value, body)?);
+    let crc = crc32c::crc32c(postcard::to_slice(value, body).map_err(std::io::Error::other)?);
     let fields: [&[u8]; 4] = [
         &magic,
         &version.to_le_bytes(),

@@ -112,13 +112,13 @@ pub fn plan_room(logs: &[BudgetLog<'_>], space: Space, wanted: RoomWanted) -> Op
     let bytes = space.excess_bytes(wanted);
     let plan = plan_budget(logs, bytes, &spared, Reach::Delivered);
     if plan.unmet_bytes == 0 {
-        return Some(plan).filter(|_| bytes > 0);
+        return (bytes > 0).then_some(plan);
     }
     let space = space.for_undelivered();
     let needed_ahead = space.needed_ahead(wanted);
     let plan = plan_budget(logs, needed_ahead, &spared, Reach::Undelivered);
     if plan.unmet_bytes == 0 {
-        return Some(plan).filter(|_| needed_ahead > 0);
+        return (needed_ahead > 0).then_some(plan);
     }
     // Closing a segment gives its reserved end back, too.
     let stored_bytes = logs.iter().map(BudgetLog::stored_bytes).sum();

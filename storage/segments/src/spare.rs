@@ -79,7 +79,7 @@ impl SpareFile {
     fn subtract(&self, bytes: u64) -> u64 {
         let less = |before: u64| Some(before.saturating_sub(bytes));
         let (Ok(before) | Err(before)) =
-            (self.bytes).fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+            (self.bytes).try_update(Ordering::Relaxed, Ordering::Relaxed, less);
         before.saturating_sub(bytes)
     }
 }

@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kafka_lite::serialize::append_postcard;
+
 use crate::aligned_buffer::AlignedBuffer;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Clock, Disk, DiskError, OVERWRITE_MODE, OpenMode, Operation, Resize, overwrite};
@@ -247,7 +249,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 end_offset: state.log_end_offset,
                 created: is_new.then_some((log.key, state.home, &log.name)),
             };
-            encoded = postcard::to_extend(&summary, encoded).ok()?;
+            encoded = append_postcard(encoded, &summary);
         }
         Some(Summary {
             next_slot: self.next_slot.get(),

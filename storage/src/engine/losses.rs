@@ -8,6 +8,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kafka_lite::serialize::append_postcard;
+
 use crate::disk::{Clock, Disk};
 use crate::engine::{Engine, EngineState};
 use crate::error::Corrupt;
@@ -42,8 +44,8 @@ fn name_of(key: LogKey) -> Vec<u8> {
     [PREFIX, &key.topic_id, &key.partition.to_be_bytes()].concat()
 }
 
-fn unlisted_name(loss: &Loss) -> Option<Vec<u8>> {
-    postcard::to_extend(loss, UNLISTED_PREFIX.to_vec()).ok()
+fn unlisted_name(loss: &Loss) -> Vec<u8> {
+    append_postcard(UNLISTED_PREFIX.to_vec(), loss)
 }
 
 fn key_of(name: &[u8]) -> Option<LogKey> {
@@ -92,10 +94,8 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 
     fn add_unlisted_loss(&self, loss: &Loss) {
-        if let Some(name) = unlisted_name(loss) {
-            self.queue_cursor(&name, &[1]);
-            self.damage.unlisted.notify();
-        }
+        self.queue_cursor(&unlisted_name(loss), &[1]);
+        self.damage.unlisted.notify();
     }
 
     pub(crate) fn record_repair(&self, damage: &Corrupt) {
@@ -161,7 +161,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
 
     /// The site's list has stored these losses.
     pub fn handle_losses_listed(&self, losses: &[Loss]) {
-        for name in losses.iter().filter_map(unlisted_name) {
+        for name in losses.iter().map(unlisted_name) {
             self.shared.queue_cursor(&name, &[]);
         }
     }

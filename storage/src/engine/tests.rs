@@ -110,6 +110,7 @@ pub(crate) struct Harness {
 /// would add one to a list of waiters.
 struct IdleWaker;
 
+#[expect(clippy::manual_noop_waker, reason = "see the type")]
 impl Wake for IdleWaker {
     fn wake(self: Arc<Self>) {}
 }

@@ -200,7 +200,7 @@ impl Part {
 
 impl Manifest {
     fn encode(&self) -> Result<Bytes, TierError> {
-        let body = postcard::to_allocvec(self).map_err(local)?;
+        let body = postcard::to_vec(self).map_err(local)?;
         let crc = crc32c::crc32c(&body).to_be_bytes();
         Ok([&MAGIC[..], &VERSION, &crc, &body].concat().into())
     }

@@ -168,7 +168,7 @@ impl Names {
 
     /// The value of the catalog entry.
     pub fn encode(&self) -> Option<Vec<u8>> {
-        postcard::to_allocvec(self).ok()
+        postcard::to_vec(self).ok()
     }
 
     /// The name that the owner of `site` has been given since it last ran. A machine that was only

@@ -239,7 +239,7 @@ impl Footer {
         if !trailer.starts_with(&crc32c::crc32c(content).to_be_bytes()) {
             return Err("its footer has a wrong checksum".to_owned());
         }
-        let footer: Self = postcard::from_bytes(content).map_err(|error| error.to_string())?;
+        let footer: Self = postcard::from_bytes(content).map_err(|error| format!("{error:?}"))?;
         let blocks = footer
             .blocks
             .iter()

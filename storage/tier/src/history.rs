@@ -156,7 +156,7 @@ impl Bounds {
     /// The value of the catalog entry; `None` if there is nothing to store.
     pub fn encode(&self) -> Option<Vec<u8>> {
         let is_needed = self.claim.is_some() && !self.ends.is_empty();
-        postcard::to_allocvec(self).ok().filter(|_| is_needed)
+        postcard::to_vec(self).ok().filter(|_| is_needed)
     }
 
     /// The log ended here when nothing was uploaded under the claim any more.

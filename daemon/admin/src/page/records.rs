@@ -99,7 +99,7 @@ impl FindRecords {
         if asker.silent_nodes().contains(&leader.node) {
             return None;
         }
-        let payload = postcard::to_allocvec(&(self, &self.filter.mqtt_topic))
+        let payload = postcard::to_vec(&(self, &self.filter.mqtt_topic))
             .ok()?
             .into();
         let called = node::call_leader(&asker.shard, SearchCall, payload).await;

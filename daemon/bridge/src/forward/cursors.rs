@@ -109,13 +109,14 @@ impl Forward {
         // What the messages below these cursors have left is stored before them.
         let (echoes, letters) = (self.echoes().awaited(), lock(&self.letters).clone());
         let stored = lock(&self.stored).clone();
-        let mut records = Vec::from_iter((echoes != stored.0).then(|| (ECHOES, encode(&echoes))));
-        records.extend((letters != stored.1).then(|| (LETTERS, encode(&letters))));
+        let mut records =
+            Vec::from_iter((echoes != stored.0).then(|| (ECHOES, Some(encode(&echoes)))));
+        records.extend((letters != stored.1).then(|| (LETTERS, Some(encode(&letters)))));
         records.extend(saves.iter().flat_map(|save| save.records.clone()));
         records.extend(
             desired_rules
                 .iter()
-                .map(|rules| (DESIRED_RULES, encode(rules))),
+                .map(|rules| (DESIRED_RULES, Some(encode(rules)))),
         );
         if !records.is_empty() {
             let name = self.config.name.clone();

@@ -47,7 +47,7 @@ pub fn handle_command(
         if !shard.clock_status().fits(now_ms, timestamp_ms) {
             return Ok(());
         }
-        let note = postcard::to_allocvec(&(shard.clock_tag(), now_ms)).ok();
+        let note = postcard::to_vec(&(shard.clock_tag(), now_ms)).ok();
         entries::update(
             shard,
             SPACE,

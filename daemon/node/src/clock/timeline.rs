@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use clock_timeline::{CentreReading, LegacyTimeline, Sample, Timeline};
+use kafka_lite::serialize::to_postcard;
 use kafka_lite::wall_clock::{CLOCK_TOLERANCE_MS, ClockStatus, ClockTag};
 use runtime::lock::lock;
 use runtime::sys::clock::{boot_id, boot_ms, has_time_service, is_synchronized};
@@ -141,8 +142,8 @@ fn sample(shard: &Shard) -> Sample {
 }
 
 /// The sections of the clock's file: an empty one where 0.4.0 had its timeline, and the timeline.
-pub(super) fn encode(timeline: &Timeline) -> postcard::Result<Vec<Vec<u8>>> {
-    Ok(vec![Vec::new(), postcard::to_allocvec(timeline)?])
+pub(super) fn encode(timeline: &Timeline) -> Vec<Vec<u8>> {
+    vec![Vec::new(), to_postcard(timeline)]
 }
 
 fn decode(sections: &[Vec<u8>]) -> Option<Timeline> {

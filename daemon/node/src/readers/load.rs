@@ -76,7 +76,7 @@ impl StoreCall {
                 Vec::new()
             }
         };
-        postcard::to_allocvec(&positions).map_err(|error| error.to_string())
+        postcard::to_vec(&positions).map_err(|error| error.to_string())
     }
 }
 
@@ -142,7 +142,7 @@ pub(super) async fn call_store(
     shard.readers.call_count.update(|count| count - 1);
     let (result, payload) = called.map_err(|error| failed(error.to_string()))?;
     result.map_err(failed)?;
-    postcard::from_bytes(&payload.concat()).map_err(|error| failed(error.to_string()))
+    postcard::from_bytes(&payload.concat()).map_err(|error| failed(format!("{error:?}")))
 }
 
 /// Has all partitions of a shard load their positions again.

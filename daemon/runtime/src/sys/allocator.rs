@@ -203,7 +203,7 @@ impl Ranges {
             Some(address)
         };
         // The owner takes the whole stack at once, so a head that has come back does no harm.
-        let _previous = returned.fetch_update(Ordering::Release, Ordering::Relaxed, push);
+        let _previous = returned.try_update(Ordering::Release, Ordering::Relaxed, push);
     }
 }
 

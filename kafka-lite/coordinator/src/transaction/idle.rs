@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
+use kafka_lite::serialize::append_postcard;
 use serde::{Deserialize, Serialize};
 
 use super::request::Producer;
@@ -81,7 +82,7 @@ impl Block {
                 .take_while(|(one, other)| one == other);
             let shared: usize = shared.map(|(one, _)| one.len_utf8()).sum();
             let row = (shared, id.split_at(shared).1, state);
-            bytes = postcard::to_extend(&row, bytes).expect("a vector grows");
+            bytes = append_postcard(bytes, &row);
             previous = id;
         }
         let ids = || rows.iter().map(|(_, state)| state.producer.id);

@@ -99,8 +99,8 @@ impl World {
             registries.subject.clear();
         }
         // The response may be lost.
-        Some(id)
-            .filter(|_| self.link_down_until <= self.now_ms)
+        (self.link_down_until <= self.now_ms)
+            .then_some(id)
             .ok_or_else(|| "no route".to_owned())
     }
 

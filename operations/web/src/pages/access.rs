@@ -1,6 +1,6 @@
 //! Users, ACLs and refused logins. These pages change nothing.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::clients::client_link;
@@ -63,7 +63,7 @@ pub struct RefusedLogin {
     pub last_ms: i64,
 }
 
-fn page(context: &Context, current: &str, hint: &str, seconds: u32, list: &Markup) -> String {
+fn page(context: &Context, current: &str, hint: &str, seconds: u32, list: &Html) -> String {
     let tabs = [
         (USERS_PATH, "Users"),
         (ACLS_PATH, "ACLs"),
@@ -165,7 +165,7 @@ pub fn refused(context: &Context, refused: &[RefusedLogin]) -> String {
     page(context, REFUSED_PATH, hint, REFRESH_SECONDS, &list)
 }
 
-pub(super) fn refused_table(context: &Context, refused: &[RefusedLogin]) -> Markup {
+pub(super) fn refused_table(context: &Context, refused: &[RefusedLogin]) -> Html {
     let rows = html! {
         @for login in refused.iter().take(ROWS_MAX) {
             tr {

@@ -2,7 +2,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::access::{RefusedLogin, refused_table};
@@ -127,7 +127,7 @@ impl ClientList {
 }
 
 /// A client id that links to its page.
-pub(super) fn client_link(client_id: &str) -> Markup {
+pub(super) fn client_link(client_id: &str) -> Html {
     html! {
         @if !client_id.is_empty() {
             a href=(link(PATH, &[("id", client_id)])) { (shortened(client_id)) }
@@ -136,7 +136,7 @@ pub(super) fn client_link(client_id: &str) -> Markup {
 }
 
 /// The search field, and the choice of the order.
-pub(super) fn search_form(query: &Query) -> Markup {
+pub(super) fn search_form(query: &Query) -> Html {
     let order = query.text("order");
     html! {
         div.heading {
@@ -166,7 +166,7 @@ fn backlog_text(backlog: Option<Backlog>) -> (String, Option<String>) {
     )
 }
 
-pub(super) fn connected(query: &Query, list: &ClientList) -> Markup {
+pub(super) fn connected(query: &Query, list: &ClientList) -> Html {
     const TITLES: [&str; 7] = [
         "Client id",
         "User",
@@ -211,7 +211,7 @@ pub(super) fn connected(query: &Query, list: &ClientList) -> Markup {
     }
 }
 
-pub(super) fn offline(offline: &OfflineClients) -> Markup {
+pub(super) fn offline(offline: &OfflineClients) -> Html {
     html! {
         @if !offline.clients.is_empty() {
             h2 { "Offline clients" }
@@ -261,7 +261,7 @@ pub fn render(
     context.page("MQTT", client_id, REFRESH_SECONDS, &content)
 }
 
-fn figures(details: &Details, departure: Option<&OfflineClient>) -> Markup {
+fn figures(details: &Details, departure: Option<&OfflineClient>) -> Html {
     let identity = |user: Option<&str>, address: &str| {
         figure(
             "User",
@@ -290,7 +290,7 @@ fn figures(details: &Details, departure: Option<&OfflineClient>) -> Markup {
     }
 }
 
-fn subscriptions(context: &Context, details: &Details, first: u64) -> Markup {
+fn subscriptions(context: &Context, details: &Details, first: u64) -> Html {
     let remaining = details.subscription_count.saturating_sub(first);
     let on_page = remaining.min(ROWS_MAX as u64);
     let hidden = on_page.saturating_sub(details.subscriptions.len() as u64);

@@ -1,6 +1,6 @@
 //! The nodes of the cluster.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{Context, Fields, REFRESH_SECONDS, badge, figure, table};
@@ -67,7 +67,7 @@ pub fn render(context: &Context, report: &Value, addresses: &[KafkaAddress]) -> 
 }
 
 /// The addresses of a node. Those on loopback are shown only if it has no others.
-fn kafka_addresses(all: &[KafkaAddress], node_id: Option<i64>) -> Markup {
+fn kafka_addresses(all: &[KafkaAddress], node_id: Option<i64>) -> Html {
     let own = || {
         all.iter()
             .filter(|entry| Some(i64::from(entry.node_id)) == node_id)

@@ -1,6 +1,6 @@
 //! The form of the CSV download. Until the user changes it, it selects all that the page shows.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::records::{Request, mqtt_field};
 use super::{Context, time_field};
@@ -21,7 +21,7 @@ pub(super) fn form_for_rows(
     context: &Context,
     request: &Request,
     times: impl Iterator<Item = i64>,
-) -> Markup {
+) -> Html {
     let mut times = Vec::from_iter(times);
     let is_tail = request.start == Start::Before(i64::MAX);
     times.extend(is_tail.then_some(context.now_ms - DAY_MS));
@@ -31,7 +31,7 @@ pub(super) fn form_for_rows(
 }
 
 /// For the range of a plot.
-pub(super) fn form_for_plot(query: &Query, plot: &RangePlot) -> Markup {
+pub(super) fn form_for_plot(query: &Query, plot: &RangePlot) -> Html {
     let end_ms = match plot.subject.range {
         TimeRange::Last(_) => None,
         TimeRange::Between(_, end_ms) => Some(end_ms),
@@ -48,7 +48,7 @@ fn form(
     start_ms: Option<i64>,
     end_ms: Option<i64>,
     (key_label, key_name): (&str, &str),
-) -> Markup {
+) -> Html {
     // A field drops the milliseconds, and the end is exclusive.
     let end_ms = end_ms.map(|end_ms| end_ms.saturating_add(999));
     html! {

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::records::PATH;
 use super::{local_time, time_field};
@@ -67,7 +67,7 @@ impl Scale {
 }
 
 /// The links and the form that choose the range.
-pub(super) fn range_controls(query: &Query) -> Markup {
+pub(super) fn range_controls(query: &Query) -> Html {
     let ranges = [
         ("", "Latest"),
         ("hour", "Hour"),
@@ -103,7 +103,7 @@ pub(super) fn range_controls(query: &Query) -> Markup {
 }
 
 /// The plot of the records that one search has found.
-pub(super) fn of_rows<'a>(query: &Query, rows: impl Iterator<Item = &'a Row> + Clone) -> Markup {
+pub(super) fn of_rows<'a>(query: &Query, rows: impl Iterator<Item = &'a Row> + Clone) -> Html {
     let times = || rows.clone().map(|row| row.time_ms);
     let (first_ms, last_ms) = (times().min().unwrap_or(0), times().max().unwrap_or(0));
     let key = query.get("key").map(str::to_owned);
@@ -118,12 +118,12 @@ pub(super) fn of_rows<'a>(query: &Query, rows: impl Iterator<Item = &'a Row> + C
 }
 
 /// Where a plot looks for its numbers, for a sentence.
-fn place(field: &str) -> Markup {
+fn place(field: &str) -> Html {
     html! { @if field == "." { "its value" } @else { "“" (shortened(field)) "”" } }
 }
 
 /// Says how many records match the search and are not in the plot.
-fn skipped_note(series: &Series) -> Markup {
+fn skipped_note(series: &Series) -> Html {
     let skipped_count = series.skipped_count();
     html! {
         @if skipped_count > 0 {
@@ -137,7 +137,7 @@ fn skipped_note(series: &Series) -> Markup {
 }
 
 /// The plot of a range, as far as it has been read.
-pub(super) fn of_range(query: &Query, plot: &RangePlot) -> Markup {
+pub(super) fn of_range(query: &Query, plot: &RangePlot) -> Html {
     let (field, progress) = (query.text("field"), plot.progress());
     let start = plot.times.start().to_string();
     let changes = [
@@ -168,7 +168,7 @@ pub(super) fn of_range(query: &Query, plot: &RangePlot) -> Markup {
 }
 
 /// `None` without any points.
-fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<Markup> {
+fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<Html> {
     let lines = series.lines(times);
     let points = || lines.iter().flat_map(|line| &line.segments).flatten();
     let by_value = |left: &&Point, right: &&Point| left.1.total_cmp(&right.1);
@@ -257,7 +257,7 @@ fn time_ticks(times: &RangeInclusive<i64>) -> (Vec<i64>, &'static str) {
 }
 
 /// A label at this share of the axis. SVG places it, because the page allows no inline styles.
-fn time_label(time_ms: i64, pattern: &str, share: f64) -> Markup {
+fn time_label(time_ms: i64, pattern: &str, share: f64) -> Html {
     html! {
         foreignObject.last[share > 0.95] x=(format!("{:.1}%", share * 100.0)) width="80" height="40" {
             (local_time(time_ms, pattern))
@@ -275,7 +275,7 @@ fn number_text(number: f64) -> String {
 }
 
 /// A single record has two equal points, which the round ends of a wide line show as a dot.
-fn draw(line: &Line, position: &dyn Fn(Point) -> String) -> Markup {
+fn draw(line: &Line, position: &dyn Fn(Point) -> String) -> Html {
     html! {
         g {
             @for segment in &line.segments {

@@ -1,7 +1,7 @@
 //! The table of flows on the overview.
 
 use health::flows::Row;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{badge, table};
 use crate::display::visible;
@@ -12,7 +12,7 @@ const TITLES: [&str; 7] = [
     "Kind", "Flow", "#Passed", "Last", "#Waiting", "#Missed", "State",
 ];
 
-pub(super) fn section(flows: &[Row]) -> Markup {
+pub(super) fn section(flows: &[Row]) -> Html {
     let rows = html! {
         @for flow in flows {
             tr {

@@ -1,7 +1,7 @@
 //! Mirrors, their partitions and their dead letters.
 
 use kafka_lite::order::StableSort;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::topics::TopicRow;
@@ -50,12 +50,7 @@ pub fn render(
     context.page("Mirrors", "Mirrors", REFRESH_SECONDS, &content)
 }
 
-fn mirror(
-    context: &Context,
-    status: &Value,
-    cap: Option<u64>,
-    dead_letters: &[TopicRow],
-) -> Markup {
+fn mirror(context: &Context, status: &Value, cap: Option<u64>, dead_letters: &[TopicRow]) -> Html {
     let has_dead_letters = match dead_letters {
         // The user may lack the right to see their topics.
         [] => status.number("dead_letters") > Some(0),
@@ -112,7 +107,7 @@ fn mirror(
     }
 }
 
-fn fault(status: &Value) -> Markup {
+fn fault(status: &Value) -> Html {
     let fault = Some(status.text("link_fault")).filter(|fault| !fault.is_empty());
     html! {
         @if let Some(fault) = fault.filter(|_| status.text("link") != "up") {
@@ -122,7 +117,7 @@ fn fault(status: &Value) -> Markup {
 }
 
 /// Those with a fault first, then by lag.
-fn lanes(status: &Value, other_topic: &str, title: &str) -> Markup {
+fn lanes(status: &Value, other_topic: &str, title: &str) -> Html {
     let mut lanes = Vec::from_iter(status.items("lanes"));
     lanes.stable_sort_by_key(|lane| {
         let lag = std::cmp::Reverse(lane.number("lag_records"));

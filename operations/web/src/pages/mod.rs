@@ -26,7 +26,7 @@ pub mod transforms;
 
 use health::Finding;
 use kafka_lite::order::StableSort;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use serde_json::Value;
 
 use crate::display::shortened;
@@ -98,7 +98,7 @@ pub struct Context {
 
 impl Context {
     /// A whole page. With `refresh_seconds` of 0 it is not updated.
-    fn page(&self, section: &str, title: &str, refresh_seconds: u32, content: &Markup) -> String {
+    fn page(&self, section: &str, title: &str, refresh_seconds: u32, content: &Html) -> String {
         let page = html! {
             (DOCTYPE)
             html lang="en" {
@@ -153,7 +153,7 @@ impl Context {
         tabs
     }
 
-    fn header(&self, section: &str) -> Markup {
+    fn header(&self, section: &str) -> Html {
         html! {
             header {
                 a.brand href="/" {
@@ -172,7 +172,7 @@ impl Context {
     }
 
     /// A button that posts to `/ui/actions/ACTION`, if the user may.
-    fn action(&self, label: &str, action: &str, parameters: &[(&str, &str)]) -> Markup {
+    fn action(&self, label: &str, action: &str, parameters: &[(&str, &str)]) -> Html {
         html! {
             @if self.may_act {
                 form.action method="post" action=(link(&format!("/ui/actions/{action}"), parameters)) {
@@ -183,7 +183,7 @@ impl Context {
     }
 
     /// A form with one field that narrows a list.
-    fn filter(&self, label: &str, example: &str) -> Markup {
+    fn filter(&self, label: &str, example: &str) -> Html {
         html! {
             form.fields role="search" autocomplete="off" {
                 input type="search" name="filter" value=(self.query.text("filter"))
@@ -194,7 +194,7 @@ impl Context {
     }
 
     /// Links to the first and the next page of a list.
-    fn pager(&self, path: &str, next: Option<&str>) -> Markup {
+    fn pager(&self, path: &str, next: Option<&str>) -> Html {
         html! {
             p.pager {
                 @if self.query.get("after").is_some() {
@@ -215,7 +215,7 @@ impl Context {
     }
 }
 
-fn head(title: &str) -> Markup {
+fn head(title: &str) -> Html {
     html! {
         head {
             meta charset="utf-8";
@@ -230,7 +230,7 @@ fn head(title: &str) -> Markup {
 }
 
 /// A table whose rows become cards on a narrow screen. A title that starts with `#` is of numbers.
-fn table(titles: &[&str], rows: &Markup) -> Markup {
+fn table(titles: &[&str], rows: &Html) -> Html {
     let headings = html! {
         @for title in titles {
             th.number[title.starts_with('#')] scope="col" { (title.trim_start_matches('#')) }
@@ -240,7 +240,7 @@ fn table(titles: &[&str], rows: &Markup) -> Markup {
 }
 
 /// As [`table`], with a `th` for each title in `headings`.
-fn table_with_headings(titles: &[&str], headings: &Markup, rows: &Markup) -> Markup {
+fn table_with_headings(titles: &[&str], headings: &Html, rows: &Html) -> Html {
     html! {
         div.table tabindex="0" {
             table {
@@ -253,30 +253,31 @@ fn table_with_headings(titles: &[&str], headings: &Markup, rows: &Markup) -> Mar
 
 /// Gives each cell the title of its column, which a narrow screen shows beside it. Text is escaped,
 /// so `<td` only occurs as a tag. Every row has a cell for each title.
-fn labelled(titles: &[&str], rows: &Markup) -> Markup {
-    let mut pieces = rows.0.split("<td");
+fn labelled(titles: &[&str], rows: &Html) -> Html {
+    let rows = rows.clone().into_string();
+    let mut pieces = rows.split("<td");
     let mut labelled = pieces.next().unwrap_or_default().to_owned();
     for (piece, title) in pieces.zip(titles.iter().cycle()) {
         let title = html! { (title.trim_start_matches('#')) }.into_string();
         labelled.extend(["<td data-title=\"", &title, "\"", piece]);
     }
-    PreEscaped(labelled)
+    Html::from_already_escaped(labelled)
 }
 
 /// A cell with a number, or a dash if it is unknown.
-fn cell<T: Into<i128>>(number: Option<T>) -> Markup {
+fn cell<T: Into<i128>>(number: Option<T>) -> Html {
     html! { td.number { (number.map_or_else(|| "–".to_owned(), units::count)) } }
 }
 
 /// A time in UTC, which the script shows in the browser's time zone. `pattern` is a start of
 /// [`units::FULL_TIME`].
-fn local_time(time_ms: i64, pattern: &str) -> Markup {
+fn local_time(time_ms: i64, pattern: &str) -> Html {
     let instant = units::time(time_ms, "%Y-%m-%dT%H:%M:%S%.3fZ");
     html! { time datetime=(instant) { (units::time(time_ms, pattern)) } }
 }
 
 /// A field for a time in UTC. The script converts it to the browser's time zone, and back.
-fn time_field(label: &str, name: &str, time_ms: Option<i64>) -> Markup {
+fn time_field(label: &str, name: &str, time_ms: Option<i64>) -> Html {
     // A record without a timestamp has -1, which only an open range includes.
     let time_ms = time_ms.filter(|time_ms| *time_ms >= 0);
     let value = time_ms.map(|time_ms| units::time(time_ms, "%Y-%m-%dT%H:%M:%S"));
@@ -289,12 +290,12 @@ fn time_field(label: &str, name: &str, time_ms: Option<i64>) -> Markup {
 }
 
 /// A labelled figure.
-fn figure(label: &str, value: &str, remark: &str) -> Markup {
+fn figure(label: &str, value: &str, remark: &str) -> Html {
     html! { div { dt { (label) } dd { b { (value) } small { (remark) } } } }
 }
 
 /// A state as a word with a colour.
-fn badge(state: &str) -> Markup {
+fn badge(state: &str) -> Html {
     let colour = match state {
         "ok" | "up" | "running" | "Stable" | "in sync" | "connected" | "allow" => "ok",
         "failed" | "down" | "stalled" | "no leader" | "deny" | "silent" | "error" => "failed",
@@ -304,21 +305,21 @@ fn badge(state: &str) -> Markup {
     html! { span class={ "badge " (colour) } { (state) } }
 }
 
-fn empty(title: &str, hint: &Markup) -> Markup {
+fn empty(title: &str, hint: &Html) -> Html {
     html! { div.empty { b { (title) } p { (hint) } } }
 }
 
-fn topic_link(topic: &str) -> Markup {
+fn topic_link(topic: &str) -> Html {
     html! { a href=(link("/ui/records", &[("topic", topic)])) { (topic) } }
 }
 
 /// The worst first.
-fn findings(findings: &[Finding]) -> Markup {
+fn findings(findings: &[Finding]) -> Html {
     findings_with(findings, prose)
 }
 
 /// As [`findings`], with a function that marks up their texts.
-fn findings_with(findings: &[Finding], prose: fn(&str) -> Markup) -> Markup {
+fn findings_with(findings: &[Finding], prose: fn(&str) -> Html) -> Html {
     let mut sorted = Vec::from_iter(findings);
     sorted.stable_sort_by_key(|one| std::cmp::Reverse((one.status, one.is_note())));
     html! {
@@ -348,7 +349,7 @@ trait Fields {
     fn number(&self, name: &str) -> Option<u64>;
     fn items(&self, name: &str) -> &[Value];
     fn is(&self, name: &str) -> bool;
-    fn cell(&self, name: &str) -> Markup;
+    fn cell(&self, name: &str) -> Html;
 
     fn count(&self, name: &str) -> String {
         or_unknown(self.number(name).map(units::count))
@@ -378,7 +379,7 @@ impl Fields for Value {
         self.get(name) == Some(&Self::Bool(true))
     }
 
-    fn cell(&self, name: &str) -> Markup {
+    fn cell(&self, name: &str) -> Html {
         cell(self.get(name).and_then(Self::as_i64))
     }
 }

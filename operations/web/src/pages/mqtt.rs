@@ -1,6 +1,6 @@
 //! MQTT clients, bridges and retained topics.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ pub fn render(
     context.page("MQTT", "MQTT", REFRESH_SECONDS, &content)
 }
 
-fn bridges(bridges: &[Value]) -> Markup {
+fn bridges(bridges: &[Value]) -> Html {
     html! {
         @if !bridges.is_empty() {
             h2 { "Bridges" }
@@ -116,7 +116,7 @@ fn messages_table(
     context: &Context,
     messages: &[Retained],
     may_delete: &dyn Fn(&str) -> bool,
-) -> Markup {
+) -> Html {
     if messages.is_empty() {
         return empty(
             "No retained messages",
@@ -150,7 +150,7 @@ fn messages_table(
     )
 }
 
-fn delete_button(topic: &str) -> Markup {
+fn delete_button(topic: &str) -> Html {
     let label = format!("Delete the retained message of {}", shortened(topic));
     html! {
         form.action method="post" action=(link("/ui/actions/delete-retained", &[("name", topic)]))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::order::CollectByInsert;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::clients::{client_link, offline};
 use super::{Context, REFRESH_SECONDS, badge, empty, table};
@@ -21,7 +21,7 @@ const DEPTH_MAX: usize = 8;
 const TITLES: [&str; 6] = ["Topic", "Last value", "Age", "#Rate", "Client", "History"];
 
 /// The heading of the MQTT pages, of which `current` is one.
-pub(super) fn heading(current: &str) -> Markup {
+pub(super) fn heading(current: &str) -> Html {
     html! {
         div.heading {
             h1 { "MQTT" }
@@ -72,7 +72,7 @@ pub fn render(context: &Context, tree: Result<&(Vec<Line>, Report), &str>) -> St
     context.page("MQTT", "MQTT topics", REFRESH_SECONDS, &content)
 }
 
-fn topics(query: &Query, lines: &[Line], report: &Report) -> Markup {
+fn topics(query: &Query, lines: &[Line], report: &Report) -> Html {
     let by_name = report.topics.iter().map(|row| (row.topic.as_str(), row));
     let rows: BTreeMap<&str, &TopicRow> = by_name.collect_by_insert();
     html! {
@@ -99,7 +99,7 @@ fn topics(query: &Query, lines: &[Line], report: &Report) -> Markup {
     }
 }
 
-fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Markup {
+fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Html {
     let level = html! {
         @if line.level().is_empty() { i { "(empty)" } } @else { (shortened(line.level())) }
     };
@@ -150,7 +150,7 @@ fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Ma
 }
 
 /// The cells of a topic after its name.
-fn cells(row: &TopicRow) -> Markup {
+fn cells(row: &TopicRow) -> Html {
     html! {
         td.name { pre { (shortened(&row.value_text())) } }
         td { (age_text(row.age_ms)) @if row.quiet { " " (badge("quiet")) } }

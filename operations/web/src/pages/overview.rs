@@ -6,7 +6,7 @@ use health::flows::Row;
 use health::mqtt::Sensors;
 use health::text::size;
 use health::wear::{Life, life_text};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{Context, Fields, REFRESH_SECONDS, figure, findings};
@@ -93,7 +93,7 @@ pub fn render(context: &Context, overview: &Overview) -> String {
     context.page("Overview", "Overview", REFRESH_SECONDS, &content)
 }
 
-fn figures(overview: &Overview) -> Markup {
+fn figures(overview: &Overview) -> Html {
     let Overview {
         intake,
         disk,
@@ -125,7 +125,7 @@ fn figures(overview: &Overview) -> Markup {
     }
 }
 
-fn quiet_sensors(sensors: Option<Sensors>) -> Markup {
+fn quiet_sensors(sensors: Option<Sensors>) -> Html {
     const LABEL: &str = "Quiet sensors";
     let Some(sensors) = sensors else {
         return figure(LABEL, "unknown", "they could not be counted in time");
@@ -151,7 +151,7 @@ fn quiet_sensors(sensors: Option<Sensors>) -> Markup {
     }
 }
 
-fn writes(overview: &Overview) -> Markup {
+fn writes(overview: &Overview) -> Html {
     const LABEL: &str = "Flash writes a day";
     let (unit, rate) = match &overview.flash {
         Some(Life { estimate, .. }) => (
@@ -173,13 +173,13 @@ fn writes(overview: &Overview) -> Markup {
     figure(LABEL, &bytes(per_day), &basis)
 }
 
-fn flash(Life { card, estimate }: &Life) -> Markup {
+fn flash(Life { card, estimate }: &Life) -> Html {
     let lasts = estimate.map(|one| life_text(one.life_seconds));
     let remark = format!("{}, {}", card.name(), card.assumptions());
     figure("Flash lasts", lasts.as_deref().unwrap_or("–"), &remark)
 }
 
-fn backlog(mirrors: &[(Value, Option<u64>)]) -> Markup {
+fn backlog(mirrors: &[(Value, Option<u64>)]) -> Html {
     const LABEL: &str = "Not yet at the centre";
     let all = |name| mirrors.iter().map(move |(mirror, _)| mirror.number(name));
     if mirrors.is_empty() {
@@ -202,7 +202,7 @@ fn backlog(mirrors: &[(Value, Option<u64>)]) -> Markup {
     figure(LABEL, &crate::units::count(lag), &remark)
 }
 
-fn month(mirror: &Value, cap: Option<u64>) -> Markup {
+fn month(mirror: &Value, cap: Option<u64>) -> Html {
     html! {
         div {
             dt { "This month to " (mirror.text("name")) }
@@ -233,7 +233,7 @@ impl Period {
         }
     }
 
-    fn plots(&self, overview: &Overview) -> Markup {
+    fn plots(&self, overview: &Overview) -> Html {
         let flush = |point: &Point| {
             let counters = point.counters;
             counters.flush_microseconds as f64 / 1000.0 / counters.flushes.max(1) as f64
@@ -287,7 +287,7 @@ impl Period {
         show: fn(f64) -> String,
         of: impl Fn(&Point) -> f64,
         present: Option<(f64, String)>,
-    ) -> Markup {
+    ) -> Html {
         let (present, caption) = present.unzip();
         let highest = self
             .points
@@ -328,7 +328,7 @@ impl Period {
         }
     }
 
-    fn link(&self, has_mirror: bool, of: impl Fn(&Point) -> Link) -> Markup {
+    fn link(&self, has_mirror: bool, of: impl Fn(&Point) -> Link) -> Html {
         let mut plot = self.frame();
         let mut down_seconds = 0.0;
         for run in self.points.chunk_by(|one, next| of(one) == of(next)) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     Context, REFRESH_SECONDS, download, empty, field_plot, local_time, table, time_field, topics,
@@ -248,7 +248,7 @@ fn title(query: &Query) -> &str {
 }
 
 /// Above a plot the form is folded, because it would fill the screen of a phone.
-fn search_form(query: &Query) -> Markup {
+fn search_form(query: &Query) -> Html {
     let form = search_fields(query);
     match query.get("field") {
         Some(_) => html! { details { summary { "Change the search" } (form) } },
@@ -257,7 +257,7 @@ fn search_form(query: &Query) -> Markup {
 }
 
 /// A plot keeps its range when another key or field is chosen.
-fn search_fields(query: &Query) -> Markup {
+fn search_fields(query: &Query) -> Html {
     const RANGE: [&str; 3] = ["range", "start", "end"];
     let has_range =
         query.get("field").is_some() && RANGE.iter().any(|name| query.get(name).is_some());
@@ -291,7 +291,7 @@ fn search_fields(query: &Query) -> Markup {
 }
 
 /// Only for a visitor who comes from the tree of MQTT topics.
-pub(super) fn mqtt_field(query: &Query) -> Markup {
+pub(super) fn mqtt_field(query: &Query) -> Html {
     html! {
         @if let Some(topic) = query.get("mqtt") {
             label.wide { "MQTT topic" input name="mqtt" value=(topic); }
@@ -299,7 +299,7 @@ pub(super) fn mqtt_field(query: &Query) -> Markup {
     }
 }
 
-fn produce_form(topic: &str) -> Markup {
+fn produce_form(topic: &str) -> Html {
     html! {
         details {
             summary { "Produce a test record" }
@@ -314,7 +314,7 @@ fn produce_form(topic: &str) -> Markup {
 }
 
 /// A Sparkplug B payload is decoded, unless its bytes are asked for.
-fn value(row: &Row, format: &str) -> Markup {
+fn value(row: &Row, format: &str) -> Html {
     let is_raw = matches!(format, "hex" | "text");
     let Some(json) = (!is_raw).then(|| sparkplug::decoded(row)).flatten() else {
         return excerpt(row.value.as_ref(), format);
@@ -326,7 +326,7 @@ fn value(row: &Row, format: &str) -> Markup {
     }
 }
 
-fn excerpt(excerpt: Option<&Excerpt>, format: &str) -> Markup {
+fn excerpt(excerpt: Option<&Excerpt>, format: &str) -> Html {
     html! {
         @if let Some(excerpt) = excerpt {
             pre { (show(excerpt, format)) }
@@ -340,7 +340,7 @@ fn excerpt(excerpt: Option<&Excerpt>, format: &str) -> Markup {
     }
 }
 
-fn records(context: &Context, results: &Results) -> Markup {
+fn records(context: &Context, results: &Results) -> Html {
     if results.rows.is_empty() {
         return empty(
             "No records",
@@ -364,7 +364,7 @@ fn records(context: &Context, results: &Results) -> Markup {
 }
 
 /// Links to further records. Offsets belong to one partition, so these links do too.
-fn continuation(query: &Query, request: &Request, results: &Results) -> Markup {
+fn continuation(query: &Query, request: &Request, results: &Results) -> Html {
     let go = |partition: &str, before: &str, offset: &str| {
         query.link(
             PATH,
@@ -405,7 +405,7 @@ fn continuation(query: &Query, request: &Request, results: &Results) -> Markup {
 }
 
 /// Links that plot the numeric fields of the listed records.
-fn fields(query: &Query, results: &Results) -> Markup {
+fn fields(query: &Query, results: &Results) -> Html {
     let mut paths = BTreeSet::new();
     for value in results
         .rows
@@ -514,7 +514,7 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
 }
 
 /// Marks a record that `read_committed` consumers do not get.
-fn transaction_label(row: &Row) -> Markup {
+fn transaction_label(row: &Row) -> Html {
     let (label, title) = match row.uncommitted {
         None => return html! {},
         Some(Uncommitted::Aborted) => ("aborted", "Its transaction was aborted."),

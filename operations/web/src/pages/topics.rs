@@ -1,6 +1,6 @@
 //! The list of topics, and the partitions and settings of one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::{Context, REFRESH_SECONDS, badge, cell, empty, table, topic_link};
@@ -66,7 +66,7 @@ impl TopicRow {
     }
 }
 
-fn topics_table(context: &Context, topics: &[TopicRow]) -> Markup {
+fn topics_table(context: &Context, topics: &[TopicRow]) -> Html {
     let rows = html! {
         @for topic in topics {
             @let extents = || topic.extents.iter();
@@ -130,7 +130,7 @@ pub fn list(
 }
 
 /// The title of a topic's pages, with the links between them.
-pub(super) fn heading(topic: &str, title: &str, current: &str) -> Markup {
+pub(super) fn heading(topic: &str, title: &str, current: &str) -> Html {
     html! {
         div.heading {
             div {

@@ -1,6 +1,6 @@
 //! Transforms and their logs.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
@@ -28,7 +28,7 @@ pub fn list(context: &Context, status: &Value) -> String {
     context.page("Transforms", "Transforms", REFRESH_SECONDS, &content)
 }
 
-fn transform(context: &Context, status: &Value) -> Markup {
+fn transform(context: &Context, status: &Value) -> Html {
     let name = [("name", status.text("name"))];
     html! {
         section.card {

@@ -101,7 +101,7 @@ impl Page {
         let origins = self.topics.iter().map(|(_, topic)| topic.value.origin);
         let starts = self.clients.iter().map(|(_, it)| it.value.starts_ms);
         let supplement: Supplement = (origins.collect(), starts.collect());
-        postcard::to_allocvec(&(self, supplement)).expect("a vector takes everything")
+        postcard::to_vec(&(self, supplement)).expect("a vector takes everything")
     }
 
     /// Reads that form.

@@ -285,7 +285,7 @@ fn a_page_is_readable_with_and_without_its_supplement() {
     let mut activity = Activity::new(1 << 30);
     read(&mut activity, 100, 9, |offset| format!("a/{}", offset % 7));
     let page = activity.page(Part::Topics, 0, "");
-    let bare = postcard::to_allocvec(&page).unwrap();
+    let bare = postcard::to_vec(&page).unwrap();
     assert_eq!(Page::decode(&bare).unwrap().topics.len(), 7);
     let ignoring: Page = postcard::from_bytes(&page.encode()).unwrap();
     assert_eq!(ignoring.topics.len(), 7);

@@ -98,7 +98,7 @@ impl RecordParts<'_> {
         let mut digits = Cursor::new([0; 10]);
         let mut arrival = itoa::Buffer::new();
         // Space for the most that a client and a rule can add.
-        let mut headers = SmallVec::<[RecordHeader<'_>; 96]>::new();
+        let mut headers = SmallVec::<RecordHeader<'_>, 96>::new();
         headers.push(header(TOPIC, message.topic.as_bytes()));
         headers.push(header(CLIENT, self.client_id.as_bytes()));
         headers.push(header(QOS, &qos));

@@ -154,7 +154,7 @@ pub struct Connection {
     skipped: Option<Box<Skipped>>,
     out: Vec<u8>,
     /// A frame seldom has more than one, which then takes no allocation.
-    outputs: SmallVec<[Output; 1]>,
+    outputs: SmallVec<Output, 1>,
 }
 
 impl Connection {

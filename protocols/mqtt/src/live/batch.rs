@@ -19,7 +19,7 @@ const SEPARATOR: char = '\0';
 pub struct BatchId(pub(super) i64);
 
 /// The shards that know of a batch.
-pub type Shards = SmallVec<[ShardId; 4]>;
+pub type Shards = SmallVec<ShardId, 4>;
 
 /// How far a batch is with its transform and its schema. If it has either, it has one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

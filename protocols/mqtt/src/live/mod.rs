@@ -257,7 +257,7 @@ impl<M> LiveQueue<M> {
         &mut self,
         now_ms: u64,
         cursor: impl Fn(PartitionName) -> Option<i64>,
-    ) -> SmallVec<[Arc<Announcement<M>>; 2]> {
+    ) -> SmallVec<Arc<Announcement<M>>, 2> {
         self.front.has_happened |= self
             .entries
             .front()

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kafka_lite::serialize::append_postcard;
 use kafka_lite::wall_clock::ExpiryClock;
 use serde::{Deserialize, Serialize};
 
@@ -105,7 +106,7 @@ impl EntryPool {
         head.clear();
         head.extend_from_slice(&length.to_le_bytes());
         head.extend_from_slice(topic.as_bytes());
-        self.encoded = postcard::to_extend(&fields, head).expect("a vector takes everything");
+        self.encoded = append_postcard(head, &fields);
         let size = self.encoded.len().next_multiple_of(ALIGNMENT_BYTES);
         self.encoded.resize(size, 0);
         let Some(mut entry) = self.by_size.get_mut(&size).and_then(Vec::pop) else {

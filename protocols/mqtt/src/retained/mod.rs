@@ -164,7 +164,7 @@ struct Updates {
     /// One of them may need an entry.
     has_reservation: bool,
     /// The highest offset that was reported for each partition. Usually there is one partition.
-    highest: SmallVec<[(PartitionName, i64); 1]>,
+    highest: SmallVec<(PartitionName, i64), 1>,
     newest: Option<(Ticket, PartitionName, PackedMessage)>,
     /// Its [`AcceptedValue::number`], if it had one.
     newest_number: Option<u64>,

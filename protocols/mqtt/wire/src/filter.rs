@@ -118,7 +118,7 @@ pub fn matches(filter: &str, name: &str) -> bool {
 ///
 /// `None` if the filter does not match.
 #[must_use]
-pub fn captures<'a>(filter: &str, name: &'a str) -> Option<SmallVec<[&'a str; 32]>> {
+pub fn captures<'a>(filter: &str, name: &'a str) -> Option<SmallVec<&'a str, 32>> {
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return None;
     }

@@ -44,11 +44,11 @@ pub(super) fn waits_for(step: NextStep) -> String {
 fn the_first_seed_founds_only_when_all_seeds_are_empty() {
     let mut seeds = empty_seeds("bca", ["bca"; 3]);
     assert_eq!(next_step([b'b'; 16], &seeds, &[]), NextStep::Found);
-    for other in [b'a', b'c', b'x'] {
+    for other in *b"acx" {
         let reason = waits_for(next_step([other; 16], &seeds, &[]));
         assert_eq!(reason, "b to found the cluster");
     }
-    let ids = [b'b', b'a', b'x'].map(|own| preferred_node_id([own; 16], &seeds));
+    let ids = b"bax".map(|own| preferred_node_id([own; 16], &seeds));
     assert_eq!(ids, [1, 3, 4]);
     seeds[2].response = absent(Absence::Unreachable, "connection refused");
     let reason = waits_for(next_step([b'b'; 16], &seeds, &[]));

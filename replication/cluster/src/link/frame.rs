@@ -2,6 +2,10 @@
 //!
 //! Invariant         both lengths are checked against the receiver's limits before it allocates.
 
+use std::convert::Infallible;
+
+use kafka_lite::serialize::append_postcard;
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -37,8 +41,8 @@ pub enum WireError {
         limit: usize,
     },
     /// A header cannot be encoded or decoded.
-    #[error("malformed frame header: {0}")]
-    Header(postcard::Error),
+    #[error("malformed frame header: {0:?}")]
+    Header(DeserializerError<UnexpectedEnd, Infallible>),
 }
 
 /// The clear text that starts a connection. It lets the listener pass the socket to a shard before
@@ -182,7 +186,7 @@ impl FrameSize {
 /// Appends the lengths and the header of a frame; the caller sends the payload after them.
 ///
 /// # Errors
-/// The header cannot be encoded, or a length does not fit its field. `output` is then empty.
+/// A length does not fit its field. `output` is then empty.
 pub fn encode_frame(
     output: &mut Vec<u8>,
     header: &impl Serialize,
@@ -191,7 +195,7 @@ pub fn encode_frame(
     let mut bytes = std::mem::take(output);
     let start = bytes.len();
     bytes.extend_from_slice(&[0; PREFIX_BYTES]);
-    let mut bytes = postcard::to_extend(header, bytes).map_err(WireError::Header)?;
+    let mut bytes = append_postcard(bytes, header);
     let header_bytes = bytes.len() - start - PREFIX_BYTES;
     let field = |part, bytes: usize| {
         let limit = usize::try_from(u32::MAX).unwrap_or(usize::MAX);

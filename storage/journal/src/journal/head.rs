@@ -128,7 +128,7 @@ pub fn head_copy_path(shard: u32) -> String {
 
 impl Head {
     /// The bytes that overwrite the start of the file, in `spare` if they fit.
-    pub fn encode(&self, spare: Option<AlignedBuffer>) -> postcard::Result<AlignedBuffer> {
+    pub fn encode(&self, spare: Option<AlignedBuffer>) -> std::io::Result<AlignedBuffer> {
         match &self.summary {
             Some(summary) => encode_into(spare, MAGIC, 1, &(self, summary)),
             None => encode_into(spare, MAGIC, 1, self),

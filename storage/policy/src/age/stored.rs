@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::order::StableSort;
+use kafka_lite::serialize::to_postcard;
 
 use super::{Arrivals, ClockHistory};
 use crate::LogKey;
@@ -32,20 +33,17 @@ impl Ages {
 
     /// The bytes of a file. The history comes first and has its own checksum, so it survives a
     /// write that a full disk cuts short.
-    ///
-    /// # Errors
-    /// A failure of the serializer.
-    pub fn encode(&self) -> postcard::Result<Vec<u8>> {
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
         let (mut bytes, mut crc) = (MAGIC.to_vec(), 0);
-        let history = postcard::to_allocvec(&self.history)?;
-        let bodies = [history, postcard::to_allocvec(&self.logs)?];
+        let bodies = [to_postcard(&self.history), to_postcard(&self.logs)];
         for body in bodies.iter().chain(&self.timelines) {
             crc = crc32c::crc32c_append(crc, body);
             bytes.extend((body.len() as u64).to_be_bytes());
             bytes.extend(crc.to_be_bytes());
             bytes.extend(body);
         }
-        Ok(bytes)
+        bytes
     }
 
     /// The latest valid state in the copies of the file.

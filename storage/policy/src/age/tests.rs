@@ -49,7 +49,7 @@ impl Gateway {
             uptime_ms: 0,
             error_ms: 0,
             limit_ms,
-            file: ages.encode().unwrap(),
+            file: ages.encode(),
             ages,
             save_count: 0,
             arrived: Vec::new(),
@@ -68,7 +68,7 @@ impl Gateway {
     }
 
     fn save(&mut self) {
-        self.file = self.ages.encode().unwrap();
+        self.file = self.ages.encode();
         self.save_count += 1;
         assert!(self.file.len() <= 4096, "the state is bounded");
     }

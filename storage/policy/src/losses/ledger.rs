@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kafka_lite::order::{CollectByInsert, StableSort};
+use kafka_lite::serialize::{append_postcard, to_postcard};
 
 use super::entry::{Cause, Certainty, Loss, Recipient, RecipientKind, intersection, length};
 use super::list::{List, sort};
@@ -83,9 +84,9 @@ impl Ledger {
         let mut cursors = BTreeMap::new();
         for (author, list) in &self.lists {
             let name = |kind: u8| [CURSOR_PREFIX, &[kind], &author.to_be_bytes()].concat();
-            cursors.extend(list.entries.iter().filter_map(|entry| {
-                let name = postcard::to_extend(entry, name(b'e')).ok()?;
-                Some((name, entry.uptime_ms.to_be_bytes().to_vec()))
+            cursors.extend(list.entries.iter().map(|entry| {
+                let name = append_postcard(name(b'e'), entry);
+                (name, entry.uptime_ms.to_be_bytes().to_vec())
             }));
             let kind = if *author == self.author { b'o' } else { b'v' };
             cursors.insert(name(kind), list.version.to_be_bytes().to_vec());
@@ -264,7 +265,7 @@ impl Ledger {
             list.version,
             list.entries.iter().map(aged).collect(),
         );
-        postcard::to_extend(&transfer, Vec::new()).ok()
+        Some(to_postcard(&transfer))
     }
 
     /// Takes a list from another node; returns whether it was valid and newer than the known one.

@@ -104,7 +104,7 @@ impl OffsetIndex {
     /// entries mean a longer walk.
     pub fn decode(bytes: &[u8], end_position: u32) -> Self {
         let mut index = Self::default();
-        for entry in bytes.chunks_exact(OFFSET_ENTRY_BYTES) {
+        for entry in bytes.as_chunks::<OFFSET_ENTRY_BYTES>().0 {
             let Some((offset, position)) = entry.split_at_checked(4) else {
                 break;
             };

@@ -114,7 +114,7 @@ impl TimeIndex {
     /// Reads entries up to the first that does not rise; never fails.
     pub fn decode(bytes: &[u8]) -> Self {
         let mut index = Self::default();
-        for entry in bytes.chunks_exact(TIME_ENTRY_BYTES) {
+        for entry in bytes.as_chunks::<TIME_ENTRY_BYTES>().0 {
             let Some((timestamp, offset)) = entry.split_first_chunk::<8>() else {
                 break;
             };

@@ -4,8 +4,7 @@ use std::fmt;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use fuser::ReplyWrite;
-use rustix::io::Errno;
+use fuser::{Errno, ReplyWrite};
 
 use crate::bad_block::BadBlock;
 use crate::speed::Speed;
@@ -95,7 +94,7 @@ impl Faults {
                     let length = u32::try_from(write.data.len()).unwrap_or(u32::MAX);
                     write.reply.written(length);
                 }
-                Err(_) => write.reply.error(Errno::IO.raw_os_error()),
+                Err(_) => write.reply.error(Errno::EIO),
             }
         }
     }

@@ -34,7 +34,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 
-use fuser::MountOption;
+use fuser::{Config, MountOption};
 
 use crate::faults::Faults;
 use crate::files::Files;
@@ -62,11 +62,12 @@ fn run() -> io::Result<()> {
     let listener = UnixListener::bind(socket)?;
     let files = Files::new(backing.canonicalize()?);
     let file_system = Passthrough::new(files, Arc::clone(&faults));
-    let options = [
+    let mut config = Config::default();
+    config.mount_options = vec![
         MountOption::FSName("faultfs".to_owned()),
         MountOption::DefaultPermissions,
     ];
-    let session = fuser::spawn_mount2(file_system, mount, &options)?;
+    let session = fuser::spawn_mount(file_system, mount, &config)?;
     let served = control::serve(&listener, &faults);
     drop(session);
     served

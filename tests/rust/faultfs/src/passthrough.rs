@@ -12,8 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    FileAttr, FileType, Filesystem, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
+    FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
+    SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
 use rustix::fs::{FallocateFlags, OFlags, fallocate, statvfs};
 use rustix::io::Errno;
@@ -25,8 +27,10 @@ use crate::speed::Speed;
 /// Nothing is cached.
 const TTL: Duration = Duration::ZERO;
 
-/// The file system.
-pub(crate) struct Passthrough {
+/// The file system, which serves one request at a time.
+pub(crate) struct Passthrough(Mutex<State>);
+
+struct State {
     files: Files,
     faults: Arc<Mutex<Faults>>,
 }
@@ -34,9 +38,15 @@ pub(crate) struct Passthrough {
 impl Passthrough {
     /// A file system over these files, under these orders.
     pub(crate) fn new(files: Files, faults: Arc<Mutex<Faults>>) -> Self {
-        Self { files, faults }
+        Self(Mutex::new(State { files, faults }))
     }
 
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
     fn faults(&self) -> MutexGuard<'_, Faults> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,7 +93,7 @@ impl Passthrough {
     fn open_backing(
         &mut self,
         relative: &Path,
-        flags: i32,
+        flags: OpenFlags,
         create: Option<u32>,
     ) -> io::Result<u64> {
         let flags = open_flags(flags);
@@ -189,261 +199,312 @@ impl Passthrough {
 }
 
 impl Filesystem for Passthrough {
-    fn lookup(&mut self, _: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEntry) {
-        match self.child(parent, name).and_then(|path| self.entry(&path)) {
-            Ok(found) => reply.entry(&TTL, &found, 0),
-            Err(error) => reply.error(code(&error)),
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // The parts of a large direct write must arrive in order, as at a card.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        Ok(())
+    }
+
+    fn lookup(&self, _: &Request, INodeNo(parent): INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let mut state = self.state();
+        match state
+            .child(parent, name)
+            .and_then(|path| state.entry(&path))
+        {
+            Ok(found) => reply.entry(&TTL, &found, Generation(0)),
+            Err(error) => reply.error(error.into()),
         }
     }
 
-    fn getattr(&mut self, _: &Request<'_>, number: u64, _: Option<u64>, reply: ReplyAttr) {
-        match self.attributes_of(number) {
+    fn getattr(
+        &self,
+        _: &Request,
+        INodeNo(number): INodeNo,
+        _: Option<FileHandle>,
+        reply: ReplyAttr,
+    ) {
+        let state = self.state();
+        match state.attributes_of(number) {
             Ok(found) => reply.attr(&TTL, &found),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn setattr(
-        &mut self,
-        _: &Request<'_>,
-        number: u64,
-        mode: Option<u32>,
-        _user: Option<u32>,
-        _group: Option<u32>,
-        size: Option<u64>,
-        _accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _changed: Option<SystemTime>,
-        handle: Option<u64>,
-        _created: Option<SystemTime>,
-        _change_time: Option<SystemTime>,
-        _backup_time: Option<SystemTime>,
-        _flags: Option<u32>,
+        &self,
+        _: &Request,
+        INodeNo(number): INodeNo,
+        changes: SetAttr,
+        handle: Option<FileHandle>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let mut state = self.state();
         let mut change = || {
-            if let Some(length) = size {
-                self.set_length(number, handle, length)?;
+            if let Some(length) = changes.size {
+                state.set_length(number, handle.map(|handle| handle.0), length)?;
             }
-            if let Some(mode) = mode {
-                fs::set_permissions(self.files.backing(number)?, Permissions::from_mode(mode))?;
+            if let Some(mode) = changes.mode {
+                fs::set_permissions(
+                    state.files.backing(number)?,
+                    Permissions::from_mode(mode.bits().into()),
+                )?;
             }
-            if let Some(modified) = modified {
+            if let Some(modified) = changes.mtime {
                 let time = match modified {
                     TimeOrNow::SpecificTime(time) => time,
                     TimeOrNow::Now => SystemTime::now(),
                 };
-                let file = File::open(self.files.backing(number)?)?;
+                let file = File::open(state.files.backing(number)?)?;
                 file.set_times(FileTimes::new().set_modified(time))?;
             }
-            self.attributes_of(number)
+            state.attributes_of(number)
         };
         match change() {
             Ok(found) => reply.attr(&TTL, &found),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn mkdir(
-        &mut self,
-        _: &Request<'_>,
-        parent: u64,
+        &self,
+        _: &Request,
+        INodeNo(parent): INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
+        _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
+        let mut state = self.state();
         let mut make = || {
-            let path = self.child(parent, name)?;
+            let path = state.child(parent, name)?;
             let mut builder = fs::DirBuilder::new();
-            builder.mode(mode & !umask);
-            builder.create(self.files.backing_of(&path))?;
-            self.entry(&path)
+            builder.mode((mode - umask).bits().into());
+            builder.create(state.files.backing_of(&path))?;
+            state.entry(&path)
         };
         match make() {
-            Ok(made) => reply.entry(&TTL, &made, 0),
-            Err(error) => reply.error(code(&error)),
+            Ok(made) => reply.entry(&TTL, &made, Generation(0)),
+            Err(error) => reply.error(error.into()),
         }
     }
 
-    fn unlink(&mut self, _: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEmpty) {
-        let removed = self.child(parent, name).and_then(|path| {
-            fs::remove_file(self.files.backing_of(&path))?;
-            self.files.forget_path(&path);
+    fn unlink(&self, _: &Request, INodeNo(parent): INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let mut state = self.state();
+        let removed = state.child(parent, name).and_then(|path| {
+            fs::remove_file(state.files.backing_of(&path))?;
+            state.files.forget_path(&path);
             Ok(())
         });
         answer(removed, reply);
     }
 
-    fn rmdir(&mut self, _: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEmpty) {
-        let removed = self.child(parent, name).and_then(|path| {
-            fs::remove_dir(self.files.backing_of(&path))?;
-            self.files.forget_path(&path);
+    fn rmdir(&self, _: &Request, INodeNo(parent): INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let mut state = self.state();
+        let removed = state.child(parent, name).and_then(|path| {
+            fs::remove_dir(state.files.backing_of(&path))?;
+            state.files.forget_path(&path);
             Ok(())
         });
         answer(removed, reply);
     }
 
     fn rename(
-        &mut self,
-        _: &Request<'_>,
-        parent: u64,
+        &self,
+        _: &Request,
+        INodeNo(parent): INodeNo,
         name: &OsStr,
-        new_parent: u64,
+        INodeNo(new_parent): INodeNo,
         new_name: &OsStr,
-        flags: u32,
+        flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        if flags != 0 {
-            return reply.error(Errno::INVAL.raw_os_error());
+        let mut state = self.state();
+        if !flags.is_empty() {
+            return reply.error(fuser::Errno::EINVAL);
         }
         let mut change = || {
-            let (from, to) = (self.child(parent, name)?, self.child(new_parent, new_name)?);
-            fs::rename(self.files.backing_of(&from), self.files.backing_of(&to))?;
-            self.files.rename(&from, &to);
+            let (from, to) = (
+                state.child(parent, name)?,
+                state.child(new_parent, new_name)?,
+            );
+            fs::rename(state.files.backing_of(&from), state.files.backing_of(&to))?;
+            state.files.rename(&from, &to);
             Ok(())
         };
         answer(change(), reply);
     }
 
-    fn open(&mut self, _: &Request<'_>, number: u64, flags: i32, reply: ReplyOpen) {
-        let relative = self.files.relative(number);
-        match relative.and_then(|path| self.open_backing(&path, flags, None)) {
-            Ok(handle) => reply.opened(handle, 0),
-            Err(error) => reply.error(code(&error)),
+    fn open(
+        &self,
+        _: &Request,
+        INodeNo(number): INodeNo,
+        flags: OpenFlags,
+        _: bool,
+        reply: ReplyOpen,
+    ) {
+        let mut state = self.state();
+        let relative = state.files.relative(number);
+        match relative.and_then(|path| state.open_backing(&path, flags, None)) {
+            Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn create(
-        &mut self,
-        _: &Request<'_>,
-        parent: u64,
+        &self,
+        _: &Request,
+        INodeNo(parent): INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
+        let mut state = self.state();
         let mut make = || {
-            let path = self.child(parent, name)?;
-            let handle = self.open_backing(&path, flags, Some(mode & !umask))?;
-            Ok((self.entry(&path)?, handle))
+            let path = state.child(parent, name)?;
+            let handle = state.open_backing(&path, flags, Some((mode - umask).bits().into()))?;
+            state.entry(&path).map(|made| (made, handle))
         };
         match make() {
-            Ok((made, handle)) => reply.created(&TTL, &made, 0, handle, 0),
-            Err(error) => reply.error(code(&error)),
+            Ok((made, handle)) => reply.created(
+                &TTL,
+                &made,
+                Generation(0),
+                FileHandle(handle),
+                FopenFlags::empty(),
+            ),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn read(
-        &mut self,
-        _: &Request<'_>,
-        number: u64,
-        handle: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        INodeNo(number): INodeNo,
+        FileHandle(handle): FileHandle,
+        offset: u64,
         size: u32,
-        _flags: i32,
-        _owner: Option<u64>,
+        _flags: OpenFlags,
+        _owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        if self.strikes(Operation::Read, number)
-            || self.has_bad_block(handle, position(offset), size)
-        {
-            return reply.error(Errno::IO.raw_os_error());
+        let state = self.state();
+        if state.strikes(Operation::Read, number) || state.has_bad_block(handle, offset, size) {
+            return reply.error(fuser::Errno::EIO);
         }
-        self.delay(Instant::now(), |speed| speed.transfer(u64::from(size)));
+        state.delay(Instant::now(), |speed| speed.transfer(u64::from(size)));
         let mut buffer = vec![0; usize::try_from(size).unwrap_or(0)];
-        let read = self
+        let read = state
             .files
             .handle(handle)
-            .and_then(|open| read_full(&open.file, &mut buffer, position(offset)));
+            .and_then(|open| read_full(&open.file, &mut buffer, offset));
         match read {
             Ok(length) => reply.data(buffer.get(..length).unwrap_or_default()),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn write(
-        &mut self,
-        _: &Request<'_>,
-        _number: u64,
-        handle: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _number: INodeNo,
+        FileHandle(handle): FileHandle,
+        offset: u64,
         data: &[u8],
-        _write_flags: u32,
-        flags: i32,
-        _owner: Option<u64>,
+        _write_flags: WriteFlags,
+        flags: OpenFlags,
+        _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let Some(reply) = self.held_write(handle, position(offset), data, reply) else {
+        let mut state = self.state();
+        let Some(reply) = state.held_write(handle, offset, data, reply) else {
             return;
         };
-        let written = self
-            .write_through(handle, position(offset), data)
+        let written = state
+            .write_through(handle, offset, data)
             .and_then(|number| {
                 // O_SYNC contains O_DSYNC.
                 if open_flags(flags).contains(OFlags::DSYNC) {
-                    self.flush_number(number, handle)?;
+                    state.flush_number(number, handle)?;
                 }
                 Ok(())
             });
         match written {
             Ok(()) => reply.written(u32::try_from(data.len()).unwrap_or(u32::MAX)),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(error.into()),
         }
     }
 
-    fn flush(&mut self, _: &Request<'_>, _: u64, _: u64, _: u64, reply: ReplyEmpty) {
+    fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         // This is close(2), which flushes nothing.
         reply.ok();
     }
 
     fn release(
-        &mut self,
-        _: &Request<'_>,
-        _number: u64,
-        handle: u64,
-        _flags: i32,
-        _owner: Option<u64>,
+        &self,
+        _: &Request,
+        _number: INodeNo,
+        FileHandle(handle): FileHandle,
+        _flags: OpenFlags,
+        _owner: Option<LockOwner>,
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.files.remove_handle(handle);
+        let mut state = self.state();
+        state.files.remove_handle(handle);
         reply.ok();
     }
 
-    fn fsync(&mut self, _: &Request<'_>, number: u64, handle: u64, _: bool, reply: ReplyEmpty) {
-        answer(self.flush_number(number, handle), reply);
+    fn fsync(
+        &self,
+        _: &Request,
+        INodeNo(number): INodeNo,
+        FileHandle(handle): FileHandle,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        let mut state = self.state();
+        answer(state.flush_number(number, handle), reply);
     }
 
-    fn fsyncdir(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
+    fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         reply.ok();
     }
 
     fn readdir(
-        &mut self,
-        _: &Request<'_>,
-        number: u64,
-        _handle: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        INodeNo(number): INodeNo,
+        _handle: FileHandle,
+        offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let entries = match self.list(number) {
+        let mut state = self.state();
+        let entries = match state.list(number) {
             Ok(entries) => entries,
-            Err(error) => return reply.error(code(&error)),
+            Err(error) => return reply.error(error.into()),
         };
         let first = usize::try_from(offset).unwrap_or(0);
         for (place, (child, kind, name)) in entries.into_iter().enumerate().skip(first) {
-            let next = i64::try_from(place + 1).unwrap_or(i64::MAX);
-            if reply.add(child, next, kind, name) {
+            let next = u64::try_from(place + 1).unwrap_or(u64::MAX);
+            if reply.add(INodeNo(child), next, kind, name) {
                 break;
             }
         }
         reply.ok();
     }
 
-    fn statfs(&mut self, _: &Request<'_>, _: u64, reply: ReplyStatfs) {
-        match self.files.backing(1).map(|root| statvfs(&root)) {
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        let state = self.state();
+        match state.files.backing(1).map(|root| statvfs(&root)) {
             Ok(Ok(found)) => {
                 let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
                 reply.statfs(
@@ -457,27 +518,28 @@ impl Filesystem for Passthrough {
                     small(found.f_frsize),
                 );
             }
-            Ok(Err(error)) => reply.error(error.raw_os_error()),
-            Err(error) => reply.error(code(&error)),
+            Ok(Err(error)) => reply.error(io::Error::from(error).into()),
+            Err(error) => reply.error(error.into()),
         }
     }
 
     fn fallocate(
-        &mut self,
-        _: &Request<'_>,
-        number: u64,
-        handle: u64,
-        offset: i64,
-        length: i64,
-        mode: i32,
+        &self,
+        _: &Request,
+        INodeNo(number): INodeNo,
+        FileHandle(handle): FileHandle,
+        offset: u64,
+        length: u64,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
+        let mut state = self.state();
         let mut reserve = || {
-            let file = self.files.handle(handle)?.file.try_clone()?;
+            let file = state.files.handle(handle)?.file.try_clone()?;
             let end = file.metadata()?.len();
-            self.files.note_change(number, &file, end, 0)?;
-            let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
-            fallocate(&file, mode, position(offset), position(length))?;
+            state.files.note_change(number, &file, end, 0)?;
+            let mode = FallocateFlags::from_bits_retain(mode.bits().cast_unsigned());
+            fallocate(&file, mode, offset, length)?;
             Ok(())
         };
         answer(reserve(), reply);
@@ -487,24 +549,12 @@ impl Filesystem for Passthrough {
 fn answer(result: io::Result<()>, reply: ReplyEmpty) {
     match result {
         Ok(()) => reply.ok(),
-        Err(error) => reply.error(code(&error)),
+        Err(error) => reply.error(error.into()),
     }
 }
 
-fn code(error: &io::Error) -> i32 {
-    error.raw_os_error().unwrap_or_else(|| {
-        let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let code = if is_missing { Errno::NOENT } else { Errno::IO };
-        code.raw_os_error()
-    })
-}
-
-fn position(offset: i64) -> u64 {
-    u64::try_from(offset).unwrap_or(0)
-}
-
-fn open_flags(flags: i32) -> OFlags {
-    OFlags::from_bits_retain(flags.cast_unsigned())
+fn open_flags(flags: OpenFlags) -> OFlags {
+    OFlags::from_bits_retain(flags.0.cast_unsigned())
 }
 
 fn read_full(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -535,7 +585,7 @@ fn attributes(number: u64, metadata: &Metadata) -> FileAttr {
     let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
     let changed = u64::try_from(metadata.ctime()).unwrap_or(0);
     FileAttr {
-        ino: number,
+        ino: INodeNo(number),
         size: metadata.len(),
         blocks: metadata.blocks(),
         atime: metadata.accessed().unwrap_or(UNIX_EPOCH),

@@ -2,11 +2,6 @@
 //!
 //! `daemon/tests/reference` keeps the generated tables in step with the code.
 
-#![expect(
-    clippy::expect_used,
-    reason = "a test that cannot read the checkout fails"
-)]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

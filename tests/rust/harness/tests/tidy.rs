@@ -2,12 +2,6 @@
 //!
 //! Each test names the rule in its failure, with the place and what to do instead.
 
-#![expect(
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    reason = "a test that cannot look at the checkout fails"
-)]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -22,7 +22,7 @@ SRC_URI += "\
     crate://crates.io/base64ct/1.8.3 \
     crate://crates.io/bit-vec/0.9.1 \
     crate://crates.io/bitflags/1.3.2 \
-    crate://crates.io/bitflags/2.13.4 \
+    crate://crates.io/bitflags/2.13.5 \
     crate://crates.io/blake2/0.11.0 \
     crate://crates.io/block-buffer/0.12.3 \
     crate://crates.io/boon/0.6.1 \
@@ -41,7 +41,6 @@ SRC_URI += "\
     crate://crates.io/clap_lex/1.1.2 \
     crate://crates.io/clap_mangen/0.3.4 \
     crate://crates.io/cmov/0.5.4 \
-    crate://crates.io/cobs/0.3.0 \
     crate://crates.io/const-oid/0.10.3 \
     crate://crates.io/core-foundation/0.10.1 \
     crate://crates.io/core-foundation-sys/0.8.7 \
@@ -61,23 +60,21 @@ SRC_URI += "\
     crate://crates.io/displaydoc/0.2.7 \
     crate://crates.io/either/1.19.0 \
     crate://crates.io/embassy-futures/0.1.2 \
-    crate://crates.io/embedded-io/0.4.0 \
-    crate://crates.io/embedded-io/0.6.1 \
     crate://crates.io/embedded-io/0.7.1 \
     crate://crates.io/embedded-io-async/0.7.0 \
     crate://crates.io/encoding_rs/0.8.44 \
     crate://crates.io/equivalent/1.0.3 \
-    crate://crates.io/errno/0.3.15 \
+    crate://crates.io/errno/0.3.16 \
     crate://crates.io/filetime/0.2.30 \
     crate://crates.io/find-msvc-tools/0.1.19 \
-    crate://crates.io/fixedbitset/0.5.11 \
+    crate://crates.io/fixedbitset/0.5.12 \
     crate://crates.io/flate2/1.2.0 \
     crate://crates.io/fluent-uri/0.3.2 \
     crate://crates.io/flume/0.11.1 \
     crate://crates.io/fnv/1.0.7 \
     crate://crates.io/foldhash/0.1.5 \
     crate://crates.io/form_urlencoded/1.2.3 \
-    crate://crates.io/fuser/0.15.1 \
+    crate://crates.io/fuser/0.23.0 \
     crate://crates.io/futures-channel/0.3.34 \
     crate://crates.io/futures-core/0.3.34 \
     crate://crates.io/futures-lite/2.7.0 \
@@ -95,7 +92,7 @@ SRC_URI += "\
     crate://crates.io/heapless/0.9.4 \
     crate://crates.io/heck/0.5.0 \
     crate://crates.io/hmac/0.13.0 \
-    crate://crates.io/http/1.6.0 \
+    crate://crates.io/http/1.6.1 \
     crate://crates.io/http-body/1.1.0 \
     crate://crates.io/http-body-util/0.1.5 \
     crate://crates.io/httparse/1.10.1 \
@@ -134,16 +131,17 @@ SRC_URI += "\
     crate://crates.io/lz4_flex/1.0.1 \
     crate://crates.io/matchers/0.2.0 \
     crate://crates.io/matchit/0.8.4 \
-    crate://crates.io/maud/0.27.0 \
-    crate://crates.io/maud_macros/0.27.0 \
+    crate://crates.io/maud/0.28.0 \
+    crate://crates.io/maud_macros/0.28.0 \
     crate://crates.io/md-5/0.11.0 \
     crate://crates.io/memchr/2.8.4 \
     crate://crates.io/memoffset/0.7.1 \
+    crate://crates.io/memoffset/0.9.1 \
     crate://crates.io/miette/7.6.0 \
     crate://crates.io/miette-derive/7.6.0 \
     crate://crates.io/mime/0.3.18 \
     crate://crates.io/minimal-lexical/0.2.1 \
-    crate://crates.io/miniz_oxide/0.9.1 \
+    crate://crates.io/miniz_oxide/0.9.2 \
     crate://crates.io/mio/0.8.11 \
     crate://crates.io/mio/1.2.6 \
     crate://crates.io/monoio/0.2.4 \
@@ -151,7 +149,7 @@ SRC_URI += "\
     crate://crates.io/mqtt-proto/0.4.0 \
     crate://crates.io/multiversion_no_op/1.0.0 \
     crate://crates.io/nix/0.26.4 \
-    crate://crates.io/nix/0.29.0 \
+    crate://crates.io/nix/0.32.0 \
     crate://crates.io/nom/7.1.3 \
     crate://crates.io/nu-ansi-term/0.50.3 \
     crate://crates.io/num-bigint/0.4.8 \
@@ -164,7 +162,8 @@ SRC_URI += "\
     crate://crates.io/once_cell/1.21.4 \
     crate://crates.io/openssl-probe/0.2.2 \
     crate://crates.io/ordered-float/2.10.1 \
-    crate://crates.io/page_size/0.6.0 \
+    crate://crates.io/parking_lot/0.12.5 \
+    crate://crates.io/parking_lot_core/0.9.12 \
     crate://crates.io/password-hash/0.6.1 \
     crate://crates.io/pbkdf2/0.13.0 \
     crate://crates.io/pem/4.0.1 \
@@ -178,11 +177,12 @@ SRC_URI += "\
     crate://crates.io/plotters-svg/0.3.7 \
     crate://crates.io/portable-atomic/1.15.0 \
     crate://crates.io/portable-atomic-util/0.2.8 \
-    crate://crates.io/postcard/1.2.0 \
+    crate://crates.io/postcard/2.0.0 \
+    crate://crates.io/postcard-core/1.0.0 \
     crate://crates.io/powerfmt/0.2.1 \
     crate://crates.io/proc-macro-crate/3.5.0 \
     crate://crates.io/proc-macro2/1.0.115 \
-    crate://crates.io/proc-macro2-diagnostics/0.10.1 \
+    crate://crates.io/proc-macro2-diagnostics/0.11.0 \
     crate://crates.io/prost/0.14.6 \
     crate://crates.io/prost-derive/0.14.6 \
     crate://crates.io/prost-reflect/0.16.5 \
@@ -196,12 +196,13 @@ SRC_URI += "\
     crate://crates.io/rcgen/0.14.12 \
     crate://crates.io/rdkafka/0.40.0 \
     crate://crates.io/rdkafka-sys/4.11.1+2.16.0 \
+    crate://crates.io/redox_syscall/0.5.18 \
     crate://crates.io/ref-cast/1.0.27 \
     crate://crates.io/ref-cast-impl/1.0.27 \
     crate://crates.io/regex/1.13.2 \
     crate://crates.io/regex-automata/0.4.19 \
     crate://crates.io/regex-syntax/0.8.12 \
-    crate://crates.io/regress/0.12.0 \
+    crate://crates.io/regress/0.13.0 \
     crate://crates.io/ring/0.17.14 \
     crate://crates.io/roff/1.1.1 \
     crate://crates.io/rtrb/0.4.1 \
@@ -217,7 +218,7 @@ SRC_URI += "\
     crate://crates.io/rusty-s3/0.13.0 \
     crate://crates.io/schannel/0.1.31 \
     crate://crates.io/scopeguard/1.2.0 \
-    crate://crates.io/sd-notify/0.5.0 \
+    crate://crates.io/sd-notify/0.5.1 \
     crate://crates.io/security-framework/3.7.0 \
     crate://crates.io/security-framework-sys/2.17.0 \
     crate://crates.io/semver/1.0.28 \
@@ -236,6 +237,7 @@ SRC_URI += "\
     crate://crates.io/sirocco/0.4.3 \
     crate://crates.io/slab/0.4.12 \
     crate://crates.io/smallvec/1.16.8 \
+    crate://crates.io/smallvec/2.0.0 \
     crate://crates.io/snap/1.1.2 \
     crate://crates.io/socket2/0.5.10 \
     crate://crates.io/socket2/0.6.7 \
@@ -246,7 +248,7 @@ SRC_URI += "\
     crate://crates.io/strsim/0.11.1 \
     crate://crates.io/subtle/2.6.1 \
     crate://crates.io/syn/2.0.119 \
-    crate://crates.io/syn/3.0.16 \
+    crate://crates.io/syn/3.0.17 \
     crate://crates.io/sync_wrapper/1.0.3 \
     crate://crates.io/synstructure/0.13.2 \
     crate://crates.io/tar/0.4.47 \
@@ -287,7 +289,7 @@ SRC_URI += "\
     crate://crates.io/url/2.5.9 \
     crate://crates.io/utf8_iter/1.1.0 \
     crate://crates.io/utf_types/1.0.0 \
-    crate://crates.io/uuid/1.30.1 \
+    crate://crates.io/uuid/1.30.2 \
     crate://crates.io/valuable/0.1.1 \
     crate://crates.io/vcpkg/0.2.15 \
     crate://crates.io/version_check/0.9.5 \
@@ -307,9 +309,6 @@ SRC_URI += "\
     crate://crates.io/wast/264.0.0 \
     crate://crates.io/wat/1.264.0 \
     crate://crates.io/web-sys/0.3.109 \
-    crate://crates.io/winapi/0.3.9 \
-    crate://crates.io/winapi-i686-pc-windows-gnu/0.4.0 \
-    crate://crates.io/winapi-x86_64-pc-windows-gnu/0.4.0 \
     crate://crates.io/windows-link/0.2.1 \
     crate://crates.io/windows-link/0.101.0 \
     crate://crates.io/windows-sys/0.48.0 \
@@ -368,7 +367,7 @@ SRC_URI[base64-0.23.1.sha256sum] = "ac07cdecf99051d9a5238b80f35af32cdeba5b336e55
 SRC_URI[base64ct-1.8.3.sha256sum] = "2af50177e190e07a26ab74f8b1efbfe2ef87da2116221318cb1c2e82baf7de06"
 SRC_URI[bit-vec-0.9.1.sha256sum] = "b71798fca2c1fe1086445a7258a4bc81e6e49dcd24c8d0dd9a1e57395b603f51"
 SRC_URI[bitflags-1.3.2.sha256sum] = "bef38d45163c2f1dde094a7dfd33ccf595c92905c8f8f4fdc18d06fb1037718a"
-SRC_URI[bitflags-2.13.4.sha256sum] = "c2d47281998f4d2ec3a63acf067df95af90e24463102b0e318f2bc3a979722cf"
+SRC_URI[bitflags-2.13.5.sha256sum] = "d4b9c8729233afdc4f0a8bef0ceaf2b55f19e4f10b566f3b65f1b2ee6ea08a92"
 SRC_URI[blake2-0.11.0.sha256sum] = "5b5d4d889834ee8ecfc0f8426ad30faf7cdcb10f741a8e6d7224d95325479f6f"
 SRC_URI[block-buffer-0.12.3.sha256sum] = "43e7eabd7bc4da18c621ff9b7b3c6709f373bc4894616cdc37a72d4cf98b5e88"
 SRC_URI[boon-0.6.1.sha256sum] = "baa187da765010b70370368c49f08244b1ae5cae1d5d33072f76c8cb7112fe3e"
@@ -387,7 +386,6 @@ SRC_URI[clap_derive-4.6.9.sha256sum] = "b4c174f11f949b9ca8c60580925e282b9cbd5454
 SRC_URI[clap_lex-1.1.2.sha256sum] = "e0921b3876b3a1df8a1c9f912e7f94342458022c2e84288015893d83c4d62a79"
 SRC_URI[clap_mangen-0.3.4.sha256sum] = "a3b6a8907b1723f211693e27b9af5899b86a9512ef5b08bd4a15b6bceb30da6d"
 SRC_URI[cmov-0.5.4.sha256sum] = "0c9ea0ac24bc397ab3c98583a3c9ba74fa56b09a4449bbe172b9b1ddb016027a"
-SRC_URI[cobs-0.3.0.sha256sum] = "0fa961b519f0b462e3a3b4a34b64d119eeaca1d59af726fe450bbba07a9fc0a1"
 SRC_URI[const-oid-0.10.3.sha256sum] = "be95d4a884358a21a199689323c29e9256b4a1b315e22f183d155422041d3a9a"
 SRC_URI[core-foundation-0.10.1.sha256sum] = "b2a6cd9ae233e7f62ba4e9353e81a88df7fc8a5987b8d445b4d90c879bd156f6"
 SRC_URI[core-foundation-sys-0.8.7.sha256sum] = "773648b94d0e5d620f64f280777445740e61fe701025087ec8b57f45c791888b"
@@ -407,23 +405,21 @@ SRC_URI[digest-0.11.3.sha256sum] = "f1dd6dbb5841937940781866fa1281a1ff7bd3bf8270
 SRC_URI[displaydoc-0.2.7.sha256sum] = "c6232dd377dcc64799954cbd3a9bb882e9cdc1308ccd87b1c098f1fb2eaf82a8"
 SRC_URI[either-1.19.0.sha256sum] = "0e9c71c2167ca323c882b99918929403426e2373ea17242ff5653e0d5e1058be"
 SRC_URI[embassy-futures-0.1.2.sha256sum] = "dc2d050bdc5c21e0862a89256ed8029ae6c290a93aecefc73084b3002cdebb01"
-SRC_URI[embedded-io-0.4.0.sha256sum] = "ef1a6892d9eef45c8fa6b9e0086428a2cca8491aca8f787c534a3d6d0bcb3ced"
-SRC_URI[embedded-io-0.6.1.sha256sum] = "edd0f118536f44f5ccd48bcb8b111bdc3de888b58c74639dfb034a357d0f206d"
 SRC_URI[embedded-io-0.7.1.sha256sum] = "9eb1aa714776b75c7e67e1da744b81a129b3ff919c8712b5e1b32252c1f07cc7"
 SRC_URI[embedded-io-async-0.7.0.sha256sum] = "2564b9f813c544241430e147d8bc454815ef9ac998878d30cc3055449f7fd4c0"
 SRC_URI[encoding_rs-0.8.44.sha256sum] = "89253175e704ab869b04f9db224d38630e0211a53841a79181deae0889e169f5"
 SRC_URI[equivalent-1.0.3.sha256sum] = "00d174d5400e5e8fd687ad1049e2f578285fa914201b1af7e8b112a4546bd826"
-SRC_URI[errno-0.3.15.sha256sum] = "e35d6e78f4cebb90e51d543db8fe41528851d6deeef6ef21ebd4bfdc1e784776"
+SRC_URI[errno-0.3.16.sha256sum] = "a31ce1a19b230ec2485bc1afb020e260cc2b30f40af1a93bd40827edccd808f2"
 SRC_URI[filetime-0.2.30.sha256sum] = "e1255e7a9f1902190d4c10a75f2f7f495d3d3ce13e9ba26e6c48683a0f4dbed7"
 SRC_URI[find-msvc-tools-0.1.19.sha256sum] = "0d1b9ec354a411fa7d951de8ee54c378126d56a67bb89840242de8472ee9322c"
-SRC_URI[fixedbitset-0.5.11.sha256sum] = "c3d71177a5759863d1bc8b204ea38247d06cb663bc8e6b7d1fa90bb448637428"
+SRC_URI[fixedbitset-0.5.12.sha256sum] = "a909594bc4d85e95ed38d5c281e104d819228f52bb147c1f9790058c62a5635e"
 SRC_URI[flate2-1.2.0.sha256sum] = "975a0ab832310b6b56696e262b2e54af2f39ef6bdf51a5b82a2f559d5e3986c7"
 SRC_URI[fluent-uri-0.3.2.sha256sum] = "1918b65d96df47d3591bed19c5cca17e3fa5d0707318e4b5ef2eae01764df7e5"
 SRC_URI[flume-0.11.1.sha256sum] = "da0e4dd2a88388a1f4ccc7c9ce104604dab68d9f408dc34cd45823d5a9069095"
 SRC_URI[fnv-1.0.7.sha256sum] = "3f9eec918d3f24069decb9af1554cad7c880e2da24a9afd88aca000531ab82c1"
 SRC_URI[foldhash-0.1.5.sha256sum] = "d9c4f5dac5e15c24eb999c26181a6ca40b39fe946cbe4c263c7209467bc83af2"
 SRC_URI[form_urlencoded-1.2.3.sha256sum] = "afa489199eaffb1211795df1c6236ce1ad0d41a6fa45250add73e3b02420f06e"
-SRC_URI[fuser-0.15.1.sha256sum] = "53274f494609e77794b627b1a3cddfe45d675a6b2e9ba9c0fdc8d8eee2184369"
+SRC_URI[fuser-0.23.0.sha256sum] = "312abb68756e6f68014cc95c1399eb559fc3d737b86aa42932b816d08a47c7a8"
 SRC_URI[futures-channel-0.3.34.sha256sum] = "b1f9e3d69d39e4862ffed03ed071a76f9a13ba1d9109d355b0f0aa6b15e393c4"
 SRC_URI[futures-core-0.3.34.sha256sum] = "92d699e522242e69e3003b94ecc1f960f3a5e015aa7c5d7486e65ad01dd94f5e"
 SRC_URI[futures-lite-2.7.0.sha256sum] = "28aadd44bf60a243dd4f49b467a5ff30fee9e4dbaed326795d433ffa8a561730"
@@ -441,7 +437,7 @@ SRC_URI[hdrhistogram-7.6.0.sha256sum] = "f49d1053f4708f0af3cf9fc5bffc7e68a914a3c
 SRC_URI[heapless-0.9.4.sha256sum] = "411fdef4df93751117bd9ef8caa0e7f99c65dafec5bd84313eb8e2fdd75e32f2"
 SRC_URI[heck-0.5.0.sha256sum] = "2304e00983f87ffb38b55b444b5e3b60a884b5d30c0fca7d82fe33449bbe55ea"
 SRC_URI[hmac-0.13.0.sha256sum] = "6303bc9732ae41b04cb554b844a762b4115a61bfaa81e3e83050991eeb56863f"
-SRC_URI[http-1.6.0.sha256sum] = "a07dc2d082802d1782faa5b3c8ac252f3a4fc89f51e76c3f37dc2d1a5b857c05"
+SRC_URI[http-1.6.1.sha256sum] = "428d6fc360a552267f9b50c84bf3e657a0db85a9b4f6513c2a4b7b9cc80d7581"
 SRC_URI[http-body-1.1.0.sha256sum] = "ca2a8f2913ee65f60facd6a5905613afaa448497a0230cc41ce022d93290bc2c"
 SRC_URI[http-body-util-0.1.5.sha256sum] = "23169fe34a5fbcdd3f3862e78fb9b6fccd5f02a6dc6f732547005d45631ce71c"
 SRC_URI[httparse-1.10.1.sha256sum] = "6dbf3de79e51f3d586ab4cb9d5c3e2c14aa28ed23d180cf89b4df0454a69cc87"
@@ -480,16 +476,17 @@ SRC_URI[lz4-sys-1.11.1+lz4-1.10.0.sha256sum] = "6bd8c0d6c6ed0cd30b3652886bb8711d
 SRC_URI[lz4_flex-1.0.1.sha256sum] = "8c3c60ef283d6bf3869b85affecc9245a1ea7ca0c428df9a4e201c2a8bf06d8c"
 SRC_URI[matchers-0.2.0.sha256sum] = "d1525a2a28c7f4fa0fc98bb91ae755d1e2d1505079e05539e35bc876b5d65ae9"
 SRC_URI[matchit-0.8.4.sha256sum] = "47e1ffaa40ddd1f3ed91f717a33c8c0ee23fff369e3aa8772b9605cc1d22f4c3"
-SRC_URI[maud-0.27.0.sha256sum] = "8156733e27020ea5c684db5beac5d1d611e1272ab17901a49466294b84fc217e"
-SRC_URI[maud_macros-0.27.0.sha256sum] = "7261b00f3952f617899bc012e3dbd56e4f0110a038175929fa5d18e5a19913ca"
+SRC_URI[maud-0.28.0.sha256sum] = "1129c3b3978ae78a5973e5d3c44ac8d5cbbfd97b5a4c837b68308ce2eeab0e6e"
+SRC_URI[maud_macros-0.28.0.sha256sum] = "d48f330f2c75758717d4027033ad8f233da16c60a4c487f6aa48e87c3202f63a"
 SRC_URI[md-5-0.11.0.sha256sum] = "69b6441f590336821bb897fb28fc622898ccceb1d6cea3fde5ea86b090c4de98"
 SRC_URI[memchr-2.8.4.sha256sum] = "4566d79b1fa17cb1520b5ec00f8d8865b2121b8e2e27a6ebbac504f45d86eb36"
 SRC_URI[memoffset-0.7.1.sha256sum] = "5de893c32cde5f383baa4c04c5d6dbdd735cfd4a794b0debdb2bb1b421da5ff4"
+SRC_URI[memoffset-0.9.1.sha256sum] = "488016bfae457b036d996092f6cb448677611ce4449e970ceaf42695203f218a"
 SRC_URI[miette-7.6.0.sha256sum] = "5f98efec8807c63c752b5bd61f862c165c115b0a35685bdcfd9238c7aeb592b7"
 SRC_URI[miette-derive-7.6.0.sha256sum] = "db5b29714e950dbb20d5e6f74f9dcec4edbcc1067bb7f8ed198c097b8c1a818b"
 SRC_URI[mime-0.3.18.sha256sum] = "d5848f5a9e8117cf94f2f90faac24a87ff81600ff8628c1e3deaab572e76bfa1"
 SRC_URI[minimal-lexical-0.2.1.sha256sum] = "68354c5c6bd36d73ff3feceb05efa59b6acb7626617f4962be322a825e61f79a"
-SRC_URI[miniz_oxide-0.9.1.sha256sum] = "b63fbc4a50860e98e7b2aa7804ded1db5cbc3aff9193adaff57a6931bf7c4b4c"
+SRC_URI[miniz_oxide-0.9.2.sha256sum] = "fc2977d78db21f5ced6eb1d69c832478ee0f42b7e34b24afff3e9c6a5ff29a56"
 SRC_URI[mio-0.8.11.sha256sum] = "a4a650543ca06a924e8b371db273b2756685faae30f8487da1b56505a8f78b0c"
 SRC_URI[mio-1.2.6.sha256sum] = "2cdc282e00476816b4c0672d24e3cbf09caf9fef4916d8910fd9ffcefaebdc0b"
 SRC_URI[monoio-0.2.4.sha256sum] = "3bd0f8bcde87b1949f95338b547543fcab187bc7e7a5024247e359a5e828ba6a"
@@ -497,7 +494,7 @@ SRC_URI[monoio-macros-0.1.0.sha256sum] = "176a5f5e69613d9e88337cf2a65e11135332b4
 SRC_URI[mqtt-proto-0.4.0.sha256sum] = "6dbb3a8c2336da4aa6c6215adf46de3b1dd561a53de713bb3456f7349a1ebd20"
 SRC_URI[multiversion_no_op-1.0.0.sha256sum] = "743fb55ba31b18fb1ecef6bdc9aa2743314978ac084044301a7eee33fb99a20d"
 SRC_URI[nix-0.26.4.sha256sum] = "598beaf3cc6fdd9a5dfb1630c2800c7acd31df7aaf0f565796fba2b53ca1af1b"
-SRC_URI[nix-0.29.0.sha256sum] = "71e2746dc3a24dd78b3cfcb7be93368c6de9963d30f43a6a73998a9cf4b17b46"
+SRC_URI[nix-0.32.0.sha256sum] = "77730ed34f01f4990cb2ea67fec715ecebc6fab9a6396cf83c5529b13f581bdc"
 SRC_URI[nom-7.1.3.sha256sum] = "d273983c5a657a70a3e8f2a01329822f3b8c8172b73826411a55751e404a0a4a"
 SRC_URI[nu-ansi-term-0.50.3.sha256sum] = "7957b9740744892f114936ab4a57b3f487491bbeafaf8083688b16841a4240e5"
 SRC_URI[num-bigint-0.4.8.sha256sum] = "c89e69e7e0f03bea5ef08013795c25018e101932225a656383bd384495ecc367"
@@ -510,7 +507,8 @@ SRC_URI[oid-registry-0.8.1.sha256sum] = "12f40cff3dde1b6087cc5d5f5d4d65712f34016
 SRC_URI[once_cell-1.21.4.sha256sum] = "9f7c3e4beb33f85d45ae3e3a1792185706c8e16d043238c593331cc7cd313b50"
 SRC_URI[openssl-probe-0.2.2.sha256sum] = "7e036b411754132fd6b74e94b74e9a13c5cf606fa93d1885c35860d3060820b1"
 SRC_URI[ordered-float-2.10.1.sha256sum] = "68f19d67e5a2795c94e73e0bb1cc1a7edeb2e28efd39e2e1c9b7a40c1108b11c"
-SRC_URI[page_size-0.6.0.sha256sum] = "30d5b2194ed13191c1999ae0704b7839fb18384fa22e49b57eeaa97d79ce40da"
+SRC_URI[parking_lot-0.12.5.sha256sum] = "93857453250e3077bd71ff98b6a65ea6621a19bb0f559a85248955ac12c45a1a"
+SRC_URI[parking_lot_core-0.9.12.sha256sum] = "2621685985a2ebf1c516881c026032ac7deafcda1a2c9b7850dc81e3dfcb64c1"
 SRC_URI[password-hash-0.6.1.sha256sum] = "aab41826031698d6ffcd9cff78ef56ef998e39dc7e5067cdfebe373842d4723b"
 SRC_URI[pbkdf2-0.13.0.sha256sum] = "112d82ceb8c5bf524d9af484d4e4970c9fd5a0cc15ba14ad93dccd28873b0629"
 SRC_URI[pem-4.0.1.sha256sum] = "2562f7914a879222f3cd7641f89ed8f7f0d9784cd17252fb6ca092e7eab03560"
@@ -524,11 +522,12 @@ SRC_URI[plotters-backend-0.3.7.sha256sum] = "df42e13c12958a16b3f7f4386b9ab1f3e79
 SRC_URI[plotters-svg-0.3.7.sha256sum] = "51bae2ac328883f7acdfea3d66a7c35751187f870bc81f94563733a154d7a670"
 SRC_URI[portable-atomic-1.15.0.sha256sum] = "05c8b63e8d9609db387f0324918f81d68fe27748f084ef092fb35954d0539a85"
 SRC_URI[portable-atomic-util-0.2.8.sha256sum] = "10ab3eb7f3becc3a1cbc4f2c6f20267996cfc1a6467a873763411b136a122715"
-SRC_URI[postcard-1.2.0.sha256sum] = "5431b3dcfdf6d1985c87d11f267a171c0dec0a8cd544c6727b747d36365f1fca"
+SRC_URI[postcard-2.0.0.sha256sum] = "0747181e0fac042a3c4fce5578abdf54f1c980684d8ddc180eb77ae3e898c104"
+SRC_URI[postcard-core-1.0.0.sha256sum] = "55a075c9844b6d250711086a60bdcd90fa396a82fe07335bdf76a8d0318facfa"
 SRC_URI[powerfmt-0.2.1.sha256sum] = "4a6394b9e965e73d0a289ee54f589087e2c676aedf60885baf52c76b771e4958"
 SRC_URI[proc-macro-crate-3.5.0.sha256sum] = "e67ba7e9b2b56446f1d419b1d807906278ffa1a658a8a5d8a39dcb1f5a78614f"
 SRC_URI[proc-macro2-1.0.115.sha256sum] = "59f8eba1b12efeebee65112eceb7fdad88d5c5a2513c50401c1ccf966886bb79"
-SRC_URI[proc-macro2-diagnostics-0.10.1.sha256sum] = "af066a9c399a26e020ada66a034357a868728e72cd426f3adcd35f80d88d88c8"
+SRC_URI[proc-macro2-diagnostics-0.11.0.sha256sum] = "df921e1ef974ebc8dd9effdb0c037a96928ae8cbf871438e02d6fd67204b595e"
 SRC_URI[prost-0.14.6.sha256sum] = "3ef0b569d1d907ab3a28596aee62cf1f61dacb0529a4bedcd8e7460e2d5228b4"
 SRC_URI[prost-derive-0.14.6.sha256sum] = "1ad9c5423459fa2f729b8d9235fab810aa29628b171467744fc86d21460ad70d"
 SRC_URI[prost-reflect-0.16.5.sha256sum] = "01b80ea363c31af2de2b92e3c07ed1156628f7838c4afb4df75ee78a37fedbd1"
@@ -542,12 +541,13 @@ SRC_URI[rand_core-0.10.1.sha256sum] = "63b8176103e19a2643978565ca18b50549f610188
 SRC_URI[rcgen-0.14.12.sha256sum] = "583c44c2a24fa99b42f798a62fb22a13ec819d1d381d58a424453ebfda8e724e"
 SRC_URI[rdkafka-0.40.0.sha256sum] = "41efe6cce81066ae2e5ece4b64e8eee0602ef0f757506a04c0731c17d9dbd04f"
 SRC_URI[rdkafka-sys-4.11.1+2.16.0.sha256sum] = "88df612f0d688c1fe3a7926af3a5efbf53b9dc9f95843bb9acdeda0e9a868616"
+SRC_URI[redox_syscall-0.5.18.sha256sum] = "ed2bf2547551a7053d6fdfafda3f938979645c44812fbfcda098faae3f1a362d"
 SRC_URI[ref-cast-1.0.27.sha256sum] = "7e440fb4e4b4147295338efb76001ab9e4efc0e5839df2c47fc5ac2381d365c3"
 SRC_URI[ref-cast-impl-1.0.27.sha256sum] = "92ecd8964f8453721699a1ed72037b0db49ce2f5a5138486ee89bed6f67cdf3a"
 SRC_URI[regex-1.13.2.sha256sum] = "9807af0e638c12e753aa1b4e601791bf2a8f71274023c8bbeec12fc149950857"
 SRC_URI[regex-automata-0.4.19.sha256sum] = "41d60ef07df457506a0a1a2073112eb4aae5733dbd2813c3da77d1b0fd441158"
 SRC_URI[regex-syntax-0.8.12.sha256sum] = "d902046e6a28a1e4c3cab97258a0ce11e994903f01c2d97a9447a0b3df85f4f6"
-SRC_URI[regress-0.12.0.sha256sum] = "32eef8b209c3c1c15dbad02c1f30f9539f00dc7253e0cbcdaae442a50a09d7c1"
+SRC_URI[regress-0.13.0.sha256sum] = "22c81cdc0d36a1f2a48ab46e18594a3ec147997c31f385de11cbc0faf83a9cf1"
 SRC_URI[ring-0.17.14.sha256sum] = "a4689e6c2294d81e88dc6261c768b63bc4fcdb852be6d1352498b114f61383b7"
 SRC_URI[roff-1.1.1.sha256sum] = "323c417e1d9665a65b263ec744ba09030cfb277e9daa0b018a4ab62e57bc8189"
 SRC_URI[rtrb-0.4.1.sha256sum] = "5974e397833d890f2f74963408e0d4a6cd8eda2f6a445ae06750291b5d7a997e"
@@ -563,7 +563,7 @@ SRC_URI[rustversion-1.0.23.sha256sum] = "cf54715a573b99ac80df0bc206da022bcd442c9
 SRC_URI[rusty-s3-0.13.0.sha256sum] = "737c40a5d3fa93c6c372051d63cf735921ab36aca4c0d8aa05bbdda06f2d2409"
 SRC_URI[schannel-0.1.31.sha256sum] = "9d6a5ee0111f29595ffb95fc780133e0761a4482075b081b45b35a75aa526078"
 SRC_URI[scopeguard-1.2.0.sha256sum] = "94143f37725109f92c262ed2cf5e59bce7498c01bcc1502d7b9afe439a4e9f49"
-SRC_URI[sd-notify-0.5.0.sha256sum] = "3e4ef7359e694bfaf1dd27a30f9d760b54c00dfae9f19bd0c05a39bc9128fe76"
+SRC_URI[sd-notify-0.5.1.sha256sum] = "ae03f082d1a9918a0a28d0bd75295c5e0a875dc96dea7ed77e5a81ebc69a260e"
 SRC_URI[security-framework-3.7.0.sha256sum] = "b7f4bc775c73d9a02cde8bf7b2ec4c9d12743edf609006c7facc23998404cd1d"
 SRC_URI[security-framework-sys-2.17.0.sha256sum] = "6ce2691df843ecc5d231c0b14ece2acc3efb62c0a398c7e1d875f3983ce020e3"
 SRC_URI[semver-1.0.28.sha256sum] = "8a7852d02fc848982e0c167ef163aaff9cd91dc640ba85e263cb1ce46fae51cd"
@@ -582,6 +582,7 @@ SRC_URI[simdutf8-0.1.5.sha256sum] = "e3a9fe34e3e7a50316060351f37187a3f546bce9549
 SRC_URI[sirocco-0.4.3.sha256sum] = "fe0bb60b4d32f2b470fe03345e9595395ea33f6ae1e41d2b2d83a8d7efe03fab"
 SRC_URI[slab-0.4.12.sha256sum] = "0c790de23124f9ab44544d7ac05d60440adc586479ce501c1d6d7da3cd8c9cf5"
 SRC_URI[smallvec-1.16.8.sha256sum] = "b6aa7f1a21ff270100763253ce249fb77ec7838eb9cf1607f9ce5c900478484e"
+SRC_URI[smallvec-2.0.0.sha256sum] = "67e30a71d94fb456138fe66a47afec4a944113e0ae911e6f58237c089ed39915"
 SRC_URI[snap-1.1.2.sha256sum] = "199905e6153d6405f9728fe44daace35f8f837bbf830bb6e85fbd5828709a886"
 SRC_URI[socket2-0.5.10.sha256sum] = "e22376abed350d73dd1cd119b57ffccad95b4e585a7cda43e286245ce23c0678"
 SRC_URI[socket2-0.6.7.sha256sum] = "6c82ecb6d3ec0fdcb95f7888314ae961077031c05fb6977ed0f27dab5433f17b"
@@ -592,7 +593,7 @@ SRC_URI[string-interner-0.19.0.sha256sum] = "23de088478b31c349c9ba67816fa55d9355
 SRC_URI[strsim-0.11.1.sha256sum] = "7da8b5736845d9f2fcb837ea5d9e2628564b3b043a70948a3f0b778838c5fb4f"
 SRC_URI[subtle-2.6.1.sha256sum] = "13c2bddecc57b384dee18652358fb23172facb8a2c51ccc10d74c157bdea3292"
 SRC_URI[syn-2.0.119.sha256sum] = "872831b642d1a07999a962a351ed35b955ea2cfc8f3862091e2a240a84f17297"
-SRC_URI[syn-3.0.16.sha256sum] = "979bce4ff35ac68d181562c26474c2ace03c7b014ed8a12dec2e7424d50cded1"
+SRC_URI[syn-3.0.17.sha256sum] = "4320daa8f80d9f92fd49ebd701e44b6c487616187ec6c7db0298481b59d317df"
 SRC_URI[sync_wrapper-1.0.3.sha256sum] = "38e2e59f9899319b8392d162b49e5c1aa92bea310f46378de43eba6e47f5aebb"
 SRC_URI[synstructure-0.13.2.sha256sum] = "728a70f3dbaf5bab7f0c4b1ac8d7ae5ea60a4b5549c8a5914361c99147a709d2"
 SRC_URI[tar-0.4.47.sha256sum] = "371538b942cd836601a670383ddda29bd103594ebfeec5b0aa66e3de8365287c"
@@ -633,7 +634,7 @@ SRC_URI[untrusted-0.9.0.sha256sum] = "8ecb6da28b8a351d773b68d5825ac39017e680750f
 SRC_URI[url-2.5.9.sha256sum] = "f00cd2407bb42c0ef17be88d4cf020f5cceffd121665bac9b8b9493a369b3b1a"
 SRC_URI[utf8_iter-1.1.0.sha256sum] = "af3bd9d3e571c26fcce9d033b87ea5ab061b8d2ffe9b7a5675d810d68f03edf0"
 SRC_URI[utf_types-1.0.0.sha256sum] = "3a3b425286980a367278453f3b6d28cdcb134b574e5a35824a6ff5eebad50bb6"
-SRC_URI[uuid-1.30.1.sha256sum] = "d565c3f46bc4b62bdbff868a5e8625e36af4ec6e6f1d95e4a0a224166335fdb7"
+SRC_URI[uuid-1.30.2.sha256sum] = "d3ae6ff95e4d43742237e8a7c096db0e9654056691dc63dc0d19024d9cf22aa9"
 SRC_URI[valuable-0.1.1.sha256sum] = "ba73ea9cf16a25df0c8caa16c51acb937d5712a8429db78a3ee29d5dcacd3a65"
 SRC_URI[vcpkg-0.2.15.sha256sum] = "accd4ea62f7bb7a82fe23066fb0957d48ef677f6eeb8215f372f52e48bb32426"
 SRC_URI[version_check-0.9.5.sha256sum] = "0b928f33d975fc6ad9f86c8f283853ad26bdd5b10b7f1542aa2fa15e2289105a"
@@ -653,9 +654,6 @@ SRC_URI[wasmparser-0.264.0.sha256sum] = "fef67d509e777f18cd3854c71b8ed194dec9288
 SRC_URI[wast-264.0.0.sha256sum] = "398d8ec24feb170a7225c6111ed41b3a25ed592c1fdd12671669036570352ef5"
 SRC_URI[wat-1.264.0.sha256sum] = "503b6b35edf5f4dd672a2a3104a377744f340d65d10d4214546fe6892f956f93"
 SRC_URI[web-sys-0.3.109.sha256sum] = "7d71417e47eca67f937e5f3998ffa2986ee334c34c799d05c0fbdfaa47f866ff"
-SRC_URI[winapi-0.3.9.sha256sum] = "5c839a674fcd7a98952e593242ea400abe93992746761e38641405d28b00f419"
-SRC_URI[winapi-i686-pc-windows-gnu-0.4.0.sha256sum] = "ac3b87c63620426dd9b991e5ce0329eff545bccbbb34f3be09ff6fb6ab51b7b6"
-SRC_URI[winapi-x86_64-pc-windows-gnu-0.4.0.sha256sum] = "712e227841d057c1ee1cd2fb22fa7e5a5461ae8e48fa2ca79ec42cfc1931183f"
 SRC_URI[windows-link-0.2.1.sha256sum] = "f0805222e57f7521d6a62e36fa9163bc891acd422f971defe97d64e70d0a4fe5"
 SRC_URI[windows-link-0.101.0.sha256sum] = "f4e57b2aae53a240c62b65069a63eaf8d5fa747f5d0d8e670c5210a98847bce4"
 SRC_URI[windows-sys-0.48.0.sha256sum] = "677d2418bec65e3338edb076e806bc1ec15693c5d0104683f2efe857f61056a9"

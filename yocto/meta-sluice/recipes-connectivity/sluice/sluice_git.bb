@@ -35,6 +35,6 @@ SLUICE_CONFIG_FILE = "${S}/systemd/sluice.toml"
 
 # nooelint: oelint.task.noanonpython
 python () {
-    if bb.utils.filter('LAYERSERIES_CORENAMES', 'kirkstone scarthgap', d):
-        raise bb.parse.SkipRecipe('it needs Rust 1.89, which this release lacks; use sluice-bin')
+    if bb.utils.vercmp_string((d.getVar('RUSTVERSION') or '0').rstrip('.%'), '1.100') < 0:
+        raise bb.parse.SkipRecipe('it needs Rust 1.100, which this build lacks; use sluice-bin')
 }

@@ -257,5 +257,5 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
         return coalesced.set(joined_bytes);
     }
     coalesced.set(coalesced.get().map(|_| 0));
-    connection.flush_with(shard, Some(&**message).filter(|_| !is_copied));
+    connection.flush_with(shard, (!is_copied).then_some(&**message));
 }

@@ -159,7 +159,7 @@ pub(crate) fn receive(shard: &Rc<Shard>) {
 /// The new messages of one subscriber.
 struct Offer<'a> {
     receiver: Rc<dyn Receiver>,
-    messages: SmallVec<[&'a Arc<Announcement>; 2]>,
+    messages: SmallVec<&'a Arc<Announcement>, 2>,
 }
 
 /// Subscribers for which there is more than one turn's work change to the log, whose reads yield

@@ -6,7 +6,7 @@ use fleet_status::findings::shorten;
 use fleet_status::{Gateway, State, time_text};
 use health::wear::life_text;
 use kafka_lite::order::StableSort;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{OVERVIEW_PATH, site_link};
 use crate::display::{shortened, visible};
@@ -118,14 +118,14 @@ impl Sorting {
     }
 
     /// The table of these gateways, whose headings are links that sort it.
-    pub(super) fn table(&self, query: &Query, gateways: &[&Gateway], now_ms: i64) -> Markup {
+    pub(super) fn table(&self, query: &Query, gateways: &[&Gateway], now_ms: i64) -> Html {
         let titles = COLUMNS.each_ref().map(|column| column.title);
         let headings = html! { @for column in &COLUMNS { (self.heading(query, column)) } };
         let rows = html! { @for gateway in gateways { (row(gateway, now_ms)) } };
         html! { div.gateways { (table_with_headings(&titles, &headings, &rows)) } }
     }
 
-    fn heading(&self, query: &Query, column: &Column) -> Markup {
+    fn heading(&self, query: &Query, column: &Column) -> Html {
         let is_current = column.name == self.column.name;
         let direction = match column.is_descending == self.is_reversed {
             true => "ascending",
@@ -148,7 +148,7 @@ impl Sorting {
     }
 }
 
-fn row(gateway: &Gateway, now_ms: i64) -> Markup {
+fn row(gateway: &Gateway, now_ms: i64) -> Html {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "–".to_owned());
     let state = gateway.state(now_ms);
     html! {
@@ -173,7 +173,7 @@ fn row(gateway: &Gateway, now_ms: i64) -> Markup {
     }
 }
 
-fn problem(gateway: &Gateway, state: State) -> Markup {
+fn problem(gateway: &Gateway, state: State) -> Html {
     let worst = gateway
         .problem()
         .map(|text| shorten(text, FLEET_PROBLEM_BYTES_MAX));

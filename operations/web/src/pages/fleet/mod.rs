@@ -10,7 +10,7 @@ mod site;
 use std::sync::Arc;
 
 use fleet_status::{Gateway, State};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 pub use self::overview::overview;
 pub use self::site::site;
@@ -35,7 +35,7 @@ pub struct Listing<'a> {
     pub fault: Option<&'a str>,
 }
 
-fn page(title: &str, is_overview: bool, listing: &Listing<'_>, content: &Markup) -> String {
+fn page(title: &str, is_overview: bool, listing: &Listing<'_>, content: &Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -70,7 +70,7 @@ fn page(title: &str, is_overview: bool, listing: &Listing<'_>, content: &Markup)
     page.into_string()
 }
 
-fn fault(listing: &Listing<'_>) -> Markup {
+fn fault(listing: &Listing<'_>) -> Html {
     html! {
         @if let Some(fault) = listing.fault {
             p.banner.failed {
@@ -84,7 +84,7 @@ fn fault(listing: &Listing<'_>) -> Markup {
 }
 
 /// The banner at the top of a page, in the colour of the worst state.
-fn verdict(worst: State, content: &Markup) -> Markup {
+fn verdict(worst: State, content: &Html) -> Html {
     let colour = match worst {
         State::Silent | State::Error => "failed",
         State::Warning => "warning",

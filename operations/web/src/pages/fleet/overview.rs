@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fleet_status::{Gateway, State};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::columns::Sorting;
 use super::selection::{Facet, Selection, site_count};
@@ -90,7 +90,7 @@ fn sites(count: usize) -> String {
 }
 
 /// The verdict on the whole fleet, whatever is selected.
-fn banner(all: &[Arc<Gateway>], now_ms: i64) -> Markup {
+fn banner(all: &[Arc<Gateway>], now_ms: i64) -> Html {
     let mut gateways = Vec::from_iter(all.iter().map(|gateway| &**gateway));
     let total = sites(site_count(&gateways));
     gateways.retain(|gateway| gateway.state(now_ms) != State::Ok);
@@ -107,7 +107,7 @@ fn banner(all: &[Arc<Gateway>], now_ms: i64) -> Markup {
 }
 
 /// A link for each value of a facet. That of the chosen value removes the choice.
-fn groups(query: &Query, selection: &Selection<'_>, facet: Facet, if_empty: &str) -> Markup {
+fn groups(query: &Query, selection: &Selection<'_>, facet: Facet, if_empty: &str) -> Html {
     let parameter = facet.parameter();
     let groups = selection.groups(facet);
     let total = site_count(&selection.gateways(Some(facet)));
@@ -153,7 +153,7 @@ fn groups(query: &Query, selection: &Selection<'_>, facet: Facet, if_empty: &str
 }
 
 /// A link for each state, and one that removes each other choice.
-fn states(query: &Query, selection: &Selection<'_>, now_ms: i64) -> Markup {
+fn states(query: &Query, selection: &Selection<'_>, now_ms: i64) -> Html {
     let gateways = selection.gateways(Some(Facet::State));
     let choose = |name, value| query.link(OVERVIEW_PATH, &[(name, value), ("after", "")]);
     let current = |value| (value == query.text("state")).then_some("page");
@@ -177,7 +177,7 @@ fn states(query: &Query, selection: &Selection<'_>, now_ms: i64) -> Markup {
     }
 }
 
-fn gateways(context: &Context, selection: &Selection<'_>, now_ms: i64) -> Markup {
+fn gateways(context: &Context, selection: &Selection<'_>, now_ms: i64) -> Html {
     let query = &context.query;
     let mut gateways = selection.gateways(None);
     let site_count = site_count(&gateways);

@@ -2,7 +2,7 @@
 
 use fleet_status::Gateway;
 use kafka_lite::order::StableSort;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Listing, OVERVIEW_PATH, page, verdict};
 use crate::display::{shortened, visible};
@@ -27,7 +27,7 @@ pub fn site(context: &Context, listing: &Listing<'_>) -> String {
     page(&format!("{name} · Fleet"), false, listing, &content)
 }
 
-fn gateways(name: &str, mut gateways: Vec<&Gateway>, now_ms: i64) -> Markup {
+fn gateways(name: &str, mut gateways: Vec<&Gateway>, now_ms: i64) -> Html {
     gateways.stable_sort_by_key(|gateway| gateway.state(now_ms));
     let search = link(OVERVIEW_PATH, &[("filter", name)]);
     let Some(worst) = gateways.first() else {
@@ -47,7 +47,7 @@ fn gateways(name: &str, mut gateways: Vec<&Gateway>, now_ms: i64) -> Markup {
     }
 }
 
-fn section(gateway: &Gateway, now_ms: i64) -> Markup {
+fn section(gateway: &Gateway, now_ms: i64) -> Html {
     let silence = gateway.silence(now_ms);
     html! {
         section.gateway {

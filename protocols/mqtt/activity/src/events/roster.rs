@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kafka_lite::catalog::TopicId;
+use kafka_lite::serialize::append_postcard;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -184,9 +185,8 @@ impl Roster {
     }
 }
 
-#[expect(clippy::expect_used, reason = "a vector takes any number of bytes")]
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, vec![VALUE_VERSION]).expect("texts and numbers can be encoded")
+    append_postcard(vec![VALUE_VERSION], value)
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kafka_lite::catalog::TopicId;
 use kafka_lite::limits::ENTRY_OVERHEAD_BYTES;
+use kafka_lite::serialize::append_postcard;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -184,12 +185,8 @@ impl History {
     }
 }
 
-#[expect(
-    clippy::expect_used,
-    reason = "postcard writes these types without failing"
-)]
 fn encode_value(entries: &mut Entries, name: &str, value: &impl Serialize) {
-    let bytes = postcard::to_extend(value, vec![VERSION]).expect("a vector takes everything");
+    let bytes = append_postcard(vec![VERSION], value);
     for (number, part) in bytes.chunks(PART_BYTES).enumerate() {
         entries.insert(format!("{name}.{number:02x}"), part.to_vec());
     }
@@ -198,7 +195,7 @@ fn encode_value(entries: &mut Entries, name: &str, value: &impl Serialize) {
 fn decode_value<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, String> {
     match value.split_first() {
         Some((&VERSION, rest)) => {
-            postcard::from_bytes(rest).map_err(|error| format!("entry {name}: {error}"))
+            postcard::from_bytes(rest).map_err(|error| format!("entry {name}: {error:?}"))
         }
         Some((other, _)) => Err(format!("entry {name} has the unknown version {other}")),
         None => Err(format!("entry {name} is missing")),

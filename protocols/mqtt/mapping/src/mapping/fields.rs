@@ -1,12 +1,12 @@
 //! The fields of one payload that a rule needs, found in one pass.
 
 use json_fields::{Path, field_text, find_fields};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// The value at each path of a rule.
 pub(super) struct Fields<'a> {
     paths: &'a [Path],
-    values: SmallVec<[Option<&'a [u8]>; 4]>,
+    values: SmallVec<Option<&'a [u8]>, 4>,
 }
 
 impl<'a> Fields<'a> {
@@ -15,7 +15,7 @@ impl<'a> Fields<'a> {
     pub(super) fn find(paths: &'a [Path], payload: &'a [u8]) -> Self {
         let mut values = SmallVec::new();
         if !paths.is_empty() {
-            values = smallvec![None; paths.len()];
+            values.resize(paths.len(), None);
             find_fields(paths, payload, &mut values);
         }
         Self { paths, values }

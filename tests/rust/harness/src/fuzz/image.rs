@@ -211,7 +211,7 @@ pub(super) fn read_all(world: &World, log: &SimLog) -> Result<Vec<Bytes>, storag
         let mut batches = Vec::new();
         while next < end {
             let bytes = Bytes::from(log.read(next, end, 1 << 20, true).await?.concat());
-            let mut rest = bytes.clone();
+            let mut rest = bytes;
             let before = next;
             while !rest.is_empty() {
                 let header = kafka_lite::record_batch::BatchHeader::decode(&rest)

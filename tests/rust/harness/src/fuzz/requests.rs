@@ -149,6 +149,6 @@ fn add_response(key: i16, version: i16, frame: &[u8], corpus: &mut Vec<Vec<u8>>)
 
 fn bytes_of(hex: &str) -> Vec<u8> {
     let digit = |digit: &u8| char::from(*digit).to_digit(16).expect("hexadecimal");
-    let byte = |pair: &[u8]| u8::try_from(digit(&pair[0]) * 16 + digit(&pair[1])).unwrap();
-    hex.as_bytes().chunks_exact(2).map(byte).collect()
+    let byte = |pair: &[u8; 2]| u8::try_from(digit(&pair[0]) * 16 + digit(&pair[1])).unwrap();
+    hex.as_bytes().as_chunks().0.iter().map(byte).collect()
 }

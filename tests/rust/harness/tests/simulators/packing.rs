@@ -4,8 +4,6 @@
 //!                   three shards, with segments that are only numbers.
 //! Variables         `SEEDS=first..end` chooses the seeds.
 
-#![expect(clippy::indexing_slicing, reason = "a test may panic")]
-
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;

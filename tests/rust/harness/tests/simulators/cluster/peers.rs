@@ -117,7 +117,7 @@ impl Peer {
     fn send(&self, lane: Lane, frames: Vec<GroupFrame>) {
         let encode = |frame: GroupFrame| {
             self.note_sent(&frame.header);
-            let header = postcard::to_allocvec(&frame.header).unwrap();
+            let header = postcard::to_vec(&frame.header).unwrap();
             self.world.record((self.ends(), &header));
             (header, Bytes::from(frame.payload.concat()))
         };

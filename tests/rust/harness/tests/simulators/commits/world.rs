@@ -272,7 +272,7 @@ impl World {
         self.executor.spawn(async move {
             // The arrivals are the workload of a figure, so they are the same with every seed.
             let mut random = Random::new(test_seeds::single(1), 7);
-            for partition in 0.. {
+            for partition in 0..usize::MAX {
                 let uniform = (random.below(10_000) + 1) as f64 / 10_000.0;
                 let gap = Duration::from_secs_f64(-uniform.ln() / f64::from(per_second));
                 world.executor.sleep(gap).await;

@@ -140,7 +140,7 @@ impl Group {
 
     /// Commits rising offsets.
     async fn run_commits(self: Rc<Self>, successes: Rc<Cell<u64>>) {
-        for offset in 1.. {
+        for offset in 1..i64::MAX {
             self.pause(120).await;
             let last = *self.world.choose(&[0, 1, PARTITIONS - 1]);
             let partition = self.world.between(0, last);

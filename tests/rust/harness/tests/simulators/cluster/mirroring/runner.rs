@@ -224,7 +224,7 @@ impl Runner {
             if let Some(StateResponse::Claimed { records, .. }) = response {
                 let claimed = Claimed::decode(&records, false);
                 assert!(claimed.faults.is_empty(), "[mirror] {:?}", claimed.faults);
-                return Some(claimed).filter(|_| !source.is_deposed());
+                return (!source.is_deposed()).then_some(claimed);
             }
             self.world.sleep(ms(200)).await;
         }

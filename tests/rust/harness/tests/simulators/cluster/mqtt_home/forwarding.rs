@@ -273,7 +273,7 @@ async fn append(
     (value, delivery, fence): Sent,
 ) -> Result<(i64, u64), Verdict> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    let encoded = postcard::to_extend(&value, Vec::new()).unwrap();
+    let encoded = postcard::to_vec(&value).unwrap();
     builder
         .append(1_000, Some(&delivery), Some(&encoded), &[])
         .unwrap();
