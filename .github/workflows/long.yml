@@ -16,7 +16,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -32,7 +32,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes:
         - /dev:/dev
@@ -51,6 +51,7 @@ jobs:
           name: binary
           path: target/tested
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/toolchains
       - run: rustup component add clippy && chmod +x target/tested/sluice
       - run: SLUICE="$PWD/target/tested/sluice" ./tests/run long --part ${{ matrix.part }}/4
       - uses: actions/upload-artifact@v4
@@ -64,7 +65,7 @@ jobs:
     if: always()
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -74,4 +75,5 @@ jobs:
           pattern: part-*
           path: target/parts
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/toolchains
       - run: ./tests/run long --report target/parts/*/*/results.jsonl

@@ -11,7 +11,7 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -25,7 +25,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     # cross/build needs Debian 12 and rustup.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     strategy:
       matrix:
         target: [aarch64, armv7, x86-64]

@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests use loop devices, FUSE, network namespaces and io_uring. In CI a skipped case fails.
       options: --privileged --init
       volumes:
@@ -27,5 +27,6 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/toolchains
       - run: rustup component add clippy rustfmt
       - run: .ci/run

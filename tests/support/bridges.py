@@ -37,5 +37,5 @@ def stored(broker, topic="mqtt"):
     """Values by key; nothing while the topic is not there or not led."""
     try:
         return values_by_topic(broker.bootstrap, topic)
-    except (KeyError, KafkaException):
+    except KeyError, KafkaException:
         return {}

@@ -69,7 +69,7 @@ class Broker:
         self.tables = tables
         self.process: subprocess.Popen[bytes] | None = None
 
-    def __enter__(self) -> "Broker":
+    def __enter__(self) -> Broker:
         self.start()
         return self
 

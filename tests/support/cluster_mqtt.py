@@ -87,7 +87,7 @@ class Sensors:
                         assert client.session_present or not has_session
                         has_session = True
                     self.exchange(client, unfinished, is_new)
-                except (Closed, OSError):
+                except Closed, OSError:
                     client = None
                     time.sleep(0.02)
                     continue

@@ -3,14 +3,13 @@
 import struct
 import uuid
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from .kafka import Connection
 from .waiting import wait_until
 
 HEARTBEAT, DESCRIBE = 68, 69
 RETRIABLE = {14, 15, 16}
-T = TypeVar("T")
 # Topic id and index.
 Partitions = set[tuple[bytes, int]]
 
@@ -23,7 +22,7 @@ def _string(text: str | None) -> bytes:
     return b"\0" if text is None else _varint(len(text.encode()) + 1) + text.encode()
 
 
-def _array(items: Iterable[T] | None, encode: Callable[[T], bytes]) -> bytes:
+def _array[T](items: Iterable[T] | None, encode: Callable[[T], bytes]) -> bytes:
     if items is None:
         return b"\0"
     encoded = [encode(one) for one in items]
@@ -63,7 +62,7 @@ class _Reader:
         length = self.varint()
         return self.take(length - 1).decode() if length else None
 
-    def array(self, read: Callable[[], T]) -> list[T]:
+    def array[T](self, read: Callable[[], T]) -> list[T]:
         return [read() for _ in range(self.varint() - 1)]
 
     def assignment(self, *, has_names: bool = False) -> Partitions:

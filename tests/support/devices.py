@@ -184,7 +184,7 @@ class Devices:
                 return
             try:
                 return await self._use_connection(device, address, chance)
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 pass
             except Exception as error:
                 return self._failures.append(error)

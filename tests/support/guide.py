@@ -30,7 +30,7 @@ class Block:
         """The lines of the block, with continued lines joined."""
         return self.text.replace("\\\n", "").splitlines()
 
-    def replaced(self, words: Mapping[str, str]) -> "Block":
+    def replaced(self, words: Mapping[str, str]) -> Block:
         """The block with other words in its commands and in its output."""
         text, output = self.text, self.output
         for old, new in words.items():

@@ -119,7 +119,7 @@ class HistoryWorkload:
                 raise self._failures[0]
             recent = (one for one in self.history.commits[-20:] if one.started > since)
             has_committed = any(one.outcome == ACKNOWLEDGED for one in recent)
-            return has_committed and all(map(int.__ge__, self._delivered, goals))
+            return has_committed and all(map(int.__ge__, self._delivered, goals, strict=True))
 
         try:
             wait_until(has_progressed, "the workload to progress")
@@ -134,7 +134,7 @@ class HistoryWorkload:
         ends = self._end_offsets()
         try:
             wait_until(
-                lambda: all(map(int.__ge__, self._positions, ends)),
+                lambda: all(map(int.__ge__, self._positions, ends, strict=True)),
                 f"the running consumer to reach {ends}; errors: {self.client_errors[:3]}",
             )
         finally:
@@ -333,7 +333,7 @@ class HistoryWorkload:
                 self.history.final += reads
                 for read in reads:
                     positions[read.partition] = read.offset + 1
-            return all(map(int.__ge__, positions, ends))
+            return all(map(int.__ge__, positions, ends, strict=True))
 
         with contextlib.closing(self._consumer()) as consumer:
             wait_until(has_read_all, f"a new consumer to reach {ends}")

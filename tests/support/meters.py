@@ -64,7 +64,7 @@ class Meters:
         """Waits for a new record in every partition."""
         goals = [count + 1 for count in self.counts]
         wait_until(
-            lambda: self._failures or all(map(int.__ge__, self.counts, goals)),
+            lambda: self._failures or all(map(int.__ge__, self.counts, goals, strict=True)),
             f"{goals} HTTP records",
         )
         assert not self._failures, self._failures
@@ -99,7 +99,7 @@ class Meters:
         key = {"Idempotency-Key": f"meter-{partition}:{number}"}
         try:
             reply = client.post(path, value(self._schema_id, partition, number), key)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             client.connection.close()
             return False
         if reply.status in RETRIABLE:

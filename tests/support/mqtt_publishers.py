@@ -21,7 +21,7 @@ class Publisher(threading.Thread):
         while not self.stop.is_set():
             try:
                 self.session()
-            except (Closed, OSError, AssertionError):
+            except Closed, OSError, AssertionError:
                 self.stop.wait(0.02)
 
     def session(self):
@@ -90,7 +90,7 @@ class ExactPublisher(Publisher):
         while not self.stop.is_set() or self.open:
             try:
                 self.session()
-            except (Closed, OSError):
+            except Closed, OSError:
                 self.stop.wait(0.02)
 
 

@@ -56,7 +56,7 @@ class Program:
                 start_new_session=True,
             )
 
-    def __enter__(self) -> "Program":
+    def __enter__(self) -> Program:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -51,7 +51,7 @@ def wait_until_whole(cluster: Cluster) -> None:
     def is_whole(node: Node) -> bool:
         try:
             report = node.admin_json("/cluster")
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             return False
         return len(report["members"]) == len(cluster.nodes) and not report["health"]["problems"]
 

@@ -14,7 +14,7 @@ from .kafka import Record, batch
 MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 
 
-def listen(broker: Broker) -> "Registry":
+def listen(broker: Broker) -> Registry:
     """Turns the registry on for the broker's next start."""
     address = f"{broker.host}:{free_port()}"
     broker.settings["schemas.listen"] = address

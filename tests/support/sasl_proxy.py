@@ -46,7 +46,7 @@ class SaslProxy:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
 
-    def __enter__(self) -> "SaslProxy":
+    def __enter__(self) -> SaslProxy:
         threading.Thread(target=self._accept, daemon=True).start()
         return self
 

@@ -21,7 +21,7 @@ class ServiceManager:
         self.lines: list[str] = []
         self._reader = threading.Thread(target=self._read)
 
-    def __enter__(self) -> "ServiceManager":
+    def __enter__(self) -> ServiceManager:
         self._reader.start()
         return self
 

@@ -203,7 +203,7 @@ class TransactionWorkload:
         def has_progressed() -> bool:
             if self._failures:
                 raise self._failures[0]
-            return all(map(int.__ge__, self._commits, goals))
+            return all(map(int.__ge__, self._commits, goals, strict=True))
 
         wait_until(has_progressed, f"{goals} commits after {self._commits}")
 

@@ -2,16 +2,13 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 # Ends a test that hangs. It is far above what a loaded machine needs and asserts nothing on speed.
 PATIENCE_SECONDS = 120
 POLL_SECONDS = 0.05
 
-T = TypeVar("T")
 
-
-def wait_until(condition: Callable[[], T], what: str, seconds: float = PATIENCE_SECONDS) -> T:
+def wait_until[T](condition: Callable[[], T], what: str, seconds: float = PATIENCE_SECONDS) -> T:
     """Calls `condition` until its result is true, and returns that result."""
     deadline = time.monotonic() + seconds
     while not (result := condition()):

@@ -79,7 +79,7 @@ def measure(program: str | None, load: str, seconds: float) -> tuple[float, floa
             before = counters()
             time.sleep(seconds)
             card.sync()
-            payload, device, journal, flushes = map(operator.sub, counters(), before)
+            payload, device, journal, flushes = map(operator.sub, counters(), before, strict=True)
         wait_until(lambda: sensors.mirrored(centre) == readings.sent, "all readings at the centre")
         return device / payload, journal / payload, flushes / seconds
 

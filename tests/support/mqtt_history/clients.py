@@ -102,7 +102,7 @@ class Round:
             if not isinstance(one, Message) or one.qos:
                 await self.wait(lambda one=one: one.acknowledged < NEVER, f"the response to {one}")
 
-    async def connect(self, role: str, *, persistent: bool = False) -> "Client":
+    async def connect(self, role: str, *, persistent: bool = False) -> Client:
         """Connects to any node, and retries until one accepts. Reuse a role to resume a session."""
         connection = Connection(f"{self.name}.{role}", persistent, opened=self.history.now())
         addresses = self.random.sample(self.target.addresses, len(self.target.addresses))
@@ -116,21 +116,21 @@ class Round:
 
     async def subscriber(
         self, role: str, topic_filter: str, qos: int = 1, *, persistent: bool = False
-    ) -> "Client":
+    ) -> Client:
         """A new client whose subscription is acknowledged."""
         client = await self.connect(role, persistent=persistent)
         await self.acknowledged(client.subscribe(topic_filter, qos))
         return client
 
     async def drain(
-        self, publisher: "Client", topic: str, levels: Iterable[int], *subscribers: "Client"
+        self, publisher: Client, topic: str, levels: Iterable[int], *subscribers: Client
     ) -> None:
         """Passes a marker through the stream of each QoS, which exposes any missed message."""
         for qos in sorted(set(levels)):
             await self._pass_marker(publisher, topic, qos, subscribers)
 
     async def _pass_marker(
-        self, publisher: "Client", topic: str, qos: int, subscribers: Iterable["Client"]
+        self, publisher: Client, topic: str, qos: int, subscribers: Iterable[Client]
     ) -> None:
         markers: list[Message] = []
 
@@ -261,7 +261,7 @@ class Client:
             while True:
                 self._handle(*await _read_packet(reader))
                 self._round.changed.set()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self.connection.lost = self._history.now()
         finally:
             self._round.changed.set()

@@ -150,7 +150,7 @@ def _filled(target: Target) -> Iterator[None]:
             try:
                 client.publish(topic, "-", 1, 1)
                 return client.receive(PROBE_SECONDS)[0] == PUBACK
-            except (Closed, TimeoutError):
+            except Closed, TimeoutError:
                 return False
 
     def is_full() -> bool:

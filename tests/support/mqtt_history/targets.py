@@ -43,7 +43,7 @@ class Target:
             leader = self.cluster.leader(topic) if self.cluster else self.nodes[0]
             with Connection(leader.bootstrap) as connection:
                 connection.produce(topic, 0, batch([record]))
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             return False
         return True
 

@@ -69,7 +69,7 @@ def test_devices_that_retry_store_each_reading_once_while_leaders_die_and_freeze
                 client.connection.timeout = 2
                 try:
                     status = client.post("/topics/t", key, {"Idempotency-Key": key}).status
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     status = 504
                 assert status in (200, 503, 504) and attempt < 2000
                 if status == 200:

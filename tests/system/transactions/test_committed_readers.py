@@ -279,7 +279,7 @@ def read_until_offset(site, end):
 def connect(port):
     try:
         client = MqttClient(port, "sensor", clean=False)
-    except (OSError, AssertionError):
+    except OSError, AssertionError:
         return None
     return client if client.code == 0 else None
 
