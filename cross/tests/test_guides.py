@@ -25,7 +25,7 @@ NUMBERS = {"gw1": 1, "gw2": 2, "gw3": 3, "panel": 3, "gw4": 4, CENTRE: 5, "gatew
 KAFKA_TOOLS = f"""
 kafka-configs.sh() {{
   java -Djdk.net.hosts.file=hosts -cp '{ROOT}/tests/.cache/kafka/libs/*' \\
-    kafka.admin.ConfigCommand "$@"
+    org.apache.kafka.tools.ConfigCommand "$@"
 }}
 """
 

@@ -21,7 +21,8 @@ def provide_kafka_tool(machine):
     java = Path(shutil.which("java")).resolve()
     libraries = TESTS / ".cache/kafka/libs/*"
     options = f"-cp '{libraries}' -Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
-    machine.provide("kafka-configs.sh", f'exec {java} {options} kafka.admin.ConfigCommand "$@"')
+    tool = "org.apache.kafka.tools.ConfigCommand"
+    machine.provide("kafka-configs.sh", f'exec {java} {options} {tool} "$@"')
 
 
 def scrape(machine, hubs):

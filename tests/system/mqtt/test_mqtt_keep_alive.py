@@ -8,15 +8,21 @@ from support import Broker, wait_until
 from support.cluster import Cluster
 from support.cluster_mqtt import connect
 
+ESTABLISHED = "01"
 KEEP_ALIVE_TIMER = "02"
 
 
 def seconds_until_probe(client):
     """Of the broker's socket for this client. None if no probe is scheduled."""
     ports = [f"{end[1]:04X}" for end in (client.socket.getpeername(), client.socket.getsockname())]
-    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    [timer] = [row[5] for row in rows if [row[1][-4:], row[2][-4:]] == ports]
-    kind, hundredths = timer.split(":")
+
+    def timers():
+        """While other sockets come and go, the kernel's list can repeat or omit a row."""
+        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+        established = [row for row in rows if row[3] == ESTABLISHED]
+        return [row[5] for row in established if [row[1][-4:], row[2][-4:]] == ports]
+
+    kind, hundredths = wait_until(timers, "the socket")[0].split(":")
     return int(hundredths, 16) / 100 if kind == KEEP_ALIVE_TIMER else None
 
 

@@ -90,7 +90,8 @@ def test_java_clients_and_tools(plant, tmp_path):
     )
     root = ["--bootstrap-server", plant.address("mtls"), "--command-config", as_root]
     bob = ["--bootstrap-server", plant.address("sasl"), "--command-config", as_bob, "--topic", "t"]
-    user = ["kafka.admin.ConfigCommand", *root, "--entity-type", "users", "--entity-name", "bob"]
+    tool = "org.apache.kafka.tools.ConfigCommand"
+    user = [tool, *root, "--entity-type", "users", "--entity-name", "bob"]
     java(*user, "--alter", "--add-config", "SCRAM-SHA-512=[password=pencil]")
     java(*user, "--alter", "--add-config", "producer_byte_rate=1000000")
     described = java(*user, "--describe")

@@ -12,7 +12,7 @@ final class ToolChecks {
     private static final String TOOLS = "org.apache.kafka.tools.";
     private static final String TOPICS = TOOLS + "TopicCommand";
     private static final String GROUPS = TOOLS + "consumer.group.ConsumerGroupCommand";
-    private static final String CONFIGS = "kafka.admin.ConfigCommand";
+    private static final String CONFIGS = "org.apache.kafka.tools.ConfigCommand";
     private static final String OFFSETS = TOOLS + "GetOffsetShell";
     /** Whether the broker serves what Sluice refuses. */
     private static final boolean IS_KAFKA = "kafka".equals(System.getenv("BROKER"));
