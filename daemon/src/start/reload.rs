@@ -179,8 +179,13 @@ impl Reloader {
             return Ok(());
         };
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
-        let reload = |shard: &Rc<Shard>| shard.service::<MqttService>().reload_passwords();
-        on_all_shards(&self.site.admin.control, reload).await
+        let reload = |shard: Rc<Shard>| shard.service::<MqttService>().reload_passwords();
+        let control = &self.site.admin.control;
+        let mut result = Ok(());
+        for shard in control.shards() {
+            result = result.and(control.ask_async(shard, reload).await);
+        }
+        result.map_err(|no_answer| no_answer.to_string())
     }
 }
 

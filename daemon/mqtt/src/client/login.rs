@@ -82,22 +82,25 @@ impl Login {
             }
         }
         // A file that breaks before the first login must not lock everybody out.
-        self.reload();
+        task::spawn(self.reload());
         task::spawn(watch_file(Rc::clone(shard)));
     }
 
     /// Reads the file on the hashing thread, ahead of all later logins.
-    pub(crate) fn reload(&self) {
-        let (Some(file), Some(helper)) = (self.file.clone(), self.helper.get().cloned()) else {
-            return;
-        };
+    pub(crate) fn reload(&self) -> impl Future<Output = ()> + use<> {
+        let source = self.file.clone().zip(self.helper.get().cloned());
         let loaded = Arc::clone(&self.loaded);
-        let read = move || {
-            let mut loaded = lock(&loaded);
-            loaded.stamp = None;
-            loaded.refresh(&file);
-        };
-        task::spawn(async move { helper.run(read).await });
+        async move {
+            let Some((file, helper)) = source else {
+                return;
+            };
+            let read = move || {
+                let mut loaded = lock(&loaded);
+                loaded.stamp = None;
+                loaded.refresh(&file);
+            };
+            helper.run(read).await;
+        }
     }
 
     /// Whether a client may connect.

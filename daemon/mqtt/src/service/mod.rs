@@ -109,8 +109,8 @@ impl MqttService {
     }
 
     /// Reads the password file again, even if it seems unchanged.
-    pub fn reload_passwords(&self) {
-        self.clients.login.reload();
+    pub fn reload_passwords(&self) -> impl Future<Output = ()> + use<> {
+        self.clients.login.reload()
     }
 
     /// Counts a message that a bridge has stored by this rule.
