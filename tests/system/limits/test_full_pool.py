@@ -98,6 +98,14 @@ class Site:
 
         wait_until(are_accepted, "memory for the test's own connections")
 
+    def connect_server(self):
+        """A full pool refuses it until the broker has read the devices' acknowledgements."""
+
+        def connect():
+            return pool.connect_devices(self.broker, ["server"], [])
+
+        return wait_until(connect, "memory for the server's connection")["server"]
+
     def store_readings(self):
         pool.produce_to_all(self.broker, self.topics, 5)
         for name, device in self.devices.items():
@@ -109,7 +117,7 @@ class Site:
 
     def store_images(self):
         """Over MQTT, and from Kafka programs that also read them back."""
-        server = Client(self.broker.mqtt_port, "server")
+        server = self.connect_server()
         for number in range(1, 201):
             server.publish("image", os.urandom(100_000), 1, number)
             server.expect(PUBACK, number)
@@ -126,7 +134,7 @@ class Site:
 
     def send_commands(self):
         """More than a send window of them, before any device reads."""
-        server = Client(self.broker.mqtt_port, "server")
+        server = self.connect_server()
         commands = [os.urandom(200) for _ in range(25)]
         for number, command in enumerate(commands, 1):
             server.publish("cmd/all", command, 1, number)
