@@ -344,7 +344,10 @@ impl History {
 
 #[test]
 fn stable_readers_get_exactly_the_committed_records() {
-    let seeds = test_seeds::choose("TRANSACTION_SEEDS", 0..20, 200);
+    check_histories(test_seeds::choose("TRANSACTION_SEEDS", 0..20, 200));
+}
+
+fn check_histories(seeds: std::ops::Range<u64>) {
     let mut searches = 0;
     for seed in seeds {
         let mut history = History::new(seed);
@@ -362,7 +365,8 @@ fn stable_readers_get_exactly_the_committed_records() {
 
 #[test]
 fn the_planted_bugs_of_transactions_are_found() {
-    let test = stable_readers_get_exactly_the_committed_records;
+    // With other seeds, another check may fail first.
+    let test = || check_histories(0..20);
     assert_found(Bug::AbortedValueWins, "[lost value]", test);
     assert_found(Bug::MarkerDroppedEarly, "[lost marker]", test);
     assert_found(Bug::AbortedLostInCopy, "[aborted read]", test);
