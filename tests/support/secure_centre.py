@@ -22,7 +22,8 @@ def make_authority(directory, name):
     """A certificate authority: NAME.pem and NAME.key."""
     openssl(directory, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256",
             "-nodes", "-keyout", f"{name}.key", "-out", f"{name}.pem", "-days", "2", "-subj",
-            f"/CN={name}", "-addext", "basicConstraints=critical,CA:TRUE")
+            f"/CN={name}", "-addext", "basicConstraints=critical,CA:TRUE",
+            "-addext", "keyUsage=critical,keyCertSign")
 
 
 def make_certificate(directory, authority, name, alternatives):

@@ -3,6 +3,7 @@
 import re
 import shlex
 import shutil
+import sys
 import time
 from datetime import datetime
 from pathlib import Path
@@ -40,7 +41,7 @@ SETTINGS = [
 
 def start_kafka(booted, settings):
     booted.provide("java", f'exec {Path(shutil.which("java")).resolve()} "$@"')
-    start = f"{ROOT}/tests/kafka-broker start --port 9092 --data-dir data"
+    start = f"{sys.executable} {ROOT}/tests/kafka-broker start --port 9092 --data-dir data"
     booted.run(f"{start} {shlex.join(settings)} > log 2>&1 &")
     booted.wait_for("sleep 1; cat log", "ready 127")
 
