@@ -39,7 +39,9 @@ def give_bridge_files(gateway: Machine, centre: Machine) -> None:
 def give_analyst_tools(centre: Machine) -> None:
     """Provides what the guide to reading at the centre needs."""
     require("python-plain", "sqlite3")
-    centre.provide("python3", f'exec {TESTS}/.cache/venv-plain/bin/python "$@"')
+    # A Python that is not Debian's looks for authorities elsewhere.
+    trust = "SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt"
+    centre.provide("python3", f'{trust} exec {TESTS}/.cache/venv-plain/bin/python "$@"')
     centre.run("echo PASSWORD > analyst.password")
 
 

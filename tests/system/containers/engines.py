@@ -41,7 +41,12 @@ def install():
 
 def libraries_of(program):
     listed = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
-    return {path[1:]: Path(path).read_bytes() for path in re.findall(r"(/\S+) \(", listed)}
+    paths = map(Path, re.findall(r"(/\S+) \(", listed))
+    # The image has no ld.so.cache, so a compiler's own libraries move to a standard directory.
+    return {
+        str(path)[1:] if str(path).startswith("/lib") else f"usr/lib/{path.name}": path.read_bytes()
+        for path in paths
+    }
 
 
 def image_of(program, directory, architecture="amd64"):

@@ -13,7 +13,8 @@ async def serve():
     oven.set_endpoint("opc.tcp://127.0.0.1:4840")
     oven.set_security_policy([ua.SecurityPolicyType.NoSecurity])
     namespace = await oven.register_namespace("urn:example:oven")
-    await oven.nodes.objects.add_variable(ua.NodeId("Temperature", namespace), "Temperature", 180.5)
+    node, name = ua.NodeId("Temperature", namespace), ua.QualifiedName("Temperature", namespace)
+    await oven.nodes.objects.add_variable_with_id(node, name, ua.Variant.from_python(180.5))
     press = SimDevice(1, SimData(0, values=24, datatype=DataType.REGISTERS))
     async with oven:
         await StartAsyncTcpServer(press, address=("127.0.0.1", 502))
