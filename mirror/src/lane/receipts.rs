@@ -16,7 +16,7 @@ use mirror_policy::target_codec::TargetCodec;
 use mirror_policy::time::Now;
 use mirror_state::progress::{Intent, Receipt, Receipts, Target};
 
-use super::Lane;
+use super::{BatchState, Lane};
 use crate::receipt_check::{ReceiptCheck, Truncation};
 
 /// What a lane keeps in memory about its receipts.
@@ -154,6 +154,7 @@ impl Lane {
                 ..Receipt::new(first, last_kept)
             });
         }
+        self.doubt_acknowledged_batches();
         // Tail checks must not start beyond the batches in flight.
         self.progress.acknowledged_offset = Some(last_kept);
         self.receipts.covered_offset = last_kept;
@@ -165,6 +166,17 @@ impl Lane {
             .remove_skipped(&(self.progress.cursor..i64::MAX));
         self.receipt_state.must_write = true;
         offsets
+    }
+
+    /// A batch that was acknowledged behind a failed one has no receipt yet, and follows the lost
+    /// records.
+    fn doubt_acknowledged_batches(&mut self) {
+        for batch in &mut self.batches {
+            if batch.state == BatchState::Acknowledged {
+                (batch.state, batch.target_offset) = (BatchState::Waiting, None);
+                batch.is_in_doubt = true;
+            }
+        }
     }
 
     /// Changes the lost ranges, and stores them if they differ.

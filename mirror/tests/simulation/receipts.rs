@@ -288,6 +288,11 @@ fn lose_in_a_storm(seed: u64) {
 }
 
 #[test]
+fn batches_that_were_acknowledged_behind_a_failed_one_are_sent_again_after_a_loss() {
+    lose_in_a_storm(149_019);
+}
+
+#[test]
 fn every_loss_in_a_storm_is_found_and_replayed() {
     for seed in crate::seeds(0..12) {
         println!("seed {seed}");
