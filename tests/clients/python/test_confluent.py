@@ -298,7 +298,7 @@ def test_timestamp_search_finds_the_exact_record_inside_a_batch(
 def test_timestamp_search_works_over_many_batches_and_codecs(
     new_topic, new_producer, new_consumer
 ):
-    topic = new_topic(segment_bytes=1024 * 1024)
+    topic = new_topic(segment_bytes=1024 * 1024, retention_ms=-1)
     base = 1_700_000_000_000
     number = 0
     for codec in CODECS * 2:
