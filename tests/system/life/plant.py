@@ -95,10 +95,14 @@ class Plant(Cluster):
         self.bucket = self.make_bucket()
         self.memory_bytes = memory_bytes
         self.settings = self.bucket.settings | SETTINGS | {"memory": str(memory_bytes)}
-        # Release 0.2.0 refuses this key.
+        self.tables = self._tables()
         if b"--site-files-dir" in subprocess.check_output([binary(), "start", "--help"]):
             self.settings["site.files.dir"] = str(directory / "site-files")
-        self.tables = self._tables()
+        else:
+            # Release 0.2.0 has no redactions either.
+            del self.settings["tier.unredacted"]
+            for table in self.tables.values():
+                table.pop("unredacted", None)
 
     def make_node(self, directory, index, settings, host):
         kind = WitnessMachine if (self.layout, index) == (WITNESSED, 2) else Machine

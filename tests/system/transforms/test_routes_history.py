@@ -79,6 +79,8 @@ def test_a_topic_that_was_always_redacted_may_go_anywhere(tmp_path, centre, how)
         gateway.cli("topic", "create", "mqtt", "-p", 2 if how == "deploy" else 1)
         if how == "deploy":
             deploy_builtin(gateway, "pii", "redact", ON_INGEST)
+            # Until the broker has derived its routes again, a record counts as an earlier one.
+            gateway.cli("site", "routes", "mqtt")
         elif how == "restart":
             restart(gateway, mirror(centre) + declared)
         publish(gateway.mqtt_port, [MESSAGE])
