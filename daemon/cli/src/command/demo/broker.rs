@@ -82,7 +82,6 @@ impl Broker {
             .arg(&file)
             .arg("--data-dir")
             .arg(directory.join(name))
-            .args(["--kafka-listen", "127.0.0.1:0"])
             .args(["--admin-listen", "127.0.0.1:0"])
             .args(["--shards", "1", "--memory", "130M"])
             .args(flags)
@@ -91,8 +90,10 @@ impl Broker {
             .stderr(File::create(&log)?)
             // Ctrl-C is for the demonstration, which then stops its brokers.
             .process_group(0);
-        if !flags.contains(&"--mqtt-listen") {
-            command.args(["--mqtt-listen", "off"]);
+        for (flag, default) in [("--kafka-listen", "127.0.0.1:0"), ("--mqtt-listen", "off")] {
+            if !flags.contains(&flag) {
+                command.args([flag, default]);
+            }
         }
         let variables = std::env::vars_os().map(|(variable, _)| variable);
         for variable in variables.filter(|name| name.to_string_lossy().starts_with("SLUICE_")) {

@@ -30,7 +30,7 @@ use crate::command::client::CommandError;
 use crate::command::interrupt::Interrupt;
 use crate::command::output::Format;
 
-/// RPC and MQTT ports are taken from here. They lie below the ephemeral range, so that no outgoing
+/// The ports of the nodes are taken from here. They lie below the ephemeral range, so no outgoing
 /// connection takes the port of a node that is down.
 const RPC_PORTS: Range<u16> = 10_000..12_000;
 
@@ -70,6 +70,8 @@ struct Demo {
 /// The addresses of the nodes, in the order of their ids, and the centre's.
 struct Site {
     seeds: Vec<String>,
+    /// A node returns at the same address, or a slow client would soon know only dead ones.
+    kafka: Vec<String>,
     mqtt: Vec<String>,
     centre: SocketAddr,
 }
@@ -127,8 +129,9 @@ impl Demo {
     fn start(arguments: &DemoArguments) -> Result<Self, CommandError> {
         let directory = TemporaryDirectory::make()?;
         let centre = Broker::start(&directory.0, "centre", "", &[])?;
-        let mut seeds = free_addresses(2 * arguments.nodes)?;
+        let mut seeds = free_addresses(3 * arguments.nodes)?;
         let site = Site {
+            kafka: seeds.split_off(2 * arguments.nodes),
             mqtt: seeds.split_off(arguments.nodes),
             seeds,
             centre: centre.kafka,
@@ -398,11 +401,12 @@ fn spawn_node(directory: &Path, id: i32, site: &Site) -> io::Result<Starting> {
         let found = (1..).zip(addresses).find(|(number, _)| *number == id);
         found.map_or_else(String::new, |(_, address)| address.clone())
     };
-    let (rpc, mqtt) = (own(&site.seeds), own(&site.mqtt));
+    let (rpc, kafka, mqtt) = (own(&site.seeds), own(&site.kafka), own(&site.mqtt));
     let (node_id, seeds, centre) = (id.to_string(), site.seeds.join(","), site.centre);
     let flags = [
         ["--node-id", &node_id],
         ["--rpc-listen", &rpc],
+        ["--kafka-listen", &kafka],
         ["--mqtt-listen", &mqtt],
         ["--seeds", &seeds],
         ["--num-partitions", "3"],
