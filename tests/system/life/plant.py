@@ -101,8 +101,8 @@ class Plant(Cluster):
         else:
             # Release 0.2.0 has no redactions either.
             del self.settings["tier.unredacted"]
-            for table in self.tables.values():
-                table.pop("unredacted", None)
+            for keys in self.tables.values():
+                keys.pop("unredacted", None)
 
     def make_node(self, directory, index, settings, host):
         kind = WitnessMachine if (self.layout, index) == (WITNESSED, 2) else Machine
