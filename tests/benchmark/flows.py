@@ -93,7 +93,9 @@ def hide_auxiliary_vector() -> None:
 
 def run_instructions(directory: Path, rule: str, message_count: int) -> int:
     """The instructions of a broker's whole run."""
-    broker = Broker(directory, {"mqtt.rules": rule, "memory": "1G"})
+    # With the default interval, a slow flush joins batches, and the count would depend on the disk.
+    settings = {"mqtt.rules": rule, "memory": "1G", "storage.commit.interval.ms": 0}
+    broker = Broker(directory, settings)
     broker.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
     output = directory / "callgrind.out"
     broker.prefix = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={output}"]
