@@ -67,7 +67,7 @@ def test_the_go_example_runs_in_the_broker(broker, tmp_path):
 
 
 @pytest.mark.parametrize("language", ["rust", "go"])
-def test_a_new_project_passes_its_test_builds_and_runs(tmp_path, language):
+def test_a_new_project_passes_its_test_builds_and_runs(broker, tmp_path, language):
     command = [binary(), "transform", "init", "my-filter", "--lang", language]
     subprocess.run(command, cwd=tmp_path, check=True)
     assert subprocess.run(command, cwd=tmp_path, check=False).returncode == 2
@@ -88,3 +88,12 @@ def test_a_new_project_passes_its_test_builds_and_runs(tmp_path, language):
     misspelt = trial(file, [*flags, "--var", "FIELD=ssn"], samples, check=False)
     assert misspelt.returncode == 1 and "unknown variable FIELD" in misspelt.stderr
     assert list(map(json.loads, trial(file, flags, samples).stdout.splitlines())) == expected
+
+    # A name may be escaped or repeated, and a value may equal the name of a field.
+    awkward = r'{"\u0073sn":1,"email":{"a":[2]},"email":3,"b":[{"ssn":4},"ssn"],"c":"ssn"}'
+    cleaned = trial(file, [*flags, "--var", "FIELDS=ssn, email"], [awkward]).stdout
+    assert json.loads(cleaned) == {"b": [{}, "ssn"], "c": "ssn"}
+    # The module must fit a gateway with the default memory.
+    deploy(broker, "project", file, " ".join([*flags, "-i raw -o clean"]))
+    produce(broker, "raw", [*samples, "[]"])
+    assert list(map(json.loads, read_until(broker, "clean", "[]"))) == [*expected, []]
