@@ -356,7 +356,7 @@ pub(super) fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     write_bytes(file, text.as_bytes(), mode)
 }
 
-/// As [`write`], for any contents.
+/// As [`write()`], for any contents.
 pub(super) fn write_bytes(file: &Path, bytes: &[u8], mode: u32) -> Result<(), String> {
     let (directory, temporary) = (file.parent().unwrap_or(file), file_of(file, "new"));
     let directory = Path::new(".").join(directory);
