@@ -27,3 +27,10 @@ pub fn memory_bytes() -> u64 {
 pub fn has_io_uring() -> bool {
     monoio::utils::detect_uring()
 }
+
+/// The major and the minor number of a kernel's release, such as `6.1.0-rpi7`.
+pub fn kernel_version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|sign: char| !sign.is_ascii_digit());
+    let mut next = || numbers.next()?.parse::<u32>().ok();
+    next().zip(next())
+}

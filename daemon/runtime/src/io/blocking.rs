@@ -18,7 +18,10 @@ use std::thread;
 use std::time::Instant;
 
 use kafka_lite::order::StableSort;
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, fadvise, fallocate, flock};
+use rustix::fs::{
+    Advice, FallocateFlags, FlockOperation, OFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT,
+    fadvise, fallocate, flock, futimens,
+};
 use rustix::io::Errno;
 use storage::aligned_buffer::{AlignedBuffer, MEMORY_ALIGNMENT_BYTES};
 use storage::disk::{DirectoryEntry, DiskError, OpenMode, Operation, Resize, Shortage};
@@ -267,6 +270,19 @@ pub fn reserve_own_pages(file: &File, bytes: u64) -> bool {
         drop(file.set_len(0));
     }
     is_reserved
+}
+
+/// Makes the inode of a file dirty, by setting its access time. Only the file's owner may do that.
+///
+/// # Errors
+/// The system's error.
+pub fn mark_inode_dirty(file: &File) -> io::Result<()> {
+    let special = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+    let times = Timestamps {
+        last_access: special(UTIME_NOW),
+        last_modification: special(UTIME_OMIT),
+    };
+    Ok(futimens(file, &times)?)
 }
 
 /// Whether an error says that the disk has no free block or no free inode.

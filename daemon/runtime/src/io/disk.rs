@@ -28,6 +28,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::blocking::{self, disk_error, offset_of};
 use super::disk_ring::RingFile;
 use super::disk_thread::ThreadFile;
+use super::file_system::FileSystem;
 use super::helper_thread::Helper;
 use super::probe::Abilities;
 use crate::data_directory::Progress;
@@ -341,6 +342,13 @@ impl FileDisk {
     }
 
     async fn sync_data(&self, file: &OpenFile) -> io::Result<()> {
+        if self.inner.abilities.file_system == FileSystem::Ext4SkippingFlushes
+            && let Ok(duplicate) = file.data.duplicate()
+        {
+            // A failure here is no reason to stop the broker: the write has usually done the same.
+            let mark = move || drop(blocking::mark_inode_dirty(&duplicate));
+            self.inner.helper.run(mark).await;
+        }
         let flush = self.inner.abilities.flush;
         let synced = match &file.data {
             FileData::Ring(data) => data.sync(flush).await,

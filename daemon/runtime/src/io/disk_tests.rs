@@ -163,7 +163,11 @@ fn an_unproven_file_system_gets_buffered_writes_and_one_flush_at_a_time() {
         flush.await;
         write.await.0.unwrap();
     };
-    for file_system in [FileSystem::Other, FileSystem::Unknown] {
+    for file_system in [
+        FileSystem::Other,
+        FileSystem::Unknown,
+        FileSystem::Ext4SkippingFlushes,
+    ] {
         run_as(file_system, FileDriver::Thread, (true, Flush::Data), test);
     }
 }

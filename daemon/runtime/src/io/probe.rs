@@ -112,14 +112,14 @@ fn shortest_write(file: &File, fast: Duration) -> io::Result<Duration> {
 pub fn needed_flush(path: &Path) -> Flush {
     let suffices = match FileSystem::of(path) {
         FileSystem::Ext4 => has_journal(path),
-        FileSystem::Ext2 | FileSystem::Unknown => false,
+        FileSystem::Ext2 | FileSystem::Ext4SkippingFlushes | FileSystem::Unknown => false,
         FileSystem::Xfs | FileSystem::Btrfs | FileSystem::Other => true,
     };
     if suffices { Flush::Data } else { Flush::Inode }
 }
 
 /// Whether the ext4 file system of the path is known to have a journal.
-fn has_journal(path: &Path) -> bool {
+pub(super) fn has_journal(path: &Path) -> bool {
     let place = block_device(path).unwrap_or_default();
     let name = place.file_name().unwrap_or_default();
     let task = Path::new("/sys/fs/ext4").join(name).join("journal_task");

@@ -37,10 +37,8 @@ pub(super) fn examine(config: Option<&Config>, broker: Option<&Snapshot>) -> Vec
 }
 
 fn kernel(release: &str, architecture: &str) -> Finding {
-    let mut numbers = release.split(|sign: char| !sign.is_ascii_digit());
-    let mut next = || numbers.next()?.parse::<u32>().ok();
     let detail = format!("Linux {release}, {architecture}");
-    match next().zip(next()) {
+    match runtime::machine::kernel_version(release) {
         Some(version) if version < IO_URING_KERNEL_MIN => {
             Finding::warning("kernel", detail).advise("upgrade to 5.13 or later for io_uring")
         }
