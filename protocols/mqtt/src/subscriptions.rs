@@ -8,6 +8,8 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use crate::filter::{matches, overlap};
 use crate::limits::{BEGINS_MAX, REPLACED_FILTERS_MAX, UNINDEXED_SUBSCRIPTIONS_MAX};
 use crate::live::CutId;
@@ -22,10 +24,63 @@ use crate::sys::is_in_tree;
 pub struct Match {
     /// The highest granted QoS.
     pub qos: Qos,
-    /// One of them has Retain As Published.
+    /// One of those without an identifier has Retain As Published.
+    keeps_retain: bool,
+    /// Ordered by their identifiers.
+    identified: SmallVec<MessageCopy, 2>,
+}
+
+/// One PUBLISH of a message. Each subscription identifier gets its own, because Node-RED ignores a
+/// PUBLISH with several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MessageCopy {
+    /// `None` if no subscription that matches has one.
+    pub identifier: Option<u32>,
+    /// One of its subscriptions has Retain As Published.
     pub keeps_retain: bool,
-    /// Their subscription identifiers.
-    pub identifiers: Vec<u32>,
+    /// The highest QoS granted to them.
+    granted_qos: Qos,
+}
+
+impl Match {
+    fn add(&mut self, subscription: &Subscription) {
+        let (identifier, qos) = (subscription.identifier, subscription.quality());
+        self.qos = self.qos.max(qos);
+        if identifier.is_none() {
+            self.keeps_retain |= subscription.retain_as_published;
+            return;
+        }
+        let copies = &mut self.identified;
+        let position = copies.partition_point(|copy| copy.identifier < identifier);
+        match copies.get_mut(position) {
+            Some(copy) if copy.identifier == identifier => {
+                copy.keeps_retain |= subscription.retain_as_published;
+                copy.granted_qos = copy.granted_qos.max(qos);
+            }
+            Some(_) | None => {
+                let copy = MessageCopy {
+                    identifier,
+                    keeps_retain: subscription.retain_as_published,
+                    granted_qos: qos,
+                };
+                copies.insert(position, copy);
+            }
+        }
+    }
+
+    /// The copies that go first with QoS 0, and the one that has [`Match::qos`] and a place in the
+    /// send window. That one also serves the subscriptions without an identifier.
+    ///
+    /// The choice does not depend on the order of the subscriptions, so a resend repeats it.
+    #[inline]
+    pub fn into_copies(self) -> (impl Iterator<Item = MessageCopy>, MessageCopy) {
+        let all = self.identified;
+        let highest = all.iter().max_by_key(|copy| copy.granted_qos);
+        let mut tracked = highest.copied().unwrap_or_default();
+        tracked.keeps_retain |= self.keeps_retain;
+        let is_untracked = move |copy: &MessageCopy| copy.identifier != tracked.identifier;
+        (all.into_iter().filter(is_untracked), tracked)
+    }
 }
 
 /// Subscriptions in the order in which they were made.
@@ -272,10 +327,7 @@ impl Subscriptions {
         let mut found: Option<Match> = None;
         let mut add = |one: &Subscription| {
             if !one.is_shared() && matches(&one.filter, topic) && !(one.no_local && is_own) {
-                let found = found.get_or_insert_default();
-                found.qos = found.qos.max(one.quality());
-                found.keeps_retain |= one.retain_as_published;
-                found.identifiers.extend(one.identifier);
+                found.get_or_insert_default().add(one);
             }
         };
         if self.list.len() <= UNINDEXED_SUBSCRIPTIONS_MAX {
@@ -331,10 +383,53 @@ impl Subscriptions {
 
 #[cfg(test)]
 mod tests {
-    use super::{Subscription, Subscriptions, UNINDEXED_SUBSCRIPTIONS_MAX, matches};
+    use super::{Match, Subscription, Subscriptions, UNINDEXED_SUBSCRIPTIONS_MAX, matches};
     use crate::session::{Cursor, Session};
     use crate::simulation::{Random, partition, random_filter, random_topic};
     use crate::store::{Kept, SessionStore};
+
+    /// The identifier and Retain As Published of each copy, and the QoS of the last one.
+    fn copies(subscriptions: &[(Option<u32>, u8, bool)]) -> (Vec<(Option<u32>, bool)>, u8) {
+        let mut found = Match::default();
+        for &(identifier, qos, retain_as_published) in subscriptions {
+            found.add(&Subscription {
+                filter: "#".to_owned(),
+                qos,
+                no_local: false,
+                retain_as_published,
+                identifier,
+            });
+        }
+        let level = found.qos.level();
+        let (untracked, tracked) = found.into_copies();
+        let all = untracked.chain([tracked]);
+        let all = all.map(|copy| (copy.identifier, copy.keeps_retain));
+        (all.collect(), level)
+    }
+
+    #[test]
+    fn each_identifier_gets_one_copy_and_the_highest_qos_is_last() {
+        let mut subscriptions = [
+            (Some(9), 0, true),
+            (Some(4), 0, false),
+            (Some(4), 2, false),
+            (Some(2), 2, false),
+            (Some(9), 1, false),
+        ];
+        let expected = vec![(Some(2), false), (Some(9), true), (Some(4), false)];
+        for _ in 0..subscriptions.len() {
+            assert_eq!(copies(&subscriptions), (expected.clone(), 2));
+            subscriptions.rotate_left(1);
+        }
+    }
+
+    #[test]
+    fn subscriptions_without_an_identifier_add_no_copy() {
+        let plain = [(None, 0, true), (None, 1, false)];
+        assert_eq!(copies(&plain), (vec![(None, true)], 1));
+        let mixed = [(Some(7), 0, false), (None, 2, true)];
+        assert_eq!(copies(&mixed), (vec![(Some(7), true)], 2));
+    }
 
     #[test]
     fn a_long_list_matches_like_a_short_one() {
@@ -359,7 +454,9 @@ mod tests {
             let matching = all.filter(|one| matches(&one.filter, &topic));
             let mut expected: Vec<u32> = matching.filter_map(|one| one.identifier).collect();
             let found = subscriptions.matching(&topic, false, (partition(0), 0));
-            let mut found = found.unwrap_or_default().identifiers;
+            let (untracked, tracked) = found.unwrap_or_default().into_copies();
+            let copies = untracked.chain([tracked]);
+            let mut found = Vec::from_iter(copies.filter_map(|copy| copy.identifier));
             found.sort_unstable();
             expected.sort_unstable();
             assert_eq!(found, expected, "{topic}");

@@ -205,9 +205,9 @@ def test_subscription_identifiers_come_with_the_message(port):
     one.subscribe(1, (topic, 1), subscription_identifier=5)
     one.subscribe(2, (topic + "/#", 0), subscription_identifier=300000)
     publish(publisher, topic, "x")
-    message = one.message()
-    assert sorted(message.properties["subscription_identifier"]) == [5, 300000]
-    assert message.qos == 1
+    copies = [one.message(), one.message()]
+    found = [(copy.properties["subscription_identifier"], copy.qos) for copy in copies]
+    assert found == [([300000], 0), ([5], 1)]
     assert one.unsubscribe(3, topic, "never") == [0, 0x11]
     one.disconnect()
     publisher.disconnect()

@@ -347,7 +347,7 @@ fn hand_on(
     }
     let mut delivery = Delivery {
         retain: subscription.retain_as_published && stored.message.retain,
-        identifiers: subscription.identifier.into_iter().collect(),
+        identifier: subscription.identifier,
         expiry_seconds,
         ..Delivery::default()
     };

@@ -437,7 +437,7 @@ fn begin(
     }
     let mut delivery = Delivery {
         retain: true,
-        identifiers: subscription.identifier.into_iter().collect(),
+        identifier: subscription.identifier,
         expiry_seconds: stored.expiry_left(shard.expiry_clock()).ok()?,
         ..Delivery::default()
     };

@@ -152,18 +152,16 @@ async fn run(
             else {
                 continue;
             };
-            let delivery = Delivery {
-                retain: is_retained || found.keeps_retain,
-                identifiers: found.identifiers,
-                ..Delivery::default()
-            };
-            send(
-                shard,
-                connection,
-                deliveries,
-                message(topic, payload),
-                delivery,
-            );
+            let (untracked, last) = found.into_copies();
+            for copy in untracked.chain([last]) {
+                let delivery = Delivery {
+                    retain: is_retained || copy.keeps_retain,
+                    identifier: copy.identifier,
+                    ..Delivery::default()
+                };
+                let message = message(topic, payload);
+                send(shard, connection, deliveries, message, delivery);
+            }
         }
         previous = current;
         if feed.new_filters.borrow().is_empty() {

@@ -56,8 +56,8 @@ pub struct Delivery {
     pub dup: bool,
     /// Retain flag for this subscriber.
     pub retain: bool,
-    /// Identifiers of the subscriptions that match.
-    pub identifiers: Vec<u32>,
+    /// The subscription identifier.
+    pub identifier: Option<u32>,
     /// Seconds of message expiry that are left.
     pub expiry_seconds: Option<u32>,
 }
@@ -224,9 +224,9 @@ fn put_publish_properties(body: &mut Vec<u8>, message: &Message, delivery: &Deli
         body.push(0x02);
         body.extend_from_slice(&seconds.to_be_bytes());
     }
-    for identifier in &delivery.identifiers {
+    if let Some(identifier) = delivery.identifier {
         body.push(0x0b);
-        put_variable(body, usize::try_from(*identifier).unwrap_or(0));
+        put_variable(body, usize::try_from(identifier).unwrap_or(0));
     }
     let Some(properties) = &message.properties else {
         return;
@@ -457,7 +457,7 @@ mod tests {
             packet_id: 9,
             dup: true,
             retain: true,
-            identifiers: vec![200],
+            identifier: Some(200),
             expiry_seconds: Some(5),
         };
         let write = |version| bytes(|out| super::publish(out, version, &message, &delivery));

@@ -2,6 +2,7 @@
 //!
 //! For a persistent session, a PUBLISH with QoS 2 and a PUBREL wait here until the send window is
 //! committed (see [`mqtt::outbound`]). Later packets queue after them, and one commit covers all.
+//! The further copies of a message wait here too, if one of them has filled the socket.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -31,7 +32,7 @@ pub(super) struct Outbox {
     held: OnceCell<Box<Held>>,
 }
 
-/// Packets that wait for a commit.
+/// Packets that wait for a commit or for the socket.
 #[derive(Default)]
 struct Held {
     queue: RefCell<Vec<Packet>>,
@@ -80,11 +81,12 @@ impl Held {
 }
 
 impl Packet {
-    fn is_exact(&self) -> bool {
-        match self {
+    fn needs_commit(&self, connection: &MqttConnection) -> bool {
+        let is_exact = match self {
             Self::Publish(_, delivery) => delivery.qos == Qos::ExactlyOnce,
             Self::Pubrel(_) => true,
-        }
+        };
+        is_exact && connection.expiry_seconds.get() > 0
     }
 
     fn size_bytes(&self) -> usize {
@@ -95,23 +97,35 @@ impl Packet {
     }
 }
 
-/// Sends a message. Only directly after [`Deliveries::has_room`] said yes.
+/// Sends a copy of a message. Only directly after [`Deliveries::has_room`] said yes, or after the
+/// previous copy.
 pub(crate) fn send(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
-    message: Arc<Deliverable>,
+    mut message: Arc<Deliverable>,
     delivery: Delivery,
 ) {
     let tail_bytes = message.tail().map_or(0, |tail| tail.bytes);
     let bytes = message.stored.content_bytes() + tail_bytes;
     quota::charge(shard, connection, deliveries, bytes);
+    if connection.sender.is_behind() {
+        leave_payload_in_log(&mut message);
+    }
     submit(
         shard,
         connection,
         deliveries,
         Packet::Publish(message, delivery),
     );
+}
+
+/// A copy may wait for a stalled client, so its payload is read again when its turn comes. That of
+/// a live message is within the budget, because the socket's task holds it.
+fn leave_payload_in_log(message: &mut Arc<Deliverable>) {
+    if message.in_log.is_some() && message.stored.message.payload.len() > MQTT_COPIED_BYTES_MAX {
+        Arc::make_mut(message).stored.message.payload = Bytes::new();
+    }
 }
 
 /// Joins the small messages that `send_many` sends into few writes.
@@ -147,8 +161,9 @@ fn submit(
     packet: Packet,
 ) {
     let held = deliveries.outbox.held.get();
-    let needs_commit = packet.is_exact() && connection.expiry_seconds.get() > 0;
-    if !needs_commit && !held.is_some_and(|it| it.is_draining.get()) {
+    let needs_socket = matches!(packet, Packet::Publish(..)) && connection.sender.is_behind();
+    let is_draining = held.is_some_and(|it| it.is_draining.get());
+    if !packet.needs_commit(connection) && !needs_socket && !is_draining {
         return write(shard, connection, deliveries, &packet);
     }
     let held = deliveries.outbox.held();
@@ -173,7 +188,7 @@ async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &
         if packets.is_empty() || deliveries.has_ended() {
             return;
         }
-        if packets.iter().any(Packet::is_exact) {
+        if packets.iter().any(|packet| packet.needs_commit(connection)) {
             let window = deliveries.outbound.borrow().window();
             let urgency = held.cadence.next(shard, packets.len());
             let saved = sessions::change_with(
@@ -191,7 +206,7 @@ async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &
             if let Packet::Publish(message, _) = &packet
                 && !connection.may_receive(shard, &message.stored.message.topic)
             {
-                // The right was removed during the commit. The message is in the stored window,
+                // The right was removed during the wait. The message is in the send window,
                 // which the next connection settles.
                 return connection.end(shard, ReasonCode::NotAuthorized);
             }

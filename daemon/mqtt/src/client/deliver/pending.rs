@@ -15,7 +15,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::StoredMessage;
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
-use mqtt::subscriptions::Match;
+use mqtt::subscriptions::{Match, MessageCopy};
 use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
@@ -530,12 +530,17 @@ pub(super) fn send_matched(
     if !connection.may_receive(shard, topic) {
         return Ok(());
     }
-    let mut delivery = Delivery {
-        retain: found.keeps_retain && stored.message.retain,
-        identifiers: found.identifiers,
+    let delivery_of = |copy: MessageCopy| Delivery {
+        retain: copy.keeps_retain && stored.message.retain,
+        identifier: copy.identifier,
         expiry_seconds,
         ..Delivery::default()
     };
+    let (untracked, tracked) = found.into_copies();
+    for delivery in untracked.map(delivery_of) {
+        send(shard, connection, deliveries, Arc::clone(message), delivery);
+    }
+    let mut delivery = delivery_of(tracked);
     deliveries.begin(shard, &mut delivery, qos, place);
     send(shard, connection, deliveries, Arc::clone(message), delivery);
     Ok(())
