@@ -70,6 +70,9 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
                 return http_server::spawn(shard, stream, session, id, ticket);
             }
         };
+        if let Some(framing) = framing {
+            framing.split_tls_records(&stream);
+        }
         match framing {
             None => task::spawn(async move {
                 connection::serve(shard, stream, session, id).await;

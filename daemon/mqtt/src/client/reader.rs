@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use access::Session;
+use mqtt::tls_records::RecordSplitter;
 use node::shard::{ConnectionId, Shard};
 use runtime::stream::{Reader, Stream};
 
@@ -33,6 +34,15 @@ pub enum Framing {
     Plain,
     /// WebSocket.
     WebSocket,
+}
+
+impl Framing {
+    /// Keeps the TLS records to a new client within the buffer of a small device.
+    pub fn split_tls_records(self, stream: &Stream) {
+        let mut splitter = RecordSplitter::new(self == Self::WebSocket);
+        let take_record = move |front: &[u8], bytes| splitter.take_record(front, bytes);
+        stream.writer.split_tls_records(take_record);
+    }
 }
 
 /// Serves one connection until it ends. Not an `async fn`, whose state would keep space for the

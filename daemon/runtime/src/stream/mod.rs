@@ -268,6 +268,16 @@ impl Writer {
         }
     }
 
+    /// Lets `take_record` decide where the following TLS records end. Without TLS it does nothing.
+    ///
+    /// That function gets the start of the offered bytes, which is not empty, and their count. It
+    /// returns how many of them the next record takes, at least 1. Each byte is taken once.
+    pub fn split_tls_records(&self, take_record: impl FnMut(&[u8], usize) -> usize + 'static) {
+        if let Some(tls) = &self.tls {
+            tls.split_records(Box::new(take_record));
+        }
+    }
+
     /// The bytes that TLS holds because the socket was full. They have not been counted as sent.
     #[must_use]
     pub fn encrypted_bytes(&self) -> usize {

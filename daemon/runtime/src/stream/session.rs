@@ -20,10 +20,15 @@ use crate::limits::{TLS_CHUNK_BYTES, TLS_IDLE_BUFFER_BYTES, TLS_SMALL_HANDSHAKE_
 use crate::sys::buffer::Filler;
 use crate::sys::socket;
 
+/// See [`super::Writer::split_tls_records`].
+type Splitter = Box<dyn FnMut(&[u8], usize) -> usize>;
+
 /// One `rustls` connection on one socket.
 pub(super) struct Session {
     connection: RefCell<Connection>,
     descriptor: RawFd,
+    /// Without one, records are as large as possible.
+    splitter: RefCell<Option<Splitter>>,
     /// The sending half has taken records out and waits for the socket.
     is_flushing: Cell<bool>,
     sent: Traffic,
@@ -65,6 +70,7 @@ impl Session {
         Rc::new(Self {
             connection: RefCell::new(connection),
             descriptor,
+            splitter: RefCell::new(None),
             is_flushing: Cell::new(false),
             sent: Traffic::default(),
             received: Traffic::default(),
@@ -269,6 +275,12 @@ impl Sending {
         self.encrypted_bytes
     }
 
+    pub(super) fn split_records(&self, splitter: Splitter) {
+        // What the splitter has taken must be encrypted whole, so `write_records` has the limit.
+        self.session.connection.borrow_mut().set_buffer_limit(None);
+        self.session.splitter.replace(Some(splitter));
+    }
+
     pub(super) fn try_send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.encrypt(slices)?;
         self.session.try_flush()?;
@@ -313,7 +325,10 @@ impl Sending {
     fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<()> {
         if self.encrypted_bytes == 0 {
             let mut connection = self.session.connection.borrow_mut();
-            self.encrypted_bytes = connection.writer().write_vectored(slices)?;
+            self.encrypted_bytes = match self.session.splitter.borrow_mut().as_mut() {
+                Some(splitter) => write_records(&mut connection, splitter, slices)?,
+                None => connection.writer().write_vectored(slices)?,
+            };
             self.session.sent.subtract(self.encrypted_bytes);
         }
         Ok(())
@@ -325,6 +340,44 @@ impl Sending {
         self.encrypted_bytes -= count;
         count
     }
+}
+
+/// Encrypts up to [`TLS_CHUNK_BYTES`] in the records that the splitter chooses, and returns the
+/// count. A record takes bytes of at most two slices.
+fn write_records(
+    connection: &mut Connection,
+    splitter: &mut Splitter,
+    slices: &[IoSlice<'_>],
+) -> io::Result<usize> {
+    let mut slices = slices.iter().map(|slice| &**slice);
+    let (mut front, mut back): (&[u8], &[u8]) = (&[], &[]);
+    let mut written_bytes = 0;
+    while written_bytes < TLS_CHUNK_BYTES {
+        if front.is_empty() {
+            (front, back) = match slices.next() {
+                Some(next) => (back, next),
+                None if back.is_empty() => break,
+                None => (back, &[][..]),
+            };
+            continue;
+        }
+        let offered_bytes = (front.len() + back.len()).min(TLS_CHUNK_BYTES - written_bytes);
+        let count = splitter(
+            front.split_at(front.len().min(offered_bytes)).0,
+            offered_bytes,
+        );
+        let (head, tail);
+        (head, front) = front.split_at(count.min(front.len()));
+        (tail, back) = back.split_at(count - head.len());
+        let record = [IoSlice::new(head), IoSlice::new(tail)];
+        let record = record.split_at(if tail.is_empty() { 1 } else { 2 }).0;
+        let taken_bytes = connection.writer().write_vectored(record)?;
+        if taken_bytes < count {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        written_bytes += count;
+    }
+    Ok(written_bytes)
 }
 
 impl Write for Socket {

@@ -97,6 +97,30 @@ fn bytes_arrive_in_order_through_a_full_socket() {
 }
 
 #[test]
+fn a_splitter_sees_each_byte_once_through_a_full_socket() {
+    run(async {
+        let [(mut client, connected), (server, accepted)] = tls_pair("gateway").await;
+        connected.and(accepted).unwrap();
+        let sent: Bytes = (0..3_u32 << 20).flat_map(u32::to_le_bytes).collect();
+        let mut unseen = sent.clone();
+        server
+            .writer
+            .split_tls_records(move |front, offered_bytes| {
+                assert!(!front.is_empty() && front.len() <= offered_bytes);
+                assert!(unseen.starts_with(front));
+                unseen.advance(offered_bytes.min(1000));
+                offered_bytes.min(1000)
+            });
+        let sending = monoio::spawn(send(server.writer, sent.clone()));
+        let received = client.reader.read_exact(vec![0; sent.len()], drop).await;
+        assert!(received.unwrap() == sent);
+        assert!(sending.await > 0, "the socket was never full");
+        // TLS 1.3 adds 22 bytes to each record.
+        assert!(client.reader.take_overhead().1 * 1000 >= 22 * sent.len() as u64);
+    });
+}
+
+#[test]
 fn both_sides_learn_that_the_name_is_wrong() {
     run(async {
         let [(_client, connected), (_server, accepted)] = tls_pair("another").await;

@@ -28,5 +28,6 @@ pub mod reason;
     reason = "only tests use it"
 )]
 pub mod testing;
+pub mod tls_records;
 pub mod view;
 pub mod websocket;

@@ -23,5 +23,9 @@ pub const FILTERS_PER_PACKET_MAX: usize = 16_384;
 /// the connection closes.
 pub const WEBSOCKET_HANDSHAKE_BYTES_MAX: usize = 16 * 1024;
 
+/// Bytes of plaintext in a TLS record that joins packets: the buffer of BearSSL in Tasmota. Further
+/// packets go into the next record.
+pub const JOINED_RECORD_BYTES_MAX: usize = 1024;
+
 /// Iterations of a password's hash: an entry that would keep the thread for seconds is refused.
 pub const PASSWORD_ITERATIONS_MAX: u32 = 1_000_000;

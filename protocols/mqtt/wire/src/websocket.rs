@@ -321,7 +321,7 @@ impl WebSocket {
 }
 
 /// Longest header of a frame in bytes: two, a length of eight, a mask of four.
-const FRAME_HEADER_BYTES_MAX: usize = 14;
+pub(crate) const FRAME_HEADER_BYTES_MAX: usize = 14;
 
 /// Looks at who sent the page that connects; a client that is no browser does not say.
 fn check_origin(request: &Request, origins: &[String]) -> Result<(), WebSocketError> {
