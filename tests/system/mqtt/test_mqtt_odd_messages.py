@@ -1,10 +1,10 @@
-"""Odd messages that Mosquitto delivers."""
+"""Odd messages that Mosquitto delivers, and odd packets that it accepts."""
 
 import pytest
 
 from support import Broker, live
 from support.mqtt5_client import Client5
-from support.mqtt_client import PUBACK, PUBREC
+from support.mqtt_client import CONNACK, PUBACK, PUBCOMP, PUBREC, SUBACK, Client, packet, string
 
 LATIN_1 = "21.5 °C".encode("latin-1")
 
@@ -58,3 +58,18 @@ def test_a_property_without_a_meaning_ends_no_connection(port, odd):
     assert relay.acknowledged(PUBACK, 1) == 0
     message = panel.message()
     assert message.payload == b"21" and "subscription_identifier" not in message.properties
+
+
+def test_a_client_of_mqtt_3_1_may_set_unused_flags(port):
+    client = Client(port, connect=False)
+    # QoS 1 in the fixed header. A will's QoS, a user name and a password, all without their fields.
+    client.send(packet(0x12, string("MQIsdp") + b"\3\xca\0\x3c" + string("app")))
+    assert client.receive() == (CONNACK, 0, b"\0\0")
+    client.send(packet(0x80, b"\0\1" + string("room/light") + b"\0"))
+    client.expect(SUBACK, 1)
+    client.publish("room/door", "open", qos=2, packet_id=2)
+    client.expect(PUBREC, 2)
+    client.send(packet(0x60, b"\0\2"))
+    client.expect(PUBCOMP, 2)
+    client.publish("room/light", "on")
+    assert client.message()[:2] == ("room/light", b"on")

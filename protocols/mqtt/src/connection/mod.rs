@@ -435,7 +435,7 @@ impl Connection {
     /// # Errors
     /// What [`poll_frame`] says; [`FramingError::Rule`]: not a CONNECT where one is due.
     pub fn poll_frame(&self, buffer: &[u8]) -> Result<FrameStatus, FramingError> {
-        if self.state == State::New && buffer.first().is_some_and(|first| *first != CONNECT) {
+        if self.state == State::New && buffer.first().is_some_and(|first| first & 0xf0 != CONNECT) {
             return Err(NO_CONNECT);
         }
         if self.skipped.is_some() {

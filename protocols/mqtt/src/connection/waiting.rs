@@ -276,7 +276,7 @@ impl<M, A> WaitState<M, A> {
         is_stalled: bool,
         has_open_requests: impl FnOnce() -> bool,
     ) -> bool {
-        if first_byte == DISCONNECT && (self.postponed_count() > 0 || has_open_requests()) {
+        if first_byte & 0xf0 == DISCONNECT && (self.postponed_count() > 0 || has_open_requests()) {
             return false;
         }
         connection.can_take(first_byte)

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use crate::packet::{Incoming, Version};
 use crate::reason::ReasonCode;
+use crate::unused_flags::{strict_connect, strict_first_byte};
 use crate::view::payload_range;
 
 /// The first byte of a PUBACK.
@@ -21,7 +22,7 @@ const PUBACK: u8 = 0x40;
 /// Bytes of the longest fixed header.
 pub const FIXED_HEADER_BYTES_MAX: usize = 5;
 
-/// First byte of a CONNECT packet.
+/// First byte of a CONNECT packet. MQTT 3.1 allows any flags in its low four bits.
 pub const CONNECT: u8 = 0x10;
 
 /// Something else stands where a CONNECT is due.
@@ -159,11 +160,10 @@ pub fn check_connect_flags(frame: &[u8]) -> Result<(), FramingError> {
 /// [`FramingError::Rule`]: not a CONNECT, not MQTT, or a level that is not served; the sign of a
 /// bridge is to be taken off before ([`without_bridge_sign`]).
 pub fn version_of_connect(frame: &[u8]) -> Result<Version, FramingError> {
-    if frame.first() != Some(&CONNECT) {
-        return Err(NO_CONNECT);
-    }
+    let first = frame.first().copied().unwrap_or(0);
     match name_and_level(frame).ok_or(NO_CONNECT)? {
-        (b"MQIsdp", 3) => Ok(Version::V31),
+        (b"MQIsdp", 3) if first & 0xf0 == CONNECT => Ok(Version::V31),
+        _ if first != CONNECT => Err(NO_CONNECT),
         (b"MQTT", 4) => Ok(Version::V311),
         (b"MQTT", 5) => Ok(Version::V5),
         (b"MQTT" | b"MQIsdp", _) => Err(FramingError::Rule(
@@ -185,13 +185,15 @@ pub fn decode(version: Version, frame: &[u8]) -> Result<Incoming, FramingError> 
     {
         return Ok(Incoming::Puback(packet_id));
     }
-    let first = match (version, frame.first().copied().unwrap_or(0)) {
-        // MQTT 3.1 sets DUP on a PUBREL, SUBSCRIBE or UNSUBSCRIBE that it sends again.
-        (Version::V31, first @ (0x6a | 0x8a | 0xaa)) => first & !0x08,
-        (_, first) => first,
-    };
+    let first = frame.first().copied().unwrap_or(0);
     match version {
-        Version::V31 | Version::V311 => Incoming::from_v3(decode_as::<v3::Header>(first, frame)?),
+        Version::V31 => {
+            let first = strict_first_byte(first);
+            let connect = (first == CONNECT).then(|| strict_connect(frame)).flatten();
+            let frame = connect.as_deref().unwrap_or(frame);
+            Incoming::from_v3(decode_as::<v3::Header>(first, frame)?)
+        }
+        Version::V311 => Incoming::from_v3(decode_as::<v3::Header>(first, frame)?),
         Version::V5 => {
             let packet = decode_as::<v5::Header>(first, frame)
                 .or_else(|error| decode_with_any_payload(first, frame).ok_or(error))?;
@@ -292,12 +294,13 @@ mod tests {
     }
 
     #[test]
-    fn a_puback_needs_an_identifier_and_has_no_flags() {
+    fn a_puback_needs_an_identifier_and_has_no_flags_after_mqtt_3_1() {
         for version in [Version::V31, Version::V311, Version::V5] {
             let decoded = decode(version, &[0x40, 2, 1, 2]);
             assert!(matches!(decoded, Ok(Incoming::Puback(258))));
             assert!(decode(version, &[0x40, 2, 0, 0]).is_err());
-            assert!(decode(version, &[0x42, 2, 1, 2]).is_err());
+            let is_strict = version != Version::V31;
+            assert_eq!(decode(version, &[0x42, 2, 1, 2]).is_err(), is_strict);
         }
     }
 

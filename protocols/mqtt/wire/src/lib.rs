@@ -29,5 +29,6 @@ pub mod reason;
 )]
 pub mod testing;
 pub mod tls_records;
+mod unused_flags;
 pub mod view;
 pub mod websocket;

@@ -12,8 +12,8 @@ use crate::client::subscribe;
 
 const PINGREQ: [u8; 2] = [0xc0, 0];
 
-/// The first byte of a SUBSCRIBE.
-const SUBSCRIBE: u8 = 0x82;
+/// The packet type of a SUBSCRIBE.
+const SUBSCRIBE: u8 = 8;
 
 impl MqttConnection {
     /// Takes such packets out of the bytes that are read and have to wait.
@@ -28,7 +28,7 @@ impl MqttConnection {
             if frame == PINGREQ && self.core.borrow().is_open() {
                 self.core.borrow_mut().handle_early_pingreq(now_ms(shard));
                 is_taken = true;
-            } else if frame.first() == Some(&SUBSCRIBE) && may_subscribe {
+            } else if may_subscribe && frame.first().is_some_and(|first| first >> 4 == SUBSCRIBE) {
                 is_taken = self.try_subscribe(shard, earlier, frame);
                 may_subscribe = is_taken;
             }
