@@ -148,8 +148,19 @@ pub fn control_character_error(text: &str) -> Option<&'static str> {
 /// PEM as its parser wants it, from PEM that is indented, on one line, or has `\n` escapes.
 ///
 /// # Errors
-/// The file is binary DER or PKCS #12, or is not text.
+/// The file is a Java keystore, binary DER or PKCS #12, or is not text.
 pub fn pem(bytes: &[u8]) -> Result<String, String> {
+    if matches!(
+        bytes,
+        [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..]
+    ) {
+        return Err(
+            "the file is a Java keystore (JKS or JCEKS), not PEM; convert it with \
+             `keytool -importkeystore -srckeystore FILE -destkeystore store.p12 -deststoretype \
+             PKCS12`, and then `openssl pkcs12 -in store.p12 -nodes -out store.pem`"
+                .to_owned(),
+        );
+    }
     if matches!(bytes, [0x30, 0x80..=0x84, ..]) {
         return Err(
             "the file is binary (DER or PKCS #12), not PEM; convert it with \
@@ -261,6 +272,8 @@ mod tests {
         assert_eq!(pem(joined.as_bytes()), Ok(clean.repeat(2)));
         assert_eq!(pem(format!("# {clean}").as_bytes()).as_deref(), Ok(""));
         assert!(pem(b"\x30\x82\x01").unwrap_err().contains("DER"));
+        let keystore = b"\xfe\xed\xfe\xed\0\0\0\x02";
+        assert!(pem(keystore).unwrap_err().contains("-importkeystore"));
     }
 
     #[test]

@@ -166,7 +166,11 @@ impl Entry {
         match (parts.next(), parts.next()) {
             (Some(""), Some("7")) => {}
             (Some(""), Some(_)) => {
-                return Err("unsupported hash: only $7$ (PBKDF2-SHA512) is supported");
+                return Err(
+                    "unsupported hash: this file takes only $7$ (PBKDF2-SHA512); for $6$ or \
+                     $argon2id$, import the file with `sluice user import`, and use a [[listener]] \
+                     with authentication = \"sasl\"",
+                );
             }
             _ => return Err("the password is not hashed; use `sluice mqtt password`"),
         }
@@ -389,6 +393,8 @@ mod tests {
                 "{bad}: {error}"
             );
         }
+        let error = Passwords::parse("sensor:$6$YWJjZGVmZ2g=$YQ==").unwrap_err();
+        assert!(error.to_string().contains("`sluice user import`"));
         for bad in ["", "a:b", "#a", "a\nb", &"x".repeat(300)] {
             assert_eq!(entry(bad, b"", &[0; 16], 1), Err(PasswordError::UserName));
         }

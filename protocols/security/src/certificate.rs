@@ -153,7 +153,7 @@ pub(crate) fn elements(content: &[u8]) -> impl Iterator<Item = Any<'_>> {
 }
 
 /// The first element, without its tag and length.
-fn content(der: &[u8]) -> Option<&[u8]> {
+pub(crate) fn content(der: &[u8]) -> Option<&[u8]> {
     Some(Any::from_der(der).ok()?.1.data)
 }
 

@@ -18,6 +18,7 @@ pub mod advice;
 pub mod audit;
 pub mod certificate;
 pub mod crl;
+pub mod ec_key;
 pub mod imported;
 pub mod kafka;
 pub mod limits;

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 import shutil
 import socket
 import ssl
@@ -193,6 +194,50 @@ def test_an_unusable_own_certificate_is_refused_with_the_cause(tmp_path, key, ex
     flags = ["--tls-ca", authority.file, "--tls-certificate", pair[0], "--tls-key", pair[1]]
     flags += ["--brokers", f"127.0.0.1:{free_port()}"]
     assert cause in run_sluice("topic", "list", *flags, check=False).stderr
+
+
+@pytest.mark.default
+@pytest.mark.parametrize(("curve", "is_pkcs8"), [("P-256", True), ("P-384", False)])
+def test_an_ec_key_needs_no_public_half(tmp_path, curve, is_pkcs8):
+    authority, port = Authority(tmp_path), free_port()
+
+    def sign(name, curve):
+        pair = authority.sign(name, SERVER, f"ec -pkeyopt ec_paramgen_curve:{curve}")
+        authority.openssl(f"ec -in {name}.key -no_public -out half")
+        form = "pkcs8 -topk8 -nocrypt" if is_pkcs8 else "ec -no_public"
+        authority.openssl(f"{form} -in half -out {name}.key")
+        return pair
+
+    own, other = sign("own", curve), sign("other", curve)
+    own[0].write_text(authority.file.read_text() + own[0].read_text())
+    with Broker(tmp_path, tables=listener(own, port, **{"tls.client.ca": authority.file})):
+        flags = ["--tls-ca", authority.file, "--tls-certificate", other[0], "--tls-key", other[1]]
+        run_sluice("topic", "list", "--brokers", f"localhost:{port}", *flags)
+    for pair, cause in [
+        ((own[0], other[1]), "belongs to no certificate"),
+        (sign("large", "P-521"), "a P-521 key is not supported"),
+        (sign("koblitz", "secp256k1"), "a secp256k1 key is not supported"),
+    ]:
+        assert cause in config_check(tmp_path, listener(pair)).stderr
+
+
+@pytest.mark.parametrize("store_type", ["JKS", "JCEKS"])
+def test_the_conversion_that_the_error_names_makes_a_java_keystore_work(tmp_path, store_type):
+    def run(line):
+        subprocess.run(line.split(), cwd=tmp_path, check=True, capture_output=True)
+
+    store, port = tmp_path / "gateway.jks", free_port()
+    run(
+        f"keytool -genkeypair -keyalg EC -dname CN=gateway -ext san=dns:localhost -keystore {store}"
+        f" -storetype {store_type} -storepass secret -keypass secret"
+    )
+    error = config_check(tmp_path, listener((store, store))).stderr
+    export, convert = re.findall(r"`(.*?)`", error)
+    run(export.replace("FILE", str(store)) + " -srcstorepass secret -deststorepass secret")
+    run(convert + " -passin pass:secret")
+    pem = tmp_path / "store.pem"
+    with Broker(tmp_path, tables=listener((pem, pem), port)):
+        assert is_served(f"127.0.0.1:{port}", pem)
 
 
 @pytest.mark.default

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use runtime::stream::refusal::{SUPPORTED_KEYS, certificate_problem};
 use rustls::crypto::ring::sign::any_supported_type;
-use rustls::pki_types::CertificateDer;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use security::certificate::{Certificate, chain_order, unsupported_key};
+use security::ec_key::PrivateScalar;
 
 use crate::security::{certificates, private_key};
 
@@ -27,23 +28,31 @@ pub(crate) fn load(
         |(name, file): NamedFile<'_>, reason: &str| format!("{name} {}: {reason}", file.display());
     let chain = certificates(certificate.0, certificate.1)?;
     let private = private_key(key.0, key.1)?;
-    let signer = any_supported_type(&private);
-    let signer = signer.map_err(|_| refused(key, &unusable_key(private.secret_der())))?;
     let parsed = parse_all(&chain).map_err(|reason| refused(certificate, reason))?;
-    let public = signer.public_key();
-    let is_own = |fields: &Certificate<'_>| {
-        public
-            .as_ref()
-            .is_some_and(|key| fields.has_public_key(key))
-    };
-    let leaf = parsed.iter().position(is_own).ok_or_else(|| {
+    let foreign_key = || {
         let (name, file) = (certificate.0, certificate.1.display());
         let reason = format!(
             "the key belongs to no certificate in {name} {file}; use the key that the certificate \
              was requested with"
         );
         refused(key, &reason)
-    })?;
+    };
+    let der = private.secret_der();
+    let signer = match PrivateScalar::parse(der) {
+        Some(scalar) if unsupported_key(der).is_none() => {
+            complete_key(&scalar, &parsed).ok_or_else(foreign_key)?
+        }
+        Some(_) | None => {
+            any_supported_type(&private).map_err(|_| refused(key, &unusable_key(der)))?
+        }
+    };
+    let public = signer.public_key();
+    let is_own = |fields: &Certificate<'_>| {
+        public
+            .as_ref()
+            .is_some_and(|key| fields.has_public_key(key))
+    };
+    let leaf = parsed.iter().position(is_own).ok_or_else(foreign_key)?;
     let order = chain_order(&parsed, leaf).into_iter();
     let ordered = order.filter_map(|index| chain.get(index).cloned());
     let certified = CertifiedKey::new(ordered.collect(), signer);
@@ -55,6 +64,17 @@ pub(crate) fn load(
         }
         Err(error) => Err(refused(certificate, &error.to_string())),
     }
+}
+
+/// Completes a key from its own certificate. ring refuses the public key of any other.
+fn complete_key(
+    scalar: &PrivateScalar<'_>,
+    chain: &[Certificate<'_>],
+) -> Option<Arc<dyn SigningKey>> {
+    chain.iter().find_map(|certificate| {
+        let der = scalar.with_public_key_of(certificate)?;
+        any_supported_type(&PrivateKeyDer::Sec1(der.into())).ok()
+    })
 }
 
 /// The fields of each certificate of a file.
