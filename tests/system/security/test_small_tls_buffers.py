@@ -96,6 +96,20 @@ def test_only_a_large_packet_has_a_large_record(site, seeded, listener):
     assert large == pytest.approx(packet_sizes, abs=4 if listener == "websocket" else 0)
 
 
+@pytest.mark.parametrize("listener", ["mqtt", "websocket"])
+def test_records_stay_small_behind_a_full_socket(site, seeded, listener):
+    site.add_user("root")
+    device, operator = Device(site, listener), SecureMqtt(site, "root")
+    assert device.subscribe(1, (TOPIC, 0)) == [0]
+    payloads = [seeded.randbytes(seeded.randint(1, 1024 - HEADER_BYTES)) for _ in range(6000)]
+    for payload in payloads:
+        operator.publish(TOPIC, payload)
+    operator.publish("end", b"", qos=1, packet_id=1)
+    assert operator.acknowledged(PUBACK, 1) == 0
+    assert [device.message()[1] for _ in payloads] == payloads
+    assert max(device.record_sizes) <= 1024
+
+
 def test_every_node_of_a_cluster_sends_small_records(tmp_path, seeded):
     with SecureCluster(tmp_path) as cluster:
         cluster.nodes[0].add_user("root")
