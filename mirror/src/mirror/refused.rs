@@ -1,8 +1,8 @@
 //! Keeps lanes cheap that the centre refuses again and again.
 //!
 //! The refused lanes of a topic take turns, and the first success ends all pauses. A large batch
-//! is not sent again while the centre gives the same error to a batch without records. Kafka checks
-//! the rights, the leader and the replicas before it rejects such a batch as invalid.
+//! is not sent again while the centre gives the same error to a probe, which has zero bytes of
+//! records. Kafka checks the rights and the topic before it rejects a probe as invalid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -123,7 +123,7 @@ impl Lane {
     /// The centre has refused the first batch for a reason other than its records.
     pub(super) fn handle_refused(&mut self, now: &Now, code: ErrorCode) {
         let is_large = self.kept_bytes() > PROBED_BATCH_BYTES;
-        // A batch without records could cause these errors itself.
+        // A probe could cause these errors itself.
         let is_ambiguous = matches!(
             code,
             ErrorCode::CorruptMessage | ErrorCode::InvalidRequest | ErrorCode::UnknownServerError

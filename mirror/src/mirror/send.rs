@@ -13,7 +13,6 @@ use bytes::Bytes;
 use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mirror_client::{Address, ConnectionId, RequestKind, SendFault};
 use mirror_policy::limits::{
     LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX, REQUEST_LANES_MAX,
@@ -73,8 +72,8 @@ impl Mirror {
     }
 
     /// Sends the empty Produce request that precedes a batch with which connections were lost, or
-    /// the batch without records that precedes a refused one.
-    #[expect(clippy::expect_used, reason = "it cannot fail")]
+    /// the one that precedes a refused batch. That one names the partition with zero bytes of
+    /// records, because Redpanda would store a batch without records.
     pub(super) fn send_probe(&mut self, now: &Now, lane: &mut Lane) {
         if lane.probe != Probe::Due || !lane.has_paused(now) {
             return;
@@ -82,9 +81,6 @@ impl Mirror {
         let Some(connection) = self.leader(now, lane) else {
             return;
         };
-        let empty = BatchBuilder::new(BatchOptions::default())
-            .finish()
-            .expect("an empty batch is neither compressed nor too large");
         let refusing = lane
             .progress
             .target
@@ -98,7 +94,7 @@ impl Mirror {
             };
             topic.partition_data.push(PartitionProduceData {
                 index: target.partition,
-                records: Some(&empty),
+                records: Some(&[]),
             });
             topic
         });

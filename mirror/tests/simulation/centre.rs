@@ -408,6 +408,11 @@ impl Centre {
             answer.error_code = ErrorCode::UnknownTopicId;
             return answer;
         }
+        let records = records.expect("records");
+        if records.is_empty() {
+            answer.error_code = self.refuse_probe();
+            return answer;
+        }
         if self.random.below(1000) < self.faults.refuse_before {
             answer.error_code = ErrorCode::NotEnoughReplicas;
             return answer;
@@ -416,7 +421,6 @@ impl Centre {
             answer.error_code = ErrorCode::NotLeaderOrFollower;
             return answer;
         }
-        let records = records.expect("records");
         if records.len() > self.batch_bytes_max {
             answer.error_code = ErrorCode::MessageTooLarge;
             return answer;
@@ -459,7 +463,7 @@ impl Centre {
         if self.requires_given_epoch && view.header().producer().is_some_and(|one| one.epoch > 0) {
             return Err(ErrorCode::InvalidProducerEpoch);
         }
-        if values.is_empty() || values.iter().any(|value| self.poison.contains(value)) {
+        if values.iter().any(|value| self.poison.contains(value)) {
             return Err(ErrorCode::InvalidRecord);
         }
         let (now_ms, is_alone) = (self.now_ms, self.is_alone);

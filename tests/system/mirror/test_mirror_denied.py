@@ -1,4 +1,4 @@
-"""Apache Kafka denies a topic for a while, and the mirror asks with batches without records."""
+"""Apache Kafka denies a topic for a while, and the mirror asks with zero bytes of records."""
 
 import os
 import time

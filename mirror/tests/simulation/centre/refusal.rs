@@ -29,13 +29,27 @@ pub(crate) fn link_errors() -> Vec<ErrorCode> {
     all.filter(|code| !others.contains(code)).collect()
 }
 
+/// Errors that Kafka returns before it looks at the records.
+const BEFORE_RECORDS: [ErrorCode; 3] = [
+    ErrorCode::TopicAuthorizationFailed,
+    ErrorCode::UnknownTopicOrPartition,
+    ErrorCode::UnknownTopicId,
+];
+
 impl Centre {
+    /// The error for zero bytes of records.
+    pub(super) fn refuse_probe(&self) -> ErrorCode {
+        let refusal = self.refusal.filter(|code| BEFORE_RECORDS.contains(code));
+        refusal.unwrap_or(ErrorCode::InvalidRecord)
+    }
+
     /// The error for this batch, if there is one. The batch may be appended all the same.
     pub(super) fn refuse(&mut self, topic: &str, index: i32, batch: &[u8]) -> Option<ErrorCode> {
+        let header = *BatchView::new(batch).expect("a batch").header();
+        assert!(header.records_count > 0, "Redpanda would store this batch");
         if let Some(code) = self.view.as_ref().and_then(|view| view.refuse_batch(index)) {
             return Some(code);
         }
-        let header = *BatchView::new(batch).expect("a batch").header();
         if let Some(code) = self
             .refused_codecs
             .get(&header.compression().expect("a codec"))
