@@ -41,7 +41,7 @@ impl Downlink {
     fn is_tail_in_doubt(&self, inlet: &Inlet) -> bool {
         !inlet.unread_offsets().is_empty()
             && !inlet.is_tail_removed()
-            && self.policies.get(&inlet.topic) != Some(CleanupPolicy::Delete)
+            && (self.policies.get(&inlet.topic)).is_none_or(CleanupPolicy::may_compact)
     }
 
     /// Whether a fetch of these partitions should end soon, because its result may be evidence.

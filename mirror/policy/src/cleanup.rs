@@ -6,11 +6,21 @@ use kafka_lite::api::describe_configs::DescribeConfigsResult;
 /// The config that says whether a topic is compacted.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
 const RETENTION_MS: &str = "retention.ms";
+const RETENTION_BYTES: &str = "retention.bytes";
 const TOMBSTONE_MS: &str = "delete.retention.ms";
 const LAG_MS: &str = "min.compaction.lag.ms";
 
 /// All configs that [`CleanupPolicy::of`] reads. Only the first is required.
-pub const COMPACTION_CONFIGS: [&str; 4] = [CLEANUP_POLICY, RETENTION_MS, TOMBSTONE_MS, LAG_MS];
+pub const COMPACTION_CONFIGS: [&str; 5] = [
+    CLEANUP_POLICY,
+    RETENTION_MS,
+    RETENTION_BYTES,
+    TOMBSTONE_MS,
+    LAG_MS,
+];
+
+/// A `retention.ms` from this value on, a century, means no limit. Debezium sets 2^63 - 1.
+pub const UNLIMITED_RETENTION_MS: i64 = 100 * 365 * 86_400_000;
 
 /// How a broker removes the records of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,6 +30,8 @@ pub enum CleanupPolicy {
     Unknown,
     /// By age or size.
     Delete,
+    /// Never: it is not compacted, and its retention has no limit or is turned off.
+    Keep,
     /// The last record of each key stays.
     Compact(Compaction),
 }
@@ -29,6 +41,8 @@ pub enum CleanupPolicy {
 pub struct Compaction {
     /// With `compact,delete`, the age at which the last record of a key is deleted too.
     pub retention_ms: Option<i64>,
+    /// It has `compact,delete` with a limit of time or size.
+    has_retention_limit: bool,
     tombstone_ms: Option<i64>,
     lag_ms: Option<i64>,
 }
@@ -73,23 +87,34 @@ impl CleanupPolicy {
         matches!(self, Self::Compact(_))
     }
 
+    /// Whether it compacts, or the centre has refused to say.
+    #[must_use]
+    pub const fn may_compact(self) -> bool {
+        matches!(self, Self::Compact(_) | Self::Unknown)
+    }
+
     fn of_configs<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let time_ms = |name: &str| {
-            value(name)?
-                .parse()
-                .ok()
-                .filter(|time_ms: &i64| *time_ms >= 0)
+        let Some(policy) = value(CLEANUP_POLICY) else {
+            return Self::Unknown;
         };
-        match value(CLEANUP_POLICY) {
-            None => Self::Unknown,
-            Some(policy) if !policy.contains("compact") => Self::Delete,
-            Some(policy) => Self::Compact(Compaction {
-                retention_ms: policy
-                    .contains("delete")
-                    .then(|| time_ms(RETENTION_MS).unwrap_or(-1)),
-                tombstone_ms: time_ms(TOMBSTONE_MS),
-                lag_ms: time_ms(LAG_MS),
-            }),
+        let number = |name: &str| value(name)?.parse::<i64>().ok();
+        let limit = |name: &str| number(name).filter(|limit| *limit >= 0);
+        // A time that the centre does not describe counts as a limit.
+        let has_time_limit = number(RETENTION_MS)
+            .is_none_or(|time_ms| (0..UNLIMITED_RETENTION_MS).contains(&time_ms));
+        let is_delete = policy.contains("delete");
+        let has_retention_limit = is_delete && (has_time_limit || limit(RETENTION_BYTES).is_some());
+        if policy.contains("compact") {
+            Self::Compact(Compaction {
+                retention_ms: is_delete.then(|| limit(RETENTION_MS).unwrap_or(-1)),
+                has_retention_limit,
+                tombstone_ms: limit(TOMBSTONE_MS),
+                lag_ms: limit(LAG_MS),
+            })
+        } else if has_retention_limit {
+            Self::Delete
+        } else {
+            Self::Keep
         }
     }
 }
@@ -106,13 +131,13 @@ pub enum Difference {
 /// Compares a topic with its copy. An unknown policy differs from nothing.
 #[must_use]
 pub fn compare(source: CleanupPolicy, copy: CleanupPolicy) -> Option<Difference> {
-    use CleanupPolicy::{Compact, Delete, Unknown};
+    use CleanupPolicy::{Compact, Delete, Keep, Unknown};
     match (source, copy) {
-        (Unknown, _) | (_, Unknown) | (Delete, Delete) => None,
-        (Delete, Compact(_)) => Some(Difference::CopyCompacts),
+        (Unknown, _) | (_, Unknown | Keep) | (Delete | Keep, Delete) => None,
+        (Delete | Keep, Compact(_)) => Some(Difference::CopyCompacts),
         (Compact(_), Delete) => Some(Difference::CopyExpires),
         (Compact(source), Compact(copy)) => {
-            let only_copy_deletes = source.retention_ms.is_none() && copy.retention_ms.is_some();
+            let only_copy_deletes = source.retention_ms.is_none() && copy.has_retention_limit;
             only_copy_deletes.then_some(Difference::CopyExpires)
         }
     }
@@ -142,6 +167,33 @@ mod tests {
                 "{source} {copy}"
             );
             assert_eq!(compare(policies[0], CleanupPolicy::Unknown), None);
+        }
+    }
+
+    #[test]
+    fn a_copy_loses_keys_only_if_its_retention_has_a_limit() {
+        for (policy, time_ms, bytes, expected) in [
+            ("delete", Some("-1"), Some("-1"), None),
+            ("delete", Some("-1"), None, None),
+            ("delete", Some("9223372036854775807"), Some("-1"), None),
+            ("", Some("604800000"), Some("1000"), None),
+            ("compact,delete", Some("-1"), Some("-1"), None),
+            ("delete", Some("-1"), Some("0"), Some(CopyExpires)),
+            ("delete", Some("604800000"), Some("-1"), Some(CopyExpires)),
+            ("delete", None, Some("-1"), Some(CopyExpires)),
+            ("compact,delete", Some("-1"), Some("9"), Some(CopyExpires)),
+            ("compact,delete", Some("9"), Some("-1"), Some(CopyExpires)),
+        ] {
+            let copy = CleanupPolicy::of_configs(|name| match name {
+                "cleanup.policy" => Some(policy),
+                "retention.ms" => time_ms,
+                "retention.bytes" => bytes,
+                _ => None,
+            });
+            let row = format!("{policy:?} {time_ms:?} {bytes:?}");
+            let table = CleanupPolicy::named("compact");
+            assert_eq!(compare(table, copy), expected, "{row}");
+            assert_eq!(copy.may_compact(), policy.contains("compact"), "{row}");
         }
     }
 }

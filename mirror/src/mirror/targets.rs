@@ -217,7 +217,7 @@ impl Mirror {
     pub(super) fn may_be_compacted(&self, lane: &Lane) -> bool {
         let target = self.targets.settings(&lane.target_topic, Duration::ZERO);
         self.targets.compacted_sources.contains_key(&lane.topic)
-            || target.is_some_and(|settings| settings.cleanup != CleanupPolicy::Delete)
+            || target.is_some_and(|settings| settings.cleanup.may_compact())
     }
 
     /// Whether the settings of a lane's target have been read. If not, they are requested, and the

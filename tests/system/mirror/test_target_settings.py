@@ -60,6 +60,21 @@ def test_a_source_that_is_compacted_later_warns_until_the_advice_is_followed(tmp
 
 
 @pytest.mark.default
+def test_a_target_that_deletes_nothing_may_keep_the_history_of_a_table(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        unlimited = ["-c", "retention.ms=-1"]
+        centre.cli("topic", "create", "history", *unlimited)
+        centre.cli("topic", "create", "prices", *unlimited, "-c", "retention.bytes=10000000")
+        tables = mirror(centre, site="plant-7", target="{topic}")
+        with Broker(tmp_path / "gateway", tables=tables) as gateway:
+            for topic in ("history", "prices"):
+                gateway.cli("topic", "create", topic, "-c", "cleanup.policy=compact")
+                forward(gateway, topic)
+            [warning] = wait_until(lambda: warnings(gateway), "the warning")
+            assert "topic prices" in warning["detail"] and "other" not in warning["detail"]
+
+
+@pytest.mark.default
 def test_a_compacted_merged_target_warns_unless_the_owner_accepts_it(tmp_path):
     gateway = site_settings.reloadable(Broker(tmp_path / "gateway"))
     with Broker(tmp_path / "centre") as centre, gateway:

@@ -48,6 +48,8 @@ fn difference(centre: CleanupPolicy, copy: &Partition) -> Option<Problem> {
     }
     Some(match compare(centre, local)? {
         Difference::CopyExpires => Problem::CopyExpires,
+        // A new gateway builds the same table from the whole history.
+        Difference::CopyCompacts if centre == CleanupPolicy::Keep => return None,
         Difference::CopyCompacts => Problem::CentreExpires,
     })
 }

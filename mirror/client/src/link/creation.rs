@@ -10,16 +10,13 @@ use std::collections::BTreeMap;
 use kafka_lite::api::create_topics::{CreatableTopicConfig, CreatableTopicResult};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::TopicConfig;
-use mirror_policy::cleanup::{CLEANUP_POLICY, CleanupPolicy};
+use mirror_policy::cleanup::{CLEANUP_POLICY, CleanupPolicy, UNLIMITED_RETENTION_MS};
 
 /// Kafka's default `max.message.bytes`.
 const MESSAGE_BYTES_DEFAULT: u32 = 1_048_588;
 
 /// Added to the source's `max.message.bytes` for the mirror's headers and another codec's framing.
 const MESSAGE_BYTES_MARGIN: u32 = 16 << 10;
-
-/// A `retention.ms` from this value on, a century, means no limit. Debezium sets 2^63 - 1.
-const UNLIMITED_RETENTION_MS: i64 = 100 * 365 * 86_400_000;
 
 /// The configs of the topic of status records. The centre's clock tells which gateways are silent,
 /// and small segments are compacted soon, so that a reader finds little more than the last records.

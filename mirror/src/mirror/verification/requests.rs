@@ -13,7 +13,6 @@ use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::Uuid;
 use mirror_client::fetched::{WITHHELD, first_header, offset_of};
 use mirror_client::{ConnectionId, SendFault, is_elsewhere};
-use mirror_policy::cleanup::CleanupPolicy;
 use mirror_policy::limits::{
     FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_KEPT_BYTES_MAX, VERIFY_QUERIES_MAX,
 };
@@ -163,7 +162,7 @@ impl Mirror {
         };
         if entry.query.subject == Subject::Policy {
             let settings = self.current_settings(now, (connection, topic), entry.created_at);
-            let may_compact = settings.map(|settings| settings.cleanup != CleanupPolicy::Delete);
+            let may_compact = settings.map(|settings| settings.cleanup.may_compact());
             return Err(may_compact.map(Response::MayCompact));
         }
         Ok(Question {

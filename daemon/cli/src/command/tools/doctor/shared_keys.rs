@@ -80,7 +80,7 @@ pub(super) fn examine(
     let policies = policies(connection, leaders).unwrap_or_default();
     let policy_of = |topic: &str| policies.get(topic).copied().unwrap_or(Policy::Unknown);
     let mut suspects = Vec::from_iter(leaders);
-    suspects.retain(|(topic, _)| policy_of(topic) != Policy::Delete);
+    suspects.retain(|(topic, _)| policy_of(topic).may_compact());
     sampler.plan(suspects.iter().map(|(_, leaders)| leaders.len()).sum());
     let mut findings = Vec::new();
     for (topic, leaders) in suspects {
