@@ -2,7 +2,7 @@
 //!
 //! What it is        metadata on demand, connections by node id, and calls that look again when a
 //!                   leader, coordinator or controller has moved.
-//! Invariants        1. looking again ends after [`SEARCH_TIMEOUT`].
+//! Invariants        1. every call is repeated in one place, for as long as `retry` allows.
 //! Source            KIP-699 (FindCoordinator 4 with many keys) is not used: version 3 is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +20,9 @@ pub use outbound::metadata::{Partition, Topic};
 
 use super::connection::Connection;
 use super::error::{ClientError, check};
-use super::limits::{
-    CREATION_TIMEOUT, FAILOVER_TIMEOUT, REQUEST_TIMEOUT, SEARCH_PAUSE, SEARCH_TIMEOUT,
-};
+use super::limits::{REQUEST_TIMEOUT, SEARCH_TIMEOUT, UNKNOWN_TOPIC_TIMEOUT};
 use super::login::Login;
+use super::retry::{ExpectedPartitions, Retries};
 
 /// Last version of FindCoordinator that asks for one key.
 const FIND_COORDINATOR_VERSION: i16 = 3;
@@ -60,6 +59,7 @@ pub struct Cluster {
     cluster_id: Option<String>,
     /// Ids of the topics that were asked for, as of the last answer about each.
     topic_ids: BTreeMap<String, Uuid>,
+    expected: ExpectedPartitions,
     /// Every broker is reached here, whatever it advertises.
     through: Option<Address>,
 }
@@ -87,6 +87,7 @@ impl Cluster {
             controller: None,
             cluster_id: None,
             topic_ids: BTreeMap::new(),
+            expected: ExpectedPartitions::default(),
             through: None,
         })
     }
@@ -122,7 +123,18 @@ impl Cluster {
         }
         let mut topics: Vec<Topic> = response.topics.iter().map(topic_of).collect();
         topics.stable_sort_by(|one, other| one.name.cmp(&other.name));
+        let now = Instant::now();
+        for topic in topics.iter().filter(|topic| topic.error.is_none()) {
+            let count = topic.partition_count();
+            (self.expected).add(now, &topic.name, count, UNKNOWN_TOPIC_TIMEOUT);
+        }
         Ok(topics)
+    }
+
+    /// The command has created a topic, or has grown it to so many partitions. Calls now wait for
+    /// brokers that do not know them yet.
+    pub fn handle_created(&mut self, name: &str, partition_count: i32) {
+        (self.expected).add(Instant::now(), name, partition_count, SEARCH_TIMEOUT);
     }
 
     /// Asks for one topic that must exist and have leaders; waits a while for leaders.
@@ -131,20 +143,15 @@ impl Cluster {
     /// The error of the topic or of the call.
     pub fn topic(&mut self, name: &str, may_create: bool) -> Result<Topic, ClientError> {
         let names = [name.to_owned()];
-        let start = Instant::now();
+        if may_create {
+            (self.expected).add(Instant::now(), name, 1, UNKNOWN_TOPIC_TIMEOUT);
+        }
         self.search_idempotent(|cluster| {
             let found = cluster.topics(Some(&names), may_create)?.into_iter().next();
             let topic = found.ok_or_else(|| missing_topic(name))?;
-            let may_come = may_create
-                && topic.error == ErrorCode::UnknownTopicOrPartition
-                && start.elapsed() < CREATION_TIMEOUT;
-            let code = if may_come {
-                ErrorCode::LeaderNotAvailable
-            } else {
-                topic.error
-            };
-            let words = super::error::mqtt_topic_words(name, code);
-            check(code, words.as_deref(), || format!("topic {name}"))?;
+            let words = super::error::mqtt_topic_words(name, topic.error);
+            check(topic.error, words.as_deref(), || format!("topic {name}"))
+                .map_err(|error| error.at_topic(name))?;
             match topic.partitions.iter().find(|one| one.leader.is_none()) {
                 Some(partition) => Err(ClientError::refused(
                     format!("topic {name}, partition {}", partition.id),
@@ -164,8 +171,8 @@ impl Cluster {
         self.topics(Some(&[]), false).map(drop)
     }
 
-    /// Tries until it succeeds, fails for good, or leaders cannot be found in time. A request
-    /// whose response was lost is not repeated.
+    /// Tries until it succeeds, fails for good, or has waited too long for a leader, a new
+    /// partition or a quota. A request whose response was lost is not repeated.
     ///
     /// # Errors
     /// The last error.
@@ -202,20 +209,19 @@ impl Cluster {
         is_outage: fn(&ClientError) -> bool,
         mut attempt: impl FnMut(&mut Self) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let mut first_failure = None;
+        let mut retries = Retries::default();
         let mut result = attempt(self);
-        loop {
-            let limit = match &result {
-                Err(error) if error.is_stale_metadata() => SEARCH_TIMEOUT,
-                Err(error) if self.brokers.len() > 1 && is_outage(error) => FAILOVER_TIMEOUT,
-                Ok(_) | Err(_) => return result,
+        while let Err(error) = &result {
+            let may_fail_over = self.brokers.len() > 1 && is_outage(error);
+            let now = Instant::now();
+            let Some(pause) = retries.handle_error(now, error, &self.expected, may_fail_over)
+            else {
+                break;
             };
-            if first_failure.get_or_insert_with(Instant::now).elapsed() >= limit {
-                return result;
-            }
-            std::thread::sleep(SEARCH_PAUSE);
+            std::thread::sleep(pause);
             result = self.refresh().and_then(|()| attempt(self));
         }
+        result
     }
 
     /// A connection to any broker: one that was named, else one that the cluster has told of.
@@ -386,7 +392,7 @@ impl Cluster {
 #[must_use]
 pub fn missing_topic(name: &str) -> ClientError {
     let subject = format!("topic {name}");
-    ClientError::refused(subject, ErrorCode::UnknownTopicOrPartition, None)
+    ClientError::refused(subject, ErrorCode::UnknownTopicOrPartition, None).at_topic(name)
 }
 
 fn address_of(host: &str, port: i32) -> Result<Address, ClientError> {

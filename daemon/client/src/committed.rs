@@ -71,7 +71,8 @@ pub fn committed_offsets(
                 let one = TopicPartition::new(&topic.name, partition.partition_index);
                 check(partition.error_code, None, || {
                     format!("group {group}, {one}")
-                })?;
+                })
+                .map_err(|error| error.at(one.clone()))?;
                 offsets.extend(partition.committed_offset.map(|offset| (one, offset)));
             }
         }
@@ -123,7 +124,8 @@ pub fn commit_offsets(
                 let one = TopicPartition::new(&topic.name, partition.partition_index);
                 check(partition.error_code, None, || {
                     format!("group {group}, {one}")
-                })?;
+                })
+                .map_err(|error| error.at(one.clone()))?;
             }
         }
         Ok(())

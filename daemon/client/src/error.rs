@@ -4,6 +4,7 @@
 //! Source            the texts of Kafka's codes follow Apache Kafka 4.x, `Errors`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kafka_lite::catalog::is_internal;
 use kafka_lite::error_code::ErrorCode;
@@ -11,11 +12,18 @@ pub use outbound::kafka_problem::system_words;
 use outbound::kafka_problem::{Problem, ProblemKind, one_line};
 use thiserror::Error;
 
+use super::offsets::TopicPartition;
+
 /// Set once a broker that wants proof for administration has got none from this command.
 static LACKS_PROOF: AtomicBool = AtomicBool::new(false);
 
 const PROOF_ADVICE: &str = "; this gateway has logins, so run the command on it with sudo, or log \
     in at a secured listener with --brokers and --username";
+
+const DENIALS: [ErrorCode; 2] = [
+    ErrorCode::ClusterAuthorizationFailed,
+    ErrorCode::TopicAuthorizationFailed,
+];
 
 /// From now on, a denial says how to give proof.
 pub(crate) fn note_missing_proof() {
@@ -37,6 +45,10 @@ pub enum ClientError {
         code: ErrorCode,
         /// The broker's words, or ours for the code.
         message: String,
+        /// The partition that the subject is or needs. For a whole topic, it is the first one.
+        partition: Option<TopicPartition>,
+        /// The pause that the response asks for.
+        throttle_time_ms: u32,
     },
     /// Anything else, in words.
     #[error("{0}")]
@@ -49,18 +61,80 @@ impl ClientError {
     pub fn refused(subject: impl Into<String>, code: ErrorCode, message: Option<&str>) -> Self {
         let message = message.filter(|text| !text.is_empty());
         let mut message = message.map_or_else(|| meaning(code).to_owned(), one_line);
-        let denials = [
-            ErrorCode::ClusterAuthorizationFailed,
-            ErrorCode::TopicAuthorizationFailed,
-        ];
-        if denials.contains(&code) && LACKS_PROOF.load(Ordering::Relaxed) {
+        if DENIALS.contains(&code) && LACKS_PROOF.load(Ordering::Relaxed) {
             message.push_str(PROOF_ADVICE);
         }
         Self::Refused {
             subject: subject.into(),
             code,
             message,
+            partition: None,
+            throttle_time_ms: 0,
         }
+    }
+
+    /// Names the partition of a refusal, so that the call is repeated if that partition is new.
+    #[must_use]
+    pub fn at(mut self, refused: TopicPartition) -> Self {
+        if let Self::Refused { partition, .. } = &mut self {
+            *partition = Some(refused);
+        }
+        self
+    }
+
+    /// As [`Self::at`], for a whole topic.
+    #[must_use]
+    pub fn at_topic(self, name: &str) -> Self {
+        self.at(TopicPartition::new(name, 0))
+    }
+
+    /// Adds the throttle time of the response to a refusal.
+    #[must_use]
+    pub fn with_throttle_time(mut self, time_ms: i32) -> Self {
+        if let Self::Refused {
+            throttle_time_ms, ..
+        } = &mut self
+        {
+            *throttle_time_ms = u32::try_from(time_ms).unwrap_or(0);
+        }
+        self
+    }
+
+    /// The pause that the response has asked for.
+    pub(crate) fn throttle_time(&self) -> Duration {
+        match self {
+            Self::Refused {
+                throttle_time_ms, ..
+            } => Duration::from_millis((*throttle_time_ms).into()),
+            Self::Call(_) | Self::Other(_) => Duration::ZERO,
+        }
+    }
+
+    /// The partition that the broker does not know.
+    pub(crate) const fn unknown_partition(&self) -> Option<&TopicPartition> {
+        match self {
+            Self::Refused {
+                code: ErrorCode::UnknownTopicOrPartition,
+                partition,
+                ..
+            } => partition.as_ref(),
+            Self::Refused { .. } | Self::Call(_) | Self::Other(_) => None,
+        }
+    }
+
+    /// Whether it is a refusal that may pass by itself. [`super::Cluster::search`] decides for how
+    /// long the call is repeated.
+    #[must_use]
+    pub fn is_retriable(&self) -> bool {
+        self.is_stale_metadata()
+            || self.unknown_partition().is_some()
+            || self.code() == Some(ErrorCode::ThrottlingQuotaExceeded)
+    }
+
+    /// Whether the user lacks a right on a topic or on the cluster.
+    #[must_use]
+    pub fn is_denial(&self) -> bool {
+        self.code().is_some_and(|code| DENIALS.contains(&code))
     }
 
     /// The error for an address that came from the cluster's metadata, not from the user.
@@ -131,6 +205,20 @@ pub fn check(
         return Ok(());
     }
     Err(ClientError::refused(subject(), code, message))
+}
+
+/// As [`check`], for the result of creating, growing or deleting a topic, which a quota may refuse.
+///
+/// # Errors
+/// [`ClientError::Refused`].
+pub fn check_topic_change(
+    name: &str,
+    code: ErrorCode,
+    message: Option<&str>,
+    throttle_time_ms: i32,
+) -> Result<(), ClientError> {
+    check(code, message, || format!("topic {name}"))
+        .map_err(|error| error.at_topic(name).with_throttle_time(throttle_time_ms))
 }
 
 /// Words for a refused write to a topic of the broker itself: its code is that of a bad name.

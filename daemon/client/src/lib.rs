@@ -26,6 +26,7 @@ pub mod member;
 pub mod offsets;
 pub use kafka_lite::partitioner;
 pub mod produce;
+mod retry;
 
 pub use cluster::{Broker, Cluster, Partition, Topic};
 pub use config::address::Address;

@@ -22,8 +22,13 @@ pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// error is shown. Longer than Kafka takes to fence a dead broker (9 s and one heartbeat).
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time that a topic which the broker may create by itself is waited for; then it does not exist.
-pub const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a topic is waited for after it was last in the metadata, or after the broker was
+/// allowed to create it; then it does not exist.
+pub const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time that one call waits for a quota in all; then the error is shown. Hosted services count new
+/// partitions over as long as five minutes.
+pub const QUOTA_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// Pause before a leader or coordinator is looked for again.
 pub const SEARCH_PAUSE: Duration = Duration::from_millis(200);

@@ -130,7 +130,8 @@ pub fn by_leader<'p>(
     for one in partitions {
         let topic = by_name.get(one.topic.as_str());
         let topic = topic.ok_or_else(|| missing_topic(&one.topic))?;
-        check(topic.error, None, || format!("topic {}", one.topic))?;
+        check(topic.error, None, || format!("topic {}", one.topic))
+            .map_err(|error| error.at_topic(&one.topic))?;
         let partition = topic.partition(one.partition);
         let partition = partition.ok_or_else(|| missing_partition(one))?;
         let leader = partition.leader.ok_or_else(|| {
@@ -159,7 +160,7 @@ pub fn by_topic(partitions: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> {
 
 fn missing_partition(one: &TopicPartition) -> ClientError {
     let code = kafka_lite::error_code::ErrorCode::UnknownTopicOrPartition;
-    ClientError::refused(one.to_string(), code, None)
+    ClientError::refused(one.to_string(), code, None).at(one.clone())
 }
 
 fn ask(
@@ -194,7 +195,8 @@ fn ask(
     for topic in &response.topics {
         for partition in &topic.partitions {
             let name = TopicPartition::new(&topic.name, partition.partition_index);
-            check(partition.error_code, None, || name.to_string())?;
+            check(partition.error_code, None, || name.to_string())
+                .map_err(|error| error.at(name.clone()))?;
             found.insert(name, partition.offset);
         }
     }

@@ -281,11 +281,15 @@ impl Producer {
             for result in partitions.flat_map(|topic| &topic.partition_responses) {
                 match self.outcome(result) {
                     Ok(outcome) => drop(stored.insert(result.index, outcome)),
-                    Err(error) => failure = failure.or(Some(error)),
+                    // A final error comes first, because its batch may have been stored.
+                    Err(error) if failure.as_ref().is_none_or(ClientError::is_retriable) => {
+                        failure = Some(error);
+                    }
+                    Err(_) => {}
                 }
             }
             if let Some(error) = failure {
-                return Err(error);
+                return Err(error.with_throttle_time(response.throttle_time_ms));
             }
         }
         Ok(())
@@ -342,7 +346,8 @@ impl Producer {
         let words = words.and_then(|error| error.batch_index_error_message.as_deref());
         let words = result.error_message.as_deref().or(words);
         let words = words.or_else(|| internal_topic_words(&self.topic.name, result.error_code));
-        check(result.error_code, words, || self.name_of(result.index))?;
+        check(result.error_code, words, || self.name_of(result.index))
+            .map_err(|error| error.at(TopicPartition::new(&self.topic.name, result.index)))?;
         Ok((Some(result.base_offset), result.log_append_time_ms))
     }
 

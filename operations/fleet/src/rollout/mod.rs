@@ -12,7 +12,7 @@ mod backlog;
 mod exchange;
 mod site;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_lite::order::StableSort;
@@ -51,6 +51,9 @@ pub enum Stop {
     /// No site can be among the first.
     #[error("none of the sites that need the change has a current status record")]
     NobodyOnline,
+    /// A first site cannot get its order.
+    #[error("{0} is a first site, and the centre lacks its modules")]
+    Withheld(String),
     /// A first site has not applied its file.
     #[error("{0} has refused the settings")]
     Refused(String),
@@ -94,6 +97,8 @@ pub struct Rollout {
     first: Vec<(usize, Health)>,
     /// The sites that this run has yet to publish to.
     unsent: Vec<usize>,
+    /// The sites that must not get their order.
+    withheld: BTreeSet<usize>,
     /// The sites that lacked the settings at the start.
     outstanding: Vec<usize>,
     /// Those, without the silent sites that an earlier run has already waited for.
@@ -152,11 +157,19 @@ impl Rollout {
             orders,
             first: Vec::new(),
             unsent,
+            withheld: BTreeSet::new(),
             outstanding,
             expected,
             backlogs: BTreeMap::new(),
             phase: Phase::Start,
         }
+    }
+
+    /// The modules of the site at this index could not be written, so it gets no order. If it is
+    /// a first site, the rollout stops. Call this before the first [`Self::poll`].
+    pub fn withhold(&mut self, index: usize) {
+        self.withheld.insert(index);
+        self.expected.retain(|expected| *expected != index);
     }
 
     /// Whether the site at this index had its settings before this run.
@@ -249,6 +262,11 @@ impl Rollout {
         if self.outstanding.is_empty() {
             return self.judge(sites).map(|()| Some(Step::Done));
         }
+        let mut first = self.first.iter().map(|(index, _)| *index);
+        let withheld = first.find(|index| self.withheld.contains(index));
+        if let Some(site) = withheld.and_then(|index| sites.get(index)) {
+            return Err(Stop::Withheld(site.name.clone()));
+        }
         self.phase = match self.first.is_empty() {
             true => Phase::Release,
             false => Phase::FirstResults { until: deadline },
@@ -301,8 +319,9 @@ impl Rollout {
         for index in std::mem::take(&mut self.unsent) {
             let first = self.first.iter().find(|(first, _)| *first == index);
             let before = first.map(|(_, health)| *health);
+            let is_due = (is_release || before.is_some()) && !self.withheld.contains(&index);
             match self.orders.get(index) {
-                Some(order) if is_release || before.is_some() => {
+                Some(order) if is_due => {
                     let mut order = order.clone();
                     let id = self.id.clone();
                     // A run without first sites proves nothing to a later one that has some.

@@ -43,6 +43,16 @@ fn respond_with_status(site: &mut Site, serial: u64) {
 
 /// Returns the last step, and the sites that got an order, each with the minute.
 fn roll_out(sites: &mut [Site], text: &str, effect: Effect) -> (Step, Vec<(usize, u32)>) {
+    roll_out_without(&[], sites, text, effect)
+}
+
+/// The same, if the modules of the `withheld` sites could not be written.
+fn roll_out_without(
+    withheld: &[usize],
+    sites: &mut [Site],
+    text: &str,
+    effect: Effect,
+) -> (Step, Vec<(usize, u32)>) {
     let orders = sites
         .iter()
         .map(|site| Order::apply(&site.name, text, false, false));
@@ -52,6 +62,7 @@ fn roll_out(sites: &mut [Site], text: &str, effect: Effect) -> (Step, Vec<(usize
         timeout: MINUTE * 15,
     };
     let (mut rollout, mut sent) = (Rollout::new(orders.collect(), sites, options), Vec::new());
+    withheld.iter().for_each(|index| rollout.withhold(*index));
     for minute in 0..100 {
         match rollout.poll(MINUTE * minute, sites) {
             Step::Publish(orders) => {
@@ -93,6 +104,22 @@ fn the_healthiest_sites_go_first_and_the_others_after_the_watch() {
     assert_eq!(roll_out(&mut sites, "a", GOOD), (Step::Done, Vec::new()));
     // The first sites of an earlier rollout do not stand in for those of the next.
     assert_eq!(roll_out(&mut sites, "b", GOOD), (Step::Done, sent));
+}
+
+#[test]
+fn a_site_without_its_modules_gets_no_order_and_stops_the_others_only_as_a_first_site() {
+    let mut sites = fleet();
+    let stop = Step::Stop(Stop::Withheld("site-3".to_owned()));
+    assert_eq!(
+        roll_out_without(&[3], &mut sites, "a", GOOD),
+        (stop, Vec::new())
+    );
+    let sent = vec![(2, 0), (3, 0), (0, 12), (1, 12), (5, 12)];
+    assert_eq!(
+        roll_out_without(&[4], &mut sites, "a", GOOD),
+        (Step::Done, sent)
+    );
+    assert_eq!(roll_out(&mut sites, "a", GOOD), (Step::Done, vec![(4, 0)]));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `sluice fleet apply`. The rules are in [`fleet::rollout`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -73,11 +73,12 @@ enum State {
     Replaced,
     NoResult,
     Offline,
+    Failed,
     NotSent,
 }
 
 impl State {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Applied,
         Self::Checked,
         Self::Unchanged,
@@ -86,6 +87,7 @@ impl State {
         Self::Replaced,
         Self::NoResult,
         Self::Offline,
+        Self::Failed,
         Self::NotSent,
     ];
 
@@ -99,6 +101,7 @@ impl State {
             Self::Replaced => "replaced",
             Self::NoResult => "no result",
             Self::Offline => "offline",
+            Self::Failed => "failed",
             Self::NotSent => "not sent",
         }
     }
@@ -134,14 +137,20 @@ impl ApplyArguments {
             let rows = centre.sites.iter().map(|site| row_of(site, Slot::Request));
             return self.finish(&centre.sites, &Vec::from_iter(rows), None);
         }
+        let mut failures = BTreeMap::new();
         for (index, file) in files.iter().enumerate() {
-            centre.send_modules(index, file, &modules)?;
+            if let Err(error) = centre.send_modules(index, file, &modules) {
+                failures.insert(index, format!("its modules were not written: {error}"));
+            }
         }
         let options = rollout_options(self.first, self.watch, self.options.timeout);
         let mut rollout = Rollout::new(orders, &centre.sites, options);
+        failures.keys().for_each(|index| rollout.withhold(*index));
         let stop = roll_out(&mut centre, &mut rollout, &self.topic)?;
         let rows = centre.sites.iter().enumerate().map(|(index, site)| {
-            if rollout.was_current(index) {
+            if let Some(failure) = failures.remove(&index) {
+                (State::Failed, vec![failure])
+            } else if rollout.was_current(index) {
                 (State::Unchanged, Vec::new())
             } else if rollout.unsent().binary_search(&index).is_ok() {
                 (State::NotSent, Vec::new())
@@ -199,7 +208,13 @@ impl ApplyArguments {
         if count(State::NoResult) > 0 || count(State::Offline) == rows.len() {
             return Err(failed(format!("{summary}; {NO_RESULT_ADVICE}")));
         }
-        match count(State::Refused) + count(State::Retrying) + count(State::Replaced) {
+        let failed_states = [
+            State::Refused,
+            State::Retrying,
+            State::Replaced,
+            State::Failed,
+        ];
+        match failed_states.into_iter().map(count).sum::<usize>() {
             0 => Ok(()),
             failures => Err(failed(format!(
                 "the settings have failed at {failures} of the sites"
@@ -212,7 +227,7 @@ const fn advice(stop: &Stop) -> &'static str {
     match stop {
         Stop::NobodyOnline => "to send the orders without watching, leave out --first and --watch",
         Stop::NoResult(_) => NO_RESULT_ADVICE,
-        Stop::Refused(_) => "correct the cause, and run the command again",
+        Stop::Refused(_) | Stop::Withheld(_) => "correct the cause, and run the command again",
         Stop::Silent(_) | Stop::Worse(..) | Stop::Replaced(_) => {
             "to go back, apply the earlier files without --first, and send what a wrong transform \
              has rejected with `sluice fleet replay`; to continue, run the command again once the \

@@ -237,9 +237,8 @@ impl Centre {
         key: &str,
         value: &[u8],
     ) -> Result<(), ClientError> {
-        let is_new = !self.next_offsets.contains_key(&index);
         let topic = self.ensure_topic(index, site)?;
-        let mut producer = self.producer(&topic, is_new)?;
+        let mut producer = self.producer(&topic)?;
         producer.append(0, now_ms(), (Some(key.as_bytes()), Some(value)), &[])?;
         producer.send(&mut self.cluster).map(drop)
     }
@@ -249,6 +248,7 @@ impl Centre {
         let topic = order_topic(site);
         if !self.next_offsets.contains_key(&index) {
             self.create_topic(&topic)?;
+            self.cluster.handle_created(&topic, 1);
             self.next_offsets.insert(index, 0);
         }
         Ok(topic)
@@ -284,10 +284,11 @@ impl Centre {
     fn create_topic(&mut self, name: &str) -> Result<(), ClientError> {
         let timeout_ms = i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         self.cluster.at_controller(|controller| {
-            let mut message = None;
+            let (mut message, mut throttle_time_ms) = (None, 0);
             let code = outbound::order_topic::create::<ClientError>(name, timeout_ms, |request| {
                 let answer = controller.call(request)?;
                 let response: CreateTopicsResponse<'_> = answer.read()?;
+                throttle_time_ms = response.throttle_time_ms;
                 let topic = response.topics.first();
                 message = topic.and_then(|topic| Some(topic.error_message.as_deref()?.to_owned()));
                 Ok(topic.map_or(ErrorCode::None, |topic| topic.error_code))
@@ -295,18 +296,18 @@ impl Centre {
             check(code, message.as_deref(), || {
                 format!("creating the compacted topic {name}, which the site needs for its orders")
             })
+            .map_err(|error| error.with_throttle_time(throttle_time_ms))
         })
     }
 
-    /// The metadata of a topic that `is_new` may take a moment to reach every broker.
-    pub(super) fn producer(&mut self, topic: &str, is_new: bool) -> Result<Producer, ClientError> {
+    pub(super) fn producer(&mut self, topic: &str) -> Result<Producer, ClientError> {
         let options = ProduceOptions {
             acks: -1,
             compression: Compression::None,
             batch_bytes_max: BATCH_BYTES_MAX,
             timeout: REQUEST_TIMEOUT,
         };
-        let topic = self.cluster.topic(topic, is_new)?;
+        let topic = self.cluster.topic(topic, false)?;
         Producer::new(&mut self.cluster, topic, options)
     }
 }

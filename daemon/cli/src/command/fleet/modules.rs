@@ -1,19 +1,16 @@
 //! Puts the modules of `sluice fleet apply` into the sites' topics. The rules are in
 //! [`fleet::modules`].
 
-use std::time::Instant;
-
 use config::fleet::order_topic;
 use config::site::ordered_file::{LocalModules, SiteFile};
 use fleet::Slot;
 use fleet::modules::{Compressed, Fault, Index, PARTITION, piece_key};
 use fleet::rollout::Site;
 
-use super::centre::{Centre, POLL_INTERVAL};
+use super::centre::Centre;
 use super::failed;
 use crate::client::ClientError;
-use crate::client::limits::REQUEST_TIMEOUT;
-use crate::client::offsets::{TopicPartition, Wanted, list_same};
+use crate::client::offsets::{TopicPartition, Wanted, by_leader, list_same};
 use crate::command::client::CommandError;
 use crate::command::complain;
 use crate::command::progress::write_to_terminal;
@@ -71,18 +68,24 @@ impl Centre {
             }
         }
         for (hash, known) in inventory.unused(&file.text) {
-            self.delete_module(&topic, &hash, &known)?;
+            // The order does not depend on it, and the next command tries again.
+            if let Err(error) = self.delete_module(&topic, &hash, &known) {
+                let site = &file.site;
+                complain(format_args!(
+                    "{site}: an unused module was not deleted: {error}"
+                ));
+            }
         }
         Ok(())
     }
 
-    fn has_partition(&mut self, topic: &str, is_new: bool) -> Result<bool, ClientError> {
-        let partitions = self.cluster.topic(topic, is_new)?.partitions;
+    fn has_partition(&mut self, topic: &str) -> Result<bool, ClientError> {
+        let partitions = self.cluster.topic(topic, false)?.partitions;
         Ok(partitions.iter().any(|partition| partition.id == PARTITION))
     }
 
     fn has_pieces(&mut self, topic: &str, index: &Index) -> Result<bool, ClientError> {
-        if !self.has_partition(topic, false)? {
+        if !self.has_partition(topic)? {
             return Ok(false);
         }
         let partition = TopicPartition::new(topic, PARTITION);
@@ -95,27 +98,27 @@ impl Centre {
     }
 
     fn add_partition(&mut self, topic: &str) -> Result<(), CommandError> {
-        if self.has_partition(topic, true)? {
+        if self.has_partition(topic)? {
             return Ok(());
         }
         let count = PARTITION + 1;
         let added =
             (self.cluster).at_controller(|controller| create_partitions(controller, topic, count));
         added.map_err(|error| {
+            let advice = if error.is_denial() {
+                "give this user the right to alter the topic, or add the partition yourself"
+            } else if error.is_retriable() || error.is_connection() {
+                "run the command again"
+            } else {
+                "add it yourself, or create the topic with two partitions"
+            };
             failed(format!(
-                "modules need a second partition, which the centre has not added: {error}; give \
-                 this user the right to alter the topic, or give it {count} partitions yourself"
+                "modules need a second partition, which the centre has not added: {error}; {advice}"
             ))
         })?;
-        let started = Instant::now();
-        while !self.has_partition(topic, true)? {
-            if started.elapsed() > REQUEST_TIMEOUT {
-                return Err(failed(format!(
-                    "topic {topic} does not show its new partition yet; run the command again"
-                )));
-            }
-            std::thread::sleep(POLL_INTERVAL / 10);
-        }
+        self.cluster.handle_created(topic, count);
+        let added = [TopicPartition::new(topic, PARTITION)];
+        (self.cluster).search_idempotent(|cluster| by_leader(cluster, added.iter()))?;
         Ok(())
     }
 
@@ -129,7 +132,7 @@ impl Centre {
     ) -> Result<(), CommandError> {
         let topic = self.ensure_topic(index, site)?;
         self.add_partition(&topic)?;
-        let mut producer = self.producer(&topic, true)?;
+        let mut producer = self.producer(&topic)?;
         let mut offsets = Vec::new();
         // Each piece is a batch, which is the least that a gateway can fetch.
         for (number, piece) in (0..).zip(module.pieces()) {
@@ -158,8 +161,8 @@ impl Centre {
     /// Compaction removes the records after these tombstones. That of the index is last, so that
     /// the next command repeats an interrupted deletion.
     fn delete_module(&mut self, topic: &str, hash: &str, index: &Index) -> Result<(), ClientError> {
-        let mut producer = self.producer(topic, false)?;
-        if self.has_partition(topic, false)? {
+        let mut producer = self.producer(topic)?;
+        if self.has_partition(topic)? {
             for key in (0..index.piece_count()).map(|number| piece_key(hash, number)) {
                 producer.append(PARTITION, now_ms(), (Some(key.as_bytes()), None), &[])?;
             }

@@ -28,7 +28,7 @@ use security::limits::ITERATIONS;
 
 use super::failed;
 use super::trial::with_own_flags;
-use crate::client::error::check;
+use crate::client::error::check_topic_change;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::login::Login;
 use crate::client::{ClientError, Cluster};
@@ -336,9 +336,10 @@ impl Creation {
         let name = &self.account.mirror.status_topic;
         let created = self.cluster.at_controller(|controller| {
             let answer = controller.call(&status_topic_request(name))?;
-            for topic in answer.read::<CreateTopicsResponse<'_>>()?.topics {
+            let response: CreateTopicsResponse<'_> = answer.read()?;
+            for topic in &response.topics {
                 let message = topic.error_message.as_deref();
-                check(topic.error_code, message, || format!("topic {name}"))?;
+                check_topic_change(name, topic.error_code, message, response.throttle_time_ms)?;
             }
             Ok(())
         });

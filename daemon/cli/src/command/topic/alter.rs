@@ -15,7 +15,7 @@ use kafka_lite::api::incremental_alter_configs::{
 
 use super::setting::{self, Settings};
 use crate::client::cluster::{RESOURCE_TOPIC, missing_topic};
-use crate::client::error::check;
+use crate::client::error::{check, check_topic_change};
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
 use crate::command::client::{CommandError, TableOptions, partition_count, topic_name};
@@ -190,9 +190,8 @@ pub(in crate::command) fn create_partitions(
     let response: CreatePartitionsResponse<'_> = answer.read()?;
     let result = response.results.first();
     let result = result.ok_or_else(|| missing_topic(name))?;
-    check(result.error_code, result.error_message.as_deref(), || {
-        format!("topic {name}")
-    })
+    let message = result.error_message.as_deref();
+    check_topic_change(name, result.error_code, message, response.throttle_time_ms)
 }
 
 /// The names and values of the settings of a topic.

@@ -9,9 +9,9 @@ use kafka_lite::error_code::ErrorCode;
 use serde_json::{Value, json};
 
 use super::setting::{self, Settings};
-use crate::client::error::check;
+use crate::client::error::check_topic_change;
 use crate::client::limits::REQUEST_TIMEOUT;
-use crate::client::{ClientError, Connection};
+use crate::client::{ClientError, Cluster, Connection};
 use crate::command::client::{CommandError, TableOptions, finish, partition_count, topic_name};
 use crate::command::output::Table;
 
@@ -70,7 +70,7 @@ impl CreateArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let configs = setting::for_broker(&self.configs)?;
         let mut cluster = self.options.connect()?;
-        let results = cluster.at_controller(|controller| self.create(controller, &configs))?;
+        let results = self.create_all(&mut cluster, &configs)?;
         let mut table = Table::new(&["TOPIC", "STATUS", "PARTITIONS", "REPLICAS"]);
         let mut errors = Vec::new();
         for created in results {
@@ -87,20 +87,53 @@ impl CreateArguments {
         finish(errors)
     }
 
+    /// A quota may let only some of the topics pass, so each attempt names those that are left.
+    fn create_all(
+        &self,
+        cluster: &mut Cluster,
+        configs: &[(String, String)],
+    ) -> Result<Vec<Created>, ClientError> {
+        let (mut names, mut results) = (self.names.clone(), Vec::new());
+        let outcome = cluster.at_controller(|controller| {
+            let mut refusal = None;
+            for created in self.create(controller, &names, configs)? {
+                if created
+                    .error
+                    .as_ref()
+                    .is_some_and(ClientError::is_retriable)
+                {
+                    refusal = created.error;
+                } else {
+                    names.retain(|name| *name != created.name);
+                    results.push(created);
+                }
+            }
+            refusal.map_or(Ok(()), Err)
+        });
+        match outcome {
+            Ok(()) => {}
+            Err(error) if results.is_empty() => return Err(error),
+            Err(error) => {
+                results.extend(names.into_iter().map(|name| Created::failed(name, &error)))
+            }
+        }
+        Ok(results)
+    }
+
     fn create(
         &self,
         controller: &mut Connection,
+        names: &[String],
         configs: &[(String, String)],
     ) -> Result<Vec<Created>, ClientError> {
         let table: &ApiTable = ApiKey::CreateTopics.table();
         let knows_defaults = controller.version_of(table, i16::MAX)? >= DEFAULTS_VERSION;
-        let request = self.request(knows_defaults, configs);
+        let request = self.request(knows_defaults, names, configs);
         let answer = controller.call(&request)?;
         let response: CreateTopicsResponse<'_> = answer.read()?;
         let results = response.topics.iter().map(|topic| {
-            let error = check(topic.error_code, topic.error_message.as_deref(), || {
-                format!("topic {}", topic.name)
-            });
+            let (code, message) = (topic.error_code, topic.error_message.as_deref());
+            let error = check_topic_change(&topic.name, code, message, response.throttle_time_ms);
             if error.is_ok() {
                 let in_force = topic.configs.iter().flatten().map(|config| {
                     let value = config.value.as_deref().unwrap_or_default();
@@ -115,18 +148,13 @@ impl CreateArguments {
                 replicas: json!(topic.replication_factor.or(self.replicas)),
             }
         });
-        let mut results: Vec<Created> = results.collect();
-        if results.iter().all(Created::is_moved)
-            && let Some(error) = results.first_mut().and_then(|first| first.error.take())
-        {
-            return Err(error);
-        }
-        Ok(results)
+        Ok(results.collect())
     }
 
     fn request(
         &self,
         knows_defaults: bool,
+        names: &[String],
         configs: &[(String, String)],
     ) -> CreateTopicsRequest<'_> {
         let config = |(name, value): &'_ (String, String)| CreatableTopicConfig {
@@ -141,7 +169,7 @@ impl CreateArguments {
             ..CreatableTopic::default()
         };
         CreateTopicsRequest {
-            topics: self.names.iter().map(topic).collect(),
+            topics: names.iter().map(topic).collect(),
             timeout_ms: i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
             validate_only: false,
         }
@@ -169,9 +197,15 @@ struct Created {
 }
 
 impl Created {
-    fn is_moved(&self) -> bool {
-        self.error
-            .as_ref()
-            .is_some_and(ClientError::is_stale_metadata)
+    /// A topic that was left when the last attempt failed with `cause`.
+    fn failed(name: String, cause: &ClientError) -> Self {
+        Self {
+            error: Some(ClientError::Other(format!(
+                "topic {name}: gave up after {cause}"
+            ))),
+            name,
+            partitions: Value::Null,
+            replicas: Value::Null,
+        }
     }
 }

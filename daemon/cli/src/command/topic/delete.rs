@@ -4,7 +4,7 @@ use clap::Args;
 use kafka_lite::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse};
 
 use crate::client::cluster::missing_topic;
-use crate::client::error::check;
+use crate::client::error::check_topic_change;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
 use crate::command::client::{CommandError, TableOptions, topic_name};
@@ -47,7 +47,6 @@ fn delete(controller: &mut Connection, name: &str) -> Result<(), ClientError> {
     let response: DeleteTopicsResponse<'_> = answer.read()?;
     let result = response.responses.first();
     let result = result.ok_or_else(|| missing_topic(name))?;
-    check(result.error_code, result.error_message.as_deref(), || {
-        format!("topic {name}")
-    })
+    let message = result.error_message.as_deref();
+    check_topic_change(name, result.error_code, message, response.throttle_time_ms)
 }

@@ -126,13 +126,13 @@ fn trim_together(
             match trim(cluster, leader, partitions, offsets) {
                 Ok(results) => {
                     for (index, result) in results {
-                        if !result.as_ref().is_err_and(ClientError::is_stale_metadata) {
+                        if !result.as_ref().is_err_and(ClientError::is_retriable) {
                             starts.insert(index, result.map_err(|error| errors.push(error)).ok());
                         }
                     }
                 }
                 Err(error) if error.is_unreachable() => break,
-                Err(error) if error.is_stale_metadata() => break,
+                Err(error) if error.is_retriable() => break,
                 // The request may have arrived, and a second one could delete newer records.
                 Err(error) => {
                     starts.extend(partitions.iter().map(|one| (one.partition, None)));
@@ -187,7 +187,8 @@ fn trim(
         let words = internal_topic_words(name, result.error_code);
         let checked = check(result.error_code, words, || {
             format!("{one}, offset {}", offset_of(&one))
-        });
+        })
+        .map_err(|error| error.at(one.clone()));
         (one.partition, checked.map(|()| result.low_watermark))
     });
     Ok(results.collect())
