@@ -134,9 +134,13 @@ impl OrderStatus {
                 "a new card would not learn the settings: {}",
                 problem.detail
             );
-            return Some(Finding::warning(CHECK, detail).advise(
-                "let the site's user write that topic; `sluice fleet get status` creates it",
-            ));
+            let advice = match problem.is_denied {
+                true => {
+                    "let the site's user write that topic; `sluice fleet get status` creates it"
+                }
+                false => problem.advice.as_str(),
+            };
+            return Some(Finding::warning(CHECK, detail).advise(advice));
         }
         Some(match (progress.problem, progress.last_rejection) {
             (problem, _) if progress.is_holding => {

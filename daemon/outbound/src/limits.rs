@@ -23,6 +23,14 @@ pub(crate) const PROBED_BROKERS_MAX: usize = 8;
 /// Stack of such a thread in bytes. `memory.lock` makes it resident.
 pub(crate) const PROBE_STACK_BYTES: usize = 256 * 1024;
 
+/// Brokers whose views of a topic of orders are compared. Each costs a handshake, so further ones
+/// are not asked.
+pub(crate) const COMPARED_BROKERS_MAX: usize = 3;
+
+/// Bytes of pieces of modules that are kept from one response. Only a compressed batch can have
+/// more, and its further pieces are fetched again.
+pub(crate) const FETCHED_PIECES_BYTES_MAX: usize = 5 << 20;
+
 /// Bytes of the status line and headers of a proxy's response. A longer one fails the connection.
 pub(crate) const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
 

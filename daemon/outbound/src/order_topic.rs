@@ -4,6 +4,7 @@
 //! the topic does not exist yet.
 
 mod pieces;
+mod view;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -34,11 +35,14 @@ use kafka_lite::record_batch::{
 use mirror::{Address, KnownBrokers};
 
 pub use self::pieces::PieceReader;
+use self::view::{Silence, View};
 use crate::kafka::{Connection, Frame, Problem, ProblemKind};
 use crate::metadata::{self, topic_of};
 use crate::{Meter, known_brokers};
 
 const CLIENT_ID: &str = "sluice-orders";
+
+const DENIAL_ADVICE: &str = "let the site's user read and write that topic at the centre";
 
 /// The last versions that name a topic, and the first of Fetch that has its id instead.
 const NAMED_VERSION: i16 = 12;
@@ -141,6 +145,10 @@ pub struct OrderTopic {
     /// The address of that connection, and what the mirror knew at the last read.
     address: Option<HostPort>,
     known: Option<KnownBrokers>,
+    /// The metadata that has led to that connection.
+    view: Option<View>,
+    /// A broker that has contradicted it. The next connection starts there.
+    disputing_broker: Option<HostPort>,
     /// `None` while the topic does not exist. It is zero if the centre has no topic ids.
     topic_id: Option<Uuid>,
     /// The cluster that the position belongs to.
@@ -161,6 +169,8 @@ impl OrderTopic {
             connection: None,
             address: None,
             known: None,
+            view: None,
+            disputing_broker: None,
             topic_id: None,
             cluster_id: None,
             next_offset: 0,
@@ -182,7 +192,7 @@ impl OrderTopic {
     pub fn set_mirror(&mut self, mirror: &MirrorConfig) {
         if self.mirror.bootstrap != mirror.bootstrap {
             // It may be another centre, even if neither has ids.
-            self.topic_id = None;
+            (self.topic_id, self.disputing_broker) = (None, None);
         }
         if self.mirror != *mirror {
             (self.mirror, self.connection) = (mirror.clone(), None);
@@ -238,8 +248,10 @@ impl OrderTopic {
         {
             return Ok(());
         }
-        let connection = self.connect(inbox)?;
-        self.read_to_end(connection, inbox)
+        match self.connect_and_read(inbox) {
+            Err(_) if self.disputing_broker.is_some() => self.connect_and_read(inbox),
+            result => result,
+        }
     }
 
     /// Creates and reads the topic, if the last [`Self::read`] has not found it.
@@ -321,35 +333,51 @@ impl OrderTopic {
         Ok(partition.ok_or_else(|| self.incomplete())?.error_code)
     }
 
-    /// Connects, and starts again if the topic is another one.
-    fn connect(&mut self, inbox: &mut Inbox) -> Result<Connection, Problem> {
-        let (connection, topic_id, cluster_id) = self.connect_to_leader()?;
-        if topic_id.is_none() || topic_id != self.topic_id || cluster_id != self.cluster_id {
-            self.topic_id = topic_id;
-            self.cluster_id = cluster_id;
+    /// Connects and reads to the end, from the start if the topic is another one.
+    fn connect_and_read(&mut self, inbox: &mut Inbox) -> Result<(), Problem> {
+        let (connection, view) = self.connect_to_leader()?;
+        let is_same_cluster = view.cluster_id == self.cluster_id;
+        let has_changed = !is_same_cluster || view.topic_id != self.topic_id;
+        if has_changed && is_same_cluster && self.topic_id.is_some() {
+            self.confirm_view(Silence::Fails)?;
+        } else if has_changed {
+            // A new gateway must not miss the orders that an isolated broker lacks.
+            self.confirm_view(Silence::Confirms)?;
+        }
+        if has_changed || view.topic_id.is_none() {
+            (self.topic_id, self.cluster_id) = (view.topic_id, view.cluster_id);
             self.restart_at(0, inbox);
         }
-        Ok(connection)
+        self.read_to_end(connection, inbox)
     }
 
-    /// Connects to the leader, or to the controller while the topic does not exist. Also returns
-    /// the ids of the topic and the cluster.
-    fn connect_to_leader(&mut self) -> Result<(Connection, Option<Uuid>, Option<String>), Problem> {
-        let security = Security::load(&self.mirror);
-        let security = security.map_err(|line| Problem::new(line, "correct the file"))?;
-        let meter = self.meter.clone();
-        let open = |address: &HostPort| Connection::open_as(CLIENT_ID, address, &security, &meter);
-        let (address, connection, frame) = self.ask_any_broker(&open)?;
+    fn security(&self) -> Result<Security, Problem> {
+        Security::load(&self.mirror).map_err(|line| Problem::new(line, "correct the file"))
+    }
+
+    fn open(&self, address: &HostPort, security: &Security) -> Result<Connection, Problem> {
+        Connection::open_as(CLIENT_ID, address, security, &self.meter)
+    }
+
+    /// Connects to the leader, or to the controller while the topic does not exist.
+    fn connect_to_leader(&mut self) -> Result<(Connection, View), Problem> {
+        let security = self.security()?;
+        let disputing_broker = self.disputing_broker.take();
+        let (address, connection, frame) = match disputing_broker {
+            Some(address) => self.ask_broker(address, &security)?,
+            None => self.ask_any_broker(&security)?,
+        };
         let response: MetadataResponse<'_> = frame.decode()?;
         let (topic_id, node) = self.find_leader(&response)?;
-        let cluster_id = response.cluster_id.as_deref().map(str::to_owned);
+        let view = View::of(&address, &response, self.partition);
+        let view = view.ok_or_else(|| self.incomplete())?;
         let broker = (response.brokers.iter()).find(|broker| Some(broker.node_id) == node);
         let wanted = broker.map(|broker| HostPort {
             host: broker.host.to_string(),
             port: u16::try_from(broker.port).unwrap_or(0),
         });
         let (address, connection) = match wanted {
-            Some(wanted) if wanted != address => match open(&wanted) {
+            Some(wanted) if wanted != address => match self.open(&wanted, &security) {
                 Ok(opened) => (wanted, opened),
                 // Any broker can say that the topic is still missing.
                 Err(_) if topic_id.is_none() => (address, connection),
@@ -357,8 +385,8 @@ impl OrderTopic {
             },
             Some(_) | None => (address, connection),
         };
-        self.address = Some(address);
-        Ok((connection, topic_id, cluster_id))
+        (self.address, self.view) = (Some(address), Some(view.clone()));
+        Ok((connection, view))
     }
 
     /// A broker that is cut off from its cluster returns no records and no error. The others stop
@@ -394,17 +422,26 @@ impl OrderTopic {
         seeds
     }
 
+    /// Requests the topic's metadata.
+    fn ask_broker(
+        &self,
+        address: HostPort,
+        security: &Security,
+    ) -> Result<(HostPort, Connection, Frame), Problem> {
+        let mut connection = self.open(&address, security)?;
+        let names = std::slice::from_ref(&self.name);
+        let frame = connection.call(&metadata::request(Some(names), false))?;
+        Ok((address, connection, frame))
+    }
+
     /// Requests the topic's metadata from the first broker of the centre that knows its leader.
     /// One that is cut off from its cluster may respond without it.
     fn ask_any_broker(
         &self,
-        open: &dyn Fn(&HostPort) -> Result<Connection, Problem>,
+        security: &Security,
     ) -> Result<(HostPort, Connection, Frame), Problem> {
         let ask = |seed: &Address| {
-            let address = host_port(seed);
-            let mut connection = open(&address)?;
-            let names = std::slice::from_ref(&self.name);
-            let frame = connection.call(&metadata::request(Some(names), false))?;
+            let (address, connection, frame) = self.ask_broker(host_port(seed), security)?;
             let response: MetadataResponse<'_> = frame.decode()?;
             let cluster_id = response.cluster_id.as_deref().unwrap_or_default();
             let is_centre = self.mirror.bootstrap.contains(seed)
@@ -485,7 +522,12 @@ impl OrderTopic {
             let is_out_of_range = outcome == FetchOutcome::Refused(ErrorCode::OffsetOutOfRange);
             if (has_expired || is_out_of_range) && !has_restarted && self.topic_id.is_some() {
                 has_restarted = true;
-                self.restart_at(self.log_start(&mut connection)?, inbox);
+                let start = self.log_start(&mut connection)?;
+                if is_out_of_range && start <= offset {
+                    // The log ends before the position.
+                    self.confirm_view(Silence::Fails)?;
+                }
+                self.restart_at(start, inbox);
                 continue;
             }
             if let Some(partition) = partition {
@@ -631,13 +673,15 @@ impl OrderTopic {
     }
 
     fn check(&self, code: ErrorCode) -> Result<(), Problem> {
-        match code.is_none() {
-            true => Ok(()),
-            false => Err(Problem {
-                is_denied: code == ErrorCode::TopicAuthorizationFailed,
-                ..self.problem(code.name())
-            }),
+        if code.is_none() {
+            return Ok(());
         }
+        let mut problem = self.problem(code.name());
+        if code == ErrorCode::TopicAuthorizationFailed {
+            problem.is_denied = true;
+            problem.advice = DENIAL_ADVICE.to_owned();
+        }
+        Err(problem)
     }
 
     fn incomplete(&self) -> Problem {
@@ -647,7 +691,7 @@ impl OrderTopic {
     fn problem(&self, reason: &str) -> Problem {
         Problem::new(
             format!("topic {}: {reason}", self.name),
-            "check that topic at the centre; the site's user must be allowed to read and write it",
+            "check that topic and its leader at the centre",
         )
     }
 }

@@ -15,6 +15,7 @@ use fleet::limits::{
 };
 use fleet::modules::{Download, Fault, Index, Indexes, Turn};
 use kafka_lite::backoff::Backoff;
+use kafka_lite::order::StableSort;
 use node::shard::Shard;
 use node::site::members;
 use outbound::Meter;
@@ -71,6 +72,12 @@ struct Attempt {
     download: Download,
     turn: Turn,
     started: Instant,
+    centre: Centre,
+}
+
+/// The connection of an order's downloads. One response may have pieces of several modules.
+#[derive(Clone)]
+struct Centre {
     reader: Arc<Mutex<PieceReader>>,
     /// Of that reader's connection, since the mirror was last charged.
     meter: Meter,
@@ -85,14 +92,18 @@ enum Step {
 }
 
 impl Downloader {
-    pub(super) async fn run(mut self, modules: Vec<(ModuleHash, String)>) {
+    pub(super) async fn run(mut self, mut modules: Vec<(ModuleHash, String)>) {
+        modules.stable_sort_by_key(|(hash, _)| self.index(*hash).map(|index| index.offset));
+        let mut centre = self.new_centre();
         let hashes = Vec::from_iter(modules.iter().map(|(hash, _)| *hash));
         for (hash, transform) in modules {
             let subject = format!(
                 "an order waits for module {} of transform {transform}",
                 hash.short()
             );
-            while let Err(fault) = self.download(&hashes, hash, &subject).await {
+            while let Err(fault) = self.download(&centre, &hashes, hash, &subject).await {
+                // Its connection and its pieces are of no use during the wait.
+                centre = self.new_centre();
                 warn!(module = %hash, %fault, "failed to download a module");
                 let failed_index = self.index(hash);
                 (self.state).send_replace(State::Failed(format!("{subject}: {fault}")));
@@ -108,6 +119,15 @@ impl Downloader {
         self.ended.notify_one();
     }
 
+    fn new_centre(&self) -> Centre {
+        let (connection, meter) = (self.source.borrow().connection.clone(), Meter::default());
+        let reader = PieceReader::new(order_topic(&self.site), connection, meter.clone());
+        Centre {
+            reader: Arc::new(Mutex::new(reader)),
+            meter,
+        }
+    }
+
     fn index(&self, hash: ModuleHash) -> Option<Index> {
         self.source.borrow().indexes.get(&hash.to_string()).cloned()
     }
@@ -119,6 +139,7 @@ impl Downloader {
     /// Returns when the site has the module, or the present index does not lead to it.
     async fn download(
         &mut self,
+        centre: &Centre,
         all: &[ModuleHash],
         hash: ModuleHash,
         subject: &str,
@@ -139,7 +160,7 @@ impl Downloader {
                 }
             }
             let index = self.index(hash).ok_or(Fault::Missing)?;
-            if let Some(result) = self.attempt(hash, index, subject).await {
+            if let Some(result) = self.attempt(centre, hash, index, subject).await {
                 return result.inspect(|()| info!(module = %hash, "the site has a new module"));
             }
         }
@@ -148,23 +169,21 @@ impl Downloader {
     /// `None` if the module has got another index.
     async fn attempt(
         &mut self,
+        centre: &Centre,
         hash: ModuleHash,
         index: Index,
         subject: &str,
     ) -> Option<Result<(), Fault>> {
-        let (config, meter) = (&self.admin.process.config, Meter::default());
+        let config = &self.admin.process.config;
         // The other nodes may learn of the order an interval later.
         let takeover_time =
             config.fleet.interval + DOWNLOAD_TAKEOVER_TIME / config.timeout_divisor();
-        let connection = self.source.borrow().connection.clone();
-        let reader = PieceReader::new(order_topic(&self.site), connection, meter.clone());
         let mut attempt = Attempt {
             hash,
             download: Download::new(&hash.to_string(), index.clone()),
             turn: Turn::new(Duration::ZERO, takeover_time),
             started: Instant::now(),
-            reader: Arc::new(Mutex::new(reader)),
-            meter,
+            centre: centre.clone(),
         };
         let longest_pause = DOWNLOAD_PAUSE.1.min(config.fleet.interval);
         let mut backoff = Backoff::default();
@@ -243,14 +262,15 @@ impl Downloader {
         mirror: String,
     ) -> Result<Result<Vec<u8>, Fault>, String> {
         let connection = self.source.borrow().connection.clone();
-        let (reader, (offset, key)) = (Arc::clone(&attempt.reader), attempt.download.next_piece());
+        let reader = Arc::clone(&attempt.centre.reader);
+        let (offset, key) = attempt.download.next_piece();
         let fetched = spawn_blocking(move || {
             let mut reader = lock(&reader);
             reader.set_mirror(&connection);
             reader.read(offset, &key)
         });
         let fetched = fetched.await.map_err(|error| error.to_string())?;
-        let (sent, received) = attempt.meter.take();
+        let (sent, received) = attempt.centre.meter.take();
         self.meter.add((sent, received));
         let charged = self.on_shard(async move |shard| {
             if let Some(link) = shard

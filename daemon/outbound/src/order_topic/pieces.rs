@@ -1,31 +1,48 @@
 //! Fetches the pieces of modules, on a connection that orders never wait for.
 
+use std::collections::VecDeque;
+
 use config::mirror::MirrorConfig;
-use fleet::limits::MODULE_CHUNK_BYTES;
 use fleet::modules::PARTITION;
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
-use kafka_lite::record_batch::{BatchView, DecompressLimits};
+use mirror::fetched::visit_records;
 
+use super::view::Silence;
 use super::{NAMED_VERSION, OrderTopic, WITHHELD_WAIT_MS};
 use crate::Meter;
-use crate::kafka::Problem;
+use crate::kafka::{Connection, Problem};
+use crate::limits::FETCHED_PIECES_BYTES_MAX;
 
 /// A client of the partition with the pieces.
-pub struct PieceReader(OrderTopic);
+pub struct PieceReader {
+    topic: OrderTopic,
+    /// The unused rest of the last response, by rising offset. Some centres return more than was
+    /// asked for, or join batches.
+    fetched: VecDeque<Piece>,
+}
+
+struct Piece {
+    offset: i64,
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
 
 impl PieceReader {
     /// As [`OrderTopic::new`].
     pub fn new(name: String, mirror: MirrorConfig, meter: Meter) -> Self {
         let mut topic = OrderTopic::new(name, mirror, meter);
         topic.partition = PARTITION;
-        Self(topic)
+        Self {
+            topic,
+            fetched: VecDeque::new(),
+        }
     }
 
     /// As [`OrderTopic::set_mirror`].
     pub fn set_mirror(&mut self, mirror: &MirrorConfig) {
-        self.0.set_mirror(mirror);
+        self.topic.set_mirror(mirror);
     }
 
     /// The value of the record at `offset`; `None` unless the centre has one with this key there.
@@ -33,42 +50,74 @@ impl PieceReader {
     /// # Errors
     /// The centre cannot be reached, refuses, or withholds the record for now.
     pub fn read(&mut self, offset: i64, key: &str) -> Result<Option<Vec<u8>>, Problem> {
-        let topic = &mut self.0;
-        topic.follow_known_brokers();
-        let mut connection = match topic.connection.take() {
+        if let Some(value) = self.take(offset, key) {
+            return Ok(Some(value));
+        }
+        self.topic.follow_known_brokers();
+        let mut connection = match self.topic.connection.take() {
             Some(connection) => connection,
-            None => topic.connect_to_leader()?.0,
+            None => self.topic.connect_to_leader()?.0,
         };
-        topic.next_offset = offset;
+        self.fetch(&mut connection, offset)?;
+        self.topic.connection = Some(connection);
+        let value = self.take(offset, key);
+        if value.is_none() {
+            // An isolated broker lacks what was written since it was cut off.
+            let confirmed = self.topic.confirm_view(Silence::Fails);
+            confirmed.inspect_err(|_| self.topic.disconnect())?;
+        }
+        Ok(value)
+    }
+
+    /// Removes this piece and the earlier ones from those that were fetched.
+    fn take(&mut self, offset: i64, key: &str) -> Option<Vec<u8>> {
+        let is_wanted = |piece: &Piece| piece.offset == offset && piece.key == key.as_bytes();
+        let index = self.fetched.iter().position(is_wanted)?;
+        let piece = self.fetched.drain(..=index).next_back()?;
+        Some(piece.value)
+    }
+
+    /// Replaces the fetched pieces with those that the centre returns from `offset` on.
+    fn fetch(&mut self, connection: &mut Connection, offset: i64) -> Result<(), Problem> {
+        self.fetched.clear();
+        self.topic.next_offset = offset;
         // The first batch is returned whole, and nothing of the next one is paid for twice.
-        let request = topic.fetch_request(WITHHELD_WAIT_MS, 1);
+        let request = self.topic.fetch_request(WITHHELD_WAIT_MS, 1);
         let frame = connection.call_up_to(NAMED_VERSION, &request)?;
         let response: FetchResponse<'_> = frame.decode()?;
-        let value = match FetchOutcome::of_single(&response, offset) {
-            FetchOutcome::Records(batches) => Ok(find_value(&batches, offset, key)),
-            FetchOutcome::End | FetchOutcome::Refused(ErrorCode::OffsetOutOfRange) => Ok(None),
-            FetchOutcome::Refused(code) => return Err(topic.problem(code.name())),
-            FetchOutcome::Withheld => {
-                Err(topic.problem("the centre returns no records; it may be throttling"))
+        match FetchOutcome::of_single(&response, offset) {
+            FetchOutcome::Records(_) => self.fetched = pieces_in(&response, offset),
+            FetchOutcome::End | FetchOutcome::Refused(ErrorCode::OffsetOutOfRange) => {}
+            FetchOutcome::Refused(code) => {
+                if code == ErrorCode::UnknownTopicOrPartition {
+                    // Another broker may know the topic.
+                    self.topic.confirm_view(Silence::Confirms)?;
+                }
+                return self.topic.check(code);
             }
-        };
-        topic.connection = Some(connection);
-        value
+            FetchOutcome::Withheld => {
+                let reason = "the centre returns no records; it may be throttling";
+                return Err(self.topic.problem(reason));
+            }
+        }
+        Ok(())
     }
 }
 
-/// The hash of the module covers the value, so the CRC of the batch is not checked.
-fn find_value(batches: &[u8], offset: i64, key: &str) -> Option<Vec<u8>> {
-    let (batch, _) = BatchView::split_first(batches).ok()??;
-    let limits = DecompressLimits {
-        output_bytes_max: MODULE_CHUNK_BYTES,
-    };
-    let mut scratch = Vec::new();
-    let mut records = batch
-        .records(&limits, &mut scratch)
-        .ok()?
-        .map_while(Result::ok);
-    let record = records.find(|record| record.offset == offset)?;
-    let value = record.value.filter(|_| record.key == Some(key.as_bytes()));
-    value.map(<[u8]>::to_vec)
+/// The hash of the module covers the values, so the CRC of a batch is not checked.
+fn pieces_in(response: &FetchResponse<'_>, offset: i64) -> VecDeque<Piece> {
+    let (mut pieces, mut bytes) = (VecDeque::new(), 0);
+    // The pieces from a corrupt batch on count as missing.
+    let _visited = visit_records(response, offset, |_, record| {
+        if let Some((key, value)) = record.key.zip(record.value) {
+            bytes += size_of::<Piece>() + key.len() + value.len();
+            pieces.push_back(Piece {
+                offset: record.offset,
+                key: key.to_vec(),
+                value: value.to_vec(),
+            });
+        }
+        bytes < FETCHED_PIECES_BYTES_MAX
+    });
+    pieces
 }
