@@ -121,6 +121,11 @@ impl ReceiptCheck {
         self.first_void(receipts).is_some()
     }
 
+    /// Whether the last response has shown that the same log ends before the newest receipt.
+    pub(crate) fn has_found_shorter_log(&self, receipts: &Receipts) -> bool {
+        self.step == Step::Start && !self.is_replaced && self.has_found_loss(receipts)
+    }
+
     fn first_void(&self, receipts: &Receipts) -> Option<Receipt> {
         let mut all = receipts.list.iter().copied();
         match self.is_replaced {

@@ -46,7 +46,7 @@ pub use authentication::Login;
 use authentication::{Logins, Session};
 use brokers::Brokers;
 use identity::Clusters;
-use metadata::{Metadata, Selection};
+use metadata::{Metadata, Respondent, Selection};
 pub use request::{Answer, RequestKind};
 use request::{Pending, Purpose};
 use silence::{Activity, Silence};
@@ -353,21 +353,7 @@ impl<P> Link<P> {
             Purpose::Handshake => self.handle_handshake(now, id, &answer.read()?)?,
             Purpose::Token => self.handle_token(now, id, &answer.read()?)?,
             Purpose::Identity => self.handle_identity(now, id, &answer.read()?)?,
-            Purpose::Metadata => {
-                let response = answer.read()?;
-                self.check_rebootstrap(id, &response)?;
-                let bytes = answer.frame.len() as u64;
-                let listed_before = Vec::from_iter(self.metadata.addresses().cloned());
-                self.metadata.handle_metadata(now, random, &response, bytes);
-                self.repeat_after_timeout();
-                if !response.brokers.is_empty() {
-                    self.note_brokers();
-                    self.close_unlisted(now, random, &listed_before);
-                }
-                for text in self.metadata.unmatched(&response) {
-                    self.warnings.warn(now, Kind::Pattern, &text);
-                }
-            }
+            Purpose::Metadata => self.handle_metadata(now, random, id, &answer)?,
             Purpose::CreateTopics => {
                 let response = answer.read()?;
                 for text in self.metadata.handle_created(now, random, &response) {
@@ -383,6 +369,37 @@ impl<P> Link<P> {
             }
         }
         Ok(None)
+    }
+
+    fn handle_metadata(
+        &mut self,
+        now: &Now,
+        random: &mut Random,
+        id: ConnectionId,
+        answer: &Answer<Purpose<P>>,
+    ) -> Result<(), String> {
+        let response = answer.read()?;
+        self.check_rebootstrap(id, &response)?;
+        let Some(connection) = self.connections.get(&id) else {
+            return Ok(());
+        };
+        let respondent = Respondent {
+            address: &connection.address,
+            dials: &self.dials,
+        };
+        let bytes = answer.frame.len() as u64;
+        let listed_before = Vec::from_iter(self.metadata.addresses().cloned());
+        self.metadata
+            .handle_metadata(now, random, &response, bytes, respondent);
+        self.repeat_after_timeout();
+        if !response.brokers.is_empty() {
+            self.note_brokers();
+            self.close_unlisted(now, random, &listed_before);
+        }
+        for text in self.metadata.unmatched(&response) {
+            self.warnings.warn(now, Kind::Pattern, &text);
+        }
+        Ok(())
     }
 
     /// Finds what a frame answers; `None` if the connection is gone.
@@ -504,10 +521,10 @@ impl<P> Link<P> {
             return self.dial_any(now);
         }
         let need = self.metadata.need_of_request(now);
-        let Some(id) = self.choose_broker(now, need) else {
+        let Some(id) = self.choose_broker(now, &need) else {
             return;
         };
-        self.handle_asked(now, id, need);
+        self.handle_asked(now, id, &need);
         // The chosen connection has room, and every ready one supports Metadata.
         if let Some(request) = self.metadata.begin_creation(now, id) {
             if (self.try_put(now, id, &request, Purpose::CreateTopics)).is_err() {

@@ -125,7 +125,11 @@ impl Downlink {
             }
             Locating::LostStart if inlet.is_held(now) => self.keep_held(now, inlet),
             Locating::LostStart => inlet.phase = Phase::Locating(Locating::LostEnd),
-            Locating::LostEnd if wanted > offset => self.handle_truncated(now, inlet, offset),
+            Locating::LostEnd if wanted > offset => {
+                if self.confirm_leader(now, inlet) {
+                    self.handle_truncated(now, inlet, offset);
+                }
+            }
             Locating::LostEnd => {
                 // The offset is there: it was the epoch that the centre does not know.
                 inlet.asks_divergence = false;
@@ -165,8 +169,11 @@ impl Downlink {
                     return downlink.handle_fault(now, inlet, code);
                 }
                 if let Some(end) = diverged_at {
-                    // The centre has lost the end of what was read.
-                    return inlet.handle_diverged(end.min(inlet.cursor.next_offset));
+                    if downlink.confirm_leader(now, inlet) {
+                        // The centre has lost the end of what was read.
+                        inlet.handle_diverged(end.min(inlet.cursor.next_offset));
+                    }
+                    return;
                 }
                 // A throttled response may not even say where the log ends.
                 let is_withheld = outcome == FetchOutcome::Withheld;

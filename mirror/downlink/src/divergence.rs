@@ -7,6 +7,7 @@
 //!
 //! Invariants        1. a record that compaction or retention has removed proves nothing. 2. every
 //!                      divergence counts as a gap: what the centre lost unread cannot be known.
+//!                      3. only a leader that the other brokers confirm can show a shorter log.
 
 use std::collections::VecDeque;
 
@@ -218,6 +219,17 @@ impl Inlet {
 }
 
 impl Downlink {
+    /// Whether to believe a broker that lacks records which were read. It may be cut off from its
+    /// cluster, so the partition waits until the other brokers have been asked.
+    pub(super) fn confirm_leader(&mut self, now: &Now, inlet: &mut Inlet) -> bool {
+        let since = *inlet.found_shorter_at.get_or_insert(now.monotonic);
+        let is_confirmed = (self.link.metadata).confirm_leaders(now, &inlet.topic, since);
+        if !is_confirmed {
+            inlet.phase = Phase::Confirming;
+        }
+        is_confirmed
+    }
+
     /// A scan of the local log has ended; returns whether it was for a check.
     pub(super) fn handle_history(&mut self, now: &Now, inlet: &mut Inlet) -> bool {
         match &mut inlet.check {

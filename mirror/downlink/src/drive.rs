@@ -110,6 +110,13 @@ impl Downlink {
             Phase::Finding => self.find(now, inlet),
             Phase::Locating(locating) if is_open => self.locate(now, inlet, locating),
             Phase::Locating(_) => {}
+            Phase::Confirming => {
+                if self.confirm_leader(now, inlet) {
+                    // The leader may be another one by now.
+                    inlet.phase = Phase::Flowing;
+                    inlet.is_check_due = true;
+                }
+            }
             Phase::Flowing => self.append(now, inlet),
         }
         if self.is_stopping {

@@ -37,6 +37,8 @@ pub(super) enum Phase {
     Finding,
     /// The centre is asked where the partition begins or ends.
     Locating(Locating),
+    /// A broker lacks records that were read. The others are asked whether it is still the leader.
+    Confirming,
     /// The place where it begins is written down.
     Storing,
     /// Records are fetched and appended.
@@ -80,6 +82,8 @@ pub(super) struct Inlet {
     pub(super) is_known: bool,
     pub(super) phase: Phase,
     pub(super) check: Check,
+    /// When a broker first lacked records that were read, unless more have been read since.
+    pub(super) found_shorter_at: Option<Duration>,
     /// The connection of its last fetch.
     pub(super) connection: Option<ConnectionId>,
     /// The last fetch was for `check`.
@@ -156,6 +160,7 @@ impl Inlet {
         };
         let mut inlet = Self {
             check,
+            found_shorter_at: None,
             connection: None,
             is_checking: false,
             is_check_due: false,
@@ -270,6 +275,7 @@ impl Inlet {
         self.cursor.centre_epoch = taken.centre_epoch.or(self.cursor.centre_epoch);
         self.cursor.anchor = taken.anchor.or(self.cursor.anchor);
         self.asks_divergence |= taken.centre_epoch.is_some();
+        self.found_shorter_at = None;
         if let Some(end) = local_end {
             self.local_end = self.local_end.max(end);
             self.cursor.local_offset = self.cursor.local_offset.max(end);
@@ -319,7 +325,7 @@ impl Inlet {
     pub(super) fn is_busy(&self, now: &Now) -> bool {
         self.has_paused(now)
             && match self.phase {
-                Phase::Unplaced => false,
+                Phase::Unplaced | Phase::Confirming => false,
                 Phase::Scanning(_) | Phase::Finding | Phase::Locating(_) | Phase::Storing => true,
                 Phase::Flowing => self.fetched.is_some() || self.appending.is_some(),
             }

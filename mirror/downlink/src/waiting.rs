@@ -7,12 +7,12 @@ use std::fmt;
 use std::time::Duration;
 
 use mirror_client::Address;
-use mirror_policy::fault::Fault;
+use mirror_policy::fault::{Fault, UNCONFIRMED_LEADER};
 use mirror_policy::limits::{ELECTION_TIME, OPEN_TRANSACTION_TIME, RESPONSE_BYTES_MAX};
 use mirror_policy::time::Now;
 
 use super::Downlink;
-use super::inlet::Inlet;
+use super::inlet::{Inlet, Phase};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Reason {
@@ -141,6 +141,9 @@ impl Downlink {
                 .link
                 .is_up()
                 .then_some(Reason::Unreachable(leader, error));
+        }
+        if inlet.phase == Phase::Confirming {
+            return Some(Reason::LeaderError(UNCONFIRMED_LEADER.to_owned()));
         }
         if let Some(fault) = inlet.fault.as_ref().filter(|fault| fault.concerns_leader) {
             return Some(Reason::LeaderError(fault.text.clone()));

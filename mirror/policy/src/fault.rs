@@ -4,6 +4,10 @@ use std::fmt;
 
 use kafka_lite::error_code::ErrorCode;
 
+/// Why a partition waits after a broker has shown a shorter log than is known.
+pub const UNCONFIRMED_LEADER: &str =
+    "its log is shorter than before, and the other brokers have not confirmed that it still leads";
+
 /// A right on a topic of the centre.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {

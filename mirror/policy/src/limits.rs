@@ -285,9 +285,9 @@ pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Durat
 pub const METADATA_PAUSE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(30));
 
-/// Responses in a row with an older leader epoch, of which the last is believed: the centre was
-/// restored. Each goes to another broker than the one before, if one can be reached.
-pub const OLDER_EPOCH_RESPONSES: u32 = 5;
+/// Brokers that are asked before the centre counts as restored or truncated. At the bound: the others
+/// are not asked, because each costs a connection.
+pub const CROSS_CHECK_BROKERS_MAX: usize = 5;
 
 /// A request for metadata that is repeated after a longer pause may also wait for a fetch to end.
 pub const URGENT_PAUSE_MAX: Duration = Duration::from_secs(30);

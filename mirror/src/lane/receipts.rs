@@ -27,6 +27,8 @@ pub(crate) struct ReceiptState {
     pub(crate) check: Option<Box<ReceiptCheck>>,
     /// Since when the centre's metadata lacks the target.
     pub(crate) absent_since: Option<Duration>,
+    /// When the present check first found a log that ends before the newest receipt.
+    pub(crate) found_shorter_at: Option<Duration>,
     /// Counts the rewinds and losses of this leadership.
     pub(crate) revision: u32,
     /// When this leadership last stored them.

@@ -7,7 +7,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
 use mirror_client::fetched::listed_offset;
 use mirror_client::{ConnectionId, SendFault, is_elsewhere};
-use mirror_policy::fault::{Fault, Right};
+use mirror_policy::fault::{Fault, Right, UNCONFIRMED_LEADER};
 use mirror_policy::limits::{FETCH_WAIT, TARGET_ABSENCE_TIME, VERIFY_FETCH_BYTES};
 use mirror_policy::planted;
 use mirror_policy::time::Now;
@@ -72,6 +72,7 @@ impl Mirror {
             lane.receipt_state.absent_since = None;
         }
         if !lane.is_unconfirmed() {
+            lane.receipt_state.found_shorter_at = None;
             return false;
         }
         self.idle_checks.is_pending |= !lane.is_lagging();
@@ -92,11 +93,36 @@ impl Mirror {
             // The lane may have to create it.
             return false;
         };
+        if self.awaits_leader_confirmation(now, lane) {
+            return true;
+        }
         if let Some(connection) = self.leader(now, lane).filter(|_| is_current) {
             self.prepare_check(lane, connection, target);
             self.send_check(now, lane, connection);
         }
         true
+    }
+
+    /// A broker that lacks acknowledged records may be cut off from its cluster. The check begins
+    /// again once the other brokers have been asked who leads.
+    fn awaits_leader_confirmation(&mut self, now: &Now, lane: &mut Lane) -> bool {
+        let state = &mut lane.receipt_state;
+        let check = state.check.as_deref();
+        if check.is_some_and(|check| check.has_found_shorter_log(&lane.receipts)) {
+            state.found_shorter_at.get_or_insert(now.monotonic);
+        }
+        let is_waiting = state.found_shorter_at.is_some_and(|since| {
+            !(self.link.metadata).confirm_leaders(now, &lane.target_topic, since)
+        });
+        if is_waiting {
+            state.check = None;
+            let text = format!(
+                "waiting for the leader of {}: {UNCONFIRMED_LEADER}",
+                lane.target_topic
+            );
+            lane.last_fault = Some(Fault::of_leader(text));
+        }
+        is_waiting
     }
 
     /// A confirmation ends with its connection, its leader and its topic.

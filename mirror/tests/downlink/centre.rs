@@ -49,6 +49,15 @@ pub(crate) struct Partition {
     pub(crate) hidden: std::ops::Range<i64>,
 }
 
+/// A broker that is cut off from its controller, with what it knew then.
+pub(crate) struct Isolated {
+    broker: i32,
+    topic_id: Uuid,
+    partitions: Vec<Partition>,
+    leaders: BTreeMap<i32, Option<i32>>,
+    leader_epoch: i32,
+}
+
 pub(crate) struct Centre {
     pub(crate) topic_id: Uuid,
     pub(crate) partitions: Vec<Partition>,
@@ -56,9 +65,8 @@ pub(crate) struct Centre {
     pub(crate) is_deleted: bool,
     /// Leaders of partitions that broker 1 does not lead; `None` where there is none.
     pub(crate) leaders: BTreeMap<i32, Option<i32>>,
-    /// The leaders that an isolated broker still believes in, by its id.
-    pub(crate) stale_views: BTreeMap<i32, BTreeMap<i32, Option<i32>>>,
-    /// The leader epoch of every partition. An isolated broker knows the one before it.
+    pub(crate) isolated: Option<Isolated>,
+    /// The leader epoch of every partition.
     pub(crate) leader_epoch: i32,
     /// By the id of their broker.
     pub(crate) sessions: BTreeMap<i32, FetchSessions>,
@@ -84,7 +92,7 @@ impl Centre {
             partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
             is_deleted: false,
             leaders: BTreeMap::new(),
-            stale_views: BTreeMap::new(),
+            isolated: None,
             leader_epoch: 1,
             sessions: BTreeMap::new(),
             sessions_max: 1000,
@@ -144,6 +152,22 @@ impl Centre {
             let clock_ms = partition.clock_ms;
             *partition = Partition { clock_ms, ..old };
         }
+    }
+
+    /// Cuts a broker off. The next of three brokers takes its partitions.
+    pub(crate) fn isolate(&mut self, broker: i32) {
+        self.isolated = Some(Isolated {
+            broker,
+            topic_id: self.topic_id,
+            partitions: self.partitions.clone(),
+            leaders: self.leaders.clone(),
+            leader_epoch: self.leader_epoch,
+        });
+        let leaders = self.leaders.values_mut().flatten();
+        for leader in leaders.filter(|leader| **leader == broker) {
+            *leader = broker % 3 + 1;
+        }
+        self.leader_epoch += 1;
     }
 
     /// Adds a partition.
@@ -223,7 +247,7 @@ impl Centre {
             Request::DescribeConfigs(_) => encode_response(id, version, &configs()),
             Request::ListOffsets(request) => {
                 let wanted = &request.topics[0].partitions[0];
-                let partition = &self.partitions[index(wanted.partition_index)];
+                let partition = &self.logs(broker)[index(wanted.partition_index)];
                 let offset = match wanted.timestamp {
                     -1 => partition.end,
                     _ => partition.start,
@@ -236,18 +260,38 @@ impl Centre {
         frame.expect("an answer").to_vec().split_off(4)
     }
 
+    fn isolation(&self, broker: i32) -> Option<&Isolated> {
+        (self.isolated.as_ref()).filter(|isolated| isolated.broker == broker)
+    }
+
+    fn leaders(&self, broker: i32) -> &BTreeMap<i32, Option<i32>> {
+        self.isolation(broker)
+            .map_or(&self.leaders, |isolated| &isolated.leaders)
+    }
+
     /// The leader of a partition in the view of a broker.
     fn leader(&self, broker: i32, partition: i32) -> Option<i32> {
-        let view = self.stale_views.get(&broker).unwrap_or(&self.leaders);
-        view.get(&partition).map_or(Some(1), |leader| *leader)
+        let leader = self.leaders(broker).get(&partition);
+        leader.map_or(Some(1), |leader| *leader)
     }
 
     fn epoch(&self, broker: i32) -> i32 {
-        self.leader_epoch - i32::from(self.stale_views.contains_key(&broker))
+        self.isolation(broker)
+            .map_or(self.leader_epoch, |isolated| isolated.leader_epoch)
+    }
+
+    fn id(&self, broker: i32) -> Uuid {
+        self.isolation(broker)
+            .map_or(self.topic_id, |isolated| isolated.topic_id)
+    }
+
+    fn logs(&self, broker: i32) -> &[Partition] {
+        self.isolation(broker)
+            .map_or(&self.partitions, |isolated| &isolated.partitions)
     }
 
     fn metadata(&self, asked: i32) -> MetadataResponse<'static> {
-        let indexes = (0..).take(self.partitions.len());
+        let indexes = (0..).take(self.logs(asked).len());
         let partitions = indexes.map(|partition_index| MetadataResponsePartition {
             partition_index,
             leader_id: self.leader(asked, partition_index),
@@ -256,14 +300,14 @@ impl Centre {
         });
         let topic = MetadataResponseTopic {
             name: Some(TOPIC.into()),
-            topic_id: self.topic_id,
+            topic_id: self.id(asked),
             partitions: partitions.collect(),
             ..MetadataResponseTopic::default()
         };
-        let views = self.stale_views.values().chain([&self.leaders]);
-        let others = views.flat_map(BTreeMap::values).flatten();
+        let members = [1].iter().chain(self.leaders(asked).values().flatten());
+        let listed = members.filter(|id| **id == asked || self.isolation(**id).is_none());
         MetadataResponse {
-            brokers: [1].iter().chain(others).map(|id| broker(*id)).collect(),
+            brokers: listed.map(|id| broker(*id)).collect(),
             cluster_id: Some("cluster".into()),
             topics: vec![topic],
             ..MetadataResponse::default()

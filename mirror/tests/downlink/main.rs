@@ -13,6 +13,7 @@
 mod centre;
 mod cost;
 mod exhausted;
+mod isolation;
 mod latest;
 mod long_fetch;
 mod outage;

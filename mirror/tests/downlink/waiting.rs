@@ -93,11 +93,8 @@ fn commands_pass_an_isolated_leader_within_the_wait_and_the_age_of_metadata() {
         println!("seed {seed}");
         let mut world = World::of_three_brokers(seed);
         world.poll_for(seed % 9 * 100);
-        let centre = &mut world.centre;
-        centre.stale_views.insert(isolated, centre.leaders.clone());
-        centre.leaders.insert(isolated - 1, Some(isolated % 3 + 1));
-        centre.leader_epoch += 1;
-        centre.write_everywhere(&mut Random(seed));
+        world.centre.isolate(isolated);
+        world.centre.write_everywhere(&mut Random(seed));
         world.poll_without_fault(60 + 300);
         world.judge();
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kafka_lite::api::ApiKey;
 use mirror::LinkState;
 
 use crate::centre::Centre;
@@ -66,6 +67,31 @@ fn the_older_epochs_of_a_restored_centre_are_believed_without_a_warning() {
         world.finish(10_000);
         world.judge(&BTreeSet::new());
         assert!(!world.has_warned("EPOCH"), "{:?}", world.warnings);
+    }
+}
+
+#[test]
+fn only_the_present_leader_shows_that_the_centre_has_lost_records() {
+    for (seed, is_truncated) in crate::seeds(0..8).zip([false, true].into_iter().cycle()) {
+        println!("seed {seed}");
+        let mut world = running(seed, &[1]);
+        // The simulated brokers share the state of their producers.
+        world.centre.missing_apis.push(ApiKey::DescribeProducers);
+        world.set_state(1, State::Isolated);
+        world.broker(1).view.end_offset = Some(10);
+        world.elect();
+        write_for(&mut world, 60);
+        world.finish(5_000);
+        world.run_until(world.now_ms + 60_000);
+        if is_truncated {
+            world.centre.lose_end(TOPIC, 0, 5);
+        }
+        // The bootstrap address is the isolated broker's.
+        world.restart();
+        write_for(&mut world, 60);
+        world.finish(5_000);
+        let lost = world.mirror.status().lanes[0].centre_lost.clone();
+        assert_eq!(lost, is_truncated.then_some(65..70));
     }
 }
 

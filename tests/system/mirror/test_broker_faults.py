@@ -1,7 +1,8 @@
 """A mirror, a downlink and orders while one of three Apache Kafka brokers fails.
 
 A producer and a consumer of librdkafka meet the same faults. `pytest -s` prints the seconds from
-each election until a record that was written after it has arrived.
+each election until a record that was written after it has arrived. Each fault then lasts for a
+while longer, in which no record may be copied or published again.
 """
 
 import contextlib
@@ -9,6 +10,7 @@ import itertools
 import os
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -18,6 +20,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from support import network, wait_until
 from support.kafka import LATEST, Connection
 from support.kafka_cluster import KafkaWithController
+from support.mqtt_client import Client
 from support.orders import Operator
 from support.producers import produce
 from support.rules import findings
@@ -32,8 +35,10 @@ RESUME_SECONDS = 45
 FETCH_WAIT_SECONDS = 60
 # A tenth of the default, for the downlink and for librdkafka's consumer alike.
 METADATA_AGE_SECONDS = 30
-# A fault lasts until everything has resumed, but at most this long.
+# The longest wait until everything has resumed.
 FAULT_SECONDS = 150
+# Then the fault lasts for three more refreshes of the metadata and three fetches.
+LASTING_SECONDS = 3 * max(METADATA_AGE_SECONDS, FETCH_WAIT_SECONDS) + 5
 COLUMNS = ("readings", "librdkafka producer", "commands", "librdkafka consumer", "order")
 
 
@@ -62,7 +67,15 @@ class Traffic:
         age = {"topic.metadata.refresh.interval.ms": METADATA_AGE_SECONDS * 1000}
         self.consumer = Consumer(usual | age | {"group.id": "-", "enable.auto.commit": False})
         self.consumer.assign([TopicPartition(COMMANDS, it, OFFSET_BEGINNING) for it in PARTITIONS])
+        self.device = Client(gateway.mqtt_port, "valve", keep_alive=0)
+        assert self.device.subscribe(1, ("cmd/#", 1)) == [1]
+        self.published = []
         self.is_stopped = threading.Event()
+
+    def receive_commands(self, seconds):
+        with contextlib.suppress(TimeoutError):
+            while True:
+                self.published.append(self.device.message(seconds)[1].decode())
 
     def write_reading(self, partition, value):
         offset = produce(self.gateway, "raw", [value], partition)
@@ -77,6 +90,7 @@ class Traffic:
                 self.producer.produce(topic, str(number), partition=partition)
             self.producer.poll(0)
             self.consumed.update(message.value() for message in self.consumer.consume(100, 0))
+            self.receive_commands(0.01)
             if partition == 0:
                 for check in ("mirror hq", "downlink hq"):
                     self.warnings.update(findings(self.gateway, check))
@@ -175,6 +189,7 @@ def run_faults(centre, traffic, operator):
             injecting.result()
         cells = (f"{it:.1f}" if it else f"over {FAULT_SECONDS}" for it in times.values())
         print(f"{name:10}", *(f"{cell:>20}" for cell in cells), flush=True)
+        time.sleep(LASTING_SECONDS)
         centre.heal()
         wait_for_preferred_leaders(centre)
         wait_until_caught_up(centre, traffic.gateway)
@@ -196,6 +211,7 @@ def wait_until_caught_up(centre, gateway):
 
 
 @pytest.mark.timed
+@pytest.mark.timeout(3600)
 def test_a_site_works_through_a_restart_a_kill_a_freeze_and_an_isolation(tmp_path, centre):
     operator = Operator(tmp_path, centre)
     downlink = {
@@ -203,7 +219,9 @@ def test_a_site_works_through_a_restart_a_kill_a_freeze_and_an_isolation(tmp_pat
         "downlink_metadata_max_age_ms": METADATA_AGE_SECONDS * 1000,
     }
     addresses = [node.bootstrap for node in centre.nodes]
-    with operator.gateway(SITE, bootstrap=addresses, **downlink) as gateway:
+    gateway = operator.gateway(SITE, bootstrap=addresses, **downlink)
+    gateway.settings["mqtt.publish.rules"] = f"{COMMANDS} -> cmd/valve topic=rule"
+    with gateway:
         gateway.cli("topic", "create", "raw", "--partitions", len(PARTITIONS))
         operator.run("get", "site", SITE)
         traffic = Traffic(centre, gateway)
@@ -212,11 +230,16 @@ def test_a_site_works_through_a_restart_a_kill_a_freeze_and_an_isolation(tmp_pat
             wait_until_caught_up(centre, gateway)
             results = run_faults(centre, traffic, operator)
         wait_until_caught_up(centre, gateway)
+        all_commands = []
         for partition, readings in enumerate(traffic.readings):
             written = [readings[offset] for offset in sorted(readings)]
             assert texts(centre.read(READINGS, partition)) == written
             commands = texts(centre.read(COMMANDS, partition))
             assert commands and texts(read(gateway, COMMANDS, partition)) == commands
+            all_commands += commands
+        traffic.receive_commands(5)
+        assert Counter(traffic.published) == Counter(all_commands)
+        assert "No losses are recorded" in gateway.cli("losses").stdout
 
     for name, (times, warnings) in results.items():
         assert None not in (times["readings"], times["commands"], times["order"]), results

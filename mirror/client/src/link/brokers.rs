@@ -9,6 +9,7 @@
 //!                   serve only one request.
 //! Source            KIP-320, KIP-1102.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kafka_lite::api::metadata::MetadataResponse;
@@ -25,7 +26,7 @@ use super::{Connection, Dial, Link};
 use crate::{Address, ConnectionId};
 
 /// What a request requires of its broker.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Need {
     /// Records wait for the response.
     pub(super) is_urgent: bool,
@@ -33,6 +34,14 @@ pub(super) struct Need {
     pub(super) is_disputed: bool,
     /// It checks the leaders that are fetched from, which cannot vouch for themselves.
     pub(super) is_periodic: bool,
+    /// It belongs to a cross-check, to which these brokers have responded.
+    pub(super) responded: Option<BTreeSet<Address>>,
+}
+
+impl Need {
+    fn has_response_of(&self, address: &Address) -> bool {
+        (self.responded.as_ref()).is_some_and(|responded| responded.contains(address))
+    }
 }
 
 /// The state of the choice.
@@ -114,13 +123,17 @@ impl<P> Link<P> {
         if !self.is_up() {
             self.dial_any(now);
         } else if self.is_blocked() {
-            self.dial_spare(now, true, None);
+            let need = Need {
+                is_urgent: true,
+                ..Need::default()
+            };
+            self.dial_spare(now, &need, None);
         }
         self.any_ready()
     }
 
     /// The connection for the next request about metadata; `None` while a better one is awaited.
-    pub(super) fn choose_broker(&mut self, now: &Now, need: Need) -> Option<ConnectionId> {
+    pub(super) fn choose_broker(&mut self, now: &Now, need: &Need) -> Option<ConnectionId> {
         let is_disputed = need.is_disputed || self.brokers.has_timed_out;
         let avoided = self.brokers.last_asked.clone().filter(|address| {
             let mut connections = self.connections.values();
@@ -131,6 +144,9 @@ impl<P> Link<P> {
         let is_suitable = |connection: &Connection<P>| {
             let address = &connection.address;
             let is_listed = || self.listed().any(|listed| listed == address);
+            if need.responded.is_some() {
+                return is_listed() && !need.has_response_of(address);
+            }
             !(is_disputed || need.is_periodic) || (avoided.as_ref() != Some(address) && is_listed())
         };
         let best = self.available().min_by_key(|(_, connection)| {
@@ -147,11 +163,12 @@ impl<P> Link<P> {
         if has_suitable || (best.is_none() && !self.is_blocked()) {
             return best;
         }
-        // The fetch of a suitable broker ends soon enough for a request that is not urgent.
+        // The fetch of a suitable broker ends soon enough for a request that is not urgent. A cross-check
+        // gains nothing from any other broker.
         let mut connections = self.connections.values();
-        let can_wait = !need.is_urgent
+        let can_wait = (!need.is_urgent || need.responded.is_some())
             && connections.any(|connection| connection.is_ready && is_suitable(connection));
-        let is_dialling = self.dial_spare(now, need.is_urgent, avoided.as_ref());
+        let is_dialling = self.dial_spare(now, need, avoided.as_ref());
         best.filter(|_| !is_dialling && !can_wait)
     }
 
@@ -178,7 +195,7 @@ impl<P> Link<P> {
         }
     }
 
-    pub(super) fn handle_asked(&mut self, now: &Now, id: ConnectionId, need: Need) {
+    pub(super) fn handle_asked(&mut self, now: &Now, id: ConnectionId, need: &Need) {
         if let Some(connection) = self.connections.get_mut(&id) {
             if need.is_periodic && !connection.is_leader {
                 self.brokers.check_bytes += SPARE_CHECK_BYTES;
@@ -189,13 +206,15 @@ impl<P> Link<P> {
         }
     }
 
-    /// Dials a broker without a connection, or else, for an urgent request that is blocked, one
-    /// that has a single connection. Returns whether a spare connection is worth waiting for.
-    fn dial_spare(&mut self, now: &Now, is_urgent: bool, avoided: Option<&Address>) -> bool {
+    /// Dials a broker without a connection, or else, for a cross-check or an urgent request that is
+    /// blocked, one that has a single connection. Returns whether a spare connection is worth
+    /// waiting for.
+    fn dial_spare(&mut self, now: &Now, need: &Need, avoided: Option<&Address>) -> bool {
         if self.spare_deadlines().any(|at| at > now.monotonic) {
             return true;
         }
-        let may_double = is_urgent && self.is_blocked();
+        let is_urgent = need.is_urgent;
+        let may_double = need.responded.is_some() || (is_urgent && self.is_blocked());
         let pause = if is_urgent {
             SPARE_PAUSE
         } else {
@@ -211,6 +230,7 @@ impl<P> Link<P> {
             let is_second = open.clone().next().is_some() || avoided == Some(address);
             let failed_at = self.failed_at(address);
             let is_excluded = (is_second && !may_double)
+                || need.has_response_of(address)
                 || open.any(|connection| connection.is_spare || !connection.is_ready)
                 || failed_at.is_some_and(|at| now.monotonic < at + pause);
             // Beginning after the last one spreads the spare connections of a fleet.

@@ -17,11 +17,14 @@ use mirror_policy::time::Now;
 use super::creation::Creation;
 use crate::{Address, ConnectionId};
 
+mod cross_check;
 mod requests;
 mod schedule;
 mod selection;
 mod topic;
 
+use cross_check::CrossCheck;
+pub(super) use cross_check::Respondent;
 use requests::Request;
 use schedule::Schedule;
 use selection::Refresh;
@@ -133,6 +136,24 @@ impl Metadata {
                 self.retry(now, name);
             }
         }
+    }
+
+    /// Whether all brokers have been asked about a topic after `since`. If so, its known leaders have
+    /// every record that was committed before that time. If not, they are asked now.
+    pub fn confirm_leaders(&mut self, now: &Now, name: &str, since: Duration) -> bool {
+        let Some(topic) = self.topics.get_mut(name) else {
+            return false;
+        };
+        if self.brokers.len() == 1 || topic.cross_checked_at >= Some(since) {
+            return true;
+        }
+        let is_running = (topic.cross_check.as_ref())
+            .is_some_and(|cross_check| cross_check.is_requested && cross_check.started_at >= since);
+        if !is_running && topic.info.is_some() {
+            topic.cross_check = Some(CrossCheck::new(now.monotonic, true));
+            self.schedule.request_by(name, Duration::ZERO);
+        }
+        false
     }
 
     /// Requests a topic again at this time at the latest.

@@ -85,7 +85,7 @@ impl Centre {
             ..PartitionData::default()
         };
         let epoch = wanted.current_leader_epoch;
-        if topic_id != self.topic_id.0 || self.is_deleted {
+        if topic_id != self.id(broker).0 || self.is_deleted {
             data.error_code = ErrorCode::UnknownTopicId;
         } else if epoch.is_some_and(|epoch| epoch < self.epoch(broker)) {
             data.error_code = ErrorCode::FencedLeaderEpoch;
@@ -93,11 +93,8 @@ impl Centre {
             data.error_code = ErrorCode::UnknownLeaderEpoch;
         } else if self.leader(broker, wanted.partition) != Some(broker) {
             data.error_code = ErrorCode::NotLeaderOrFollower;
-        } else if self.stale_views.contains_key(&broker) {
-            // It gets no new records, and does not know that.
-            data.high_watermark = wanted.fetch_offset;
         } else {
-            self.partitions[index(wanted.partition)].fetch(wanted, self.batches_max, &mut data);
+            self.logs(broker)[index(wanted.partition)].fetch(wanted, self.batches_max, &mut data);
         }
         FetchableTopicResponse {
             topic_id: Uuid(topic_id),

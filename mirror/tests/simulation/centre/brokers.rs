@@ -20,6 +20,8 @@ pub(crate) struct View {
     pub(crate) leaders: Vec<Leader>,
     /// No follower fetches from it.
     pub(crate) is_isolated: bool,
+    /// The offset at which its logs end, if they lack what the other brokers have taken.
+    pub(crate) end_offset: Option<i64>,
     /// It responds to Metadata with REBOOTSTRAP_REQUIRED.
     pub(crate) requires_rebootstrap: bool,
 }

@@ -34,6 +34,7 @@ impl Centre {
         let index = wanted.partition_index;
         let is_there = self.has_partition(topic, index);
         let offset = match wanted.timestamp {
+            -1 if let Some(end) = self.view.as_ref().and_then(|view| view.end_offset) => end,
             -1 if is_there => self.partition(topic, index).high_watermark,
             -2 if is_there => self.partition(topic, index).start_offset,
             _ => 0,

@@ -19,8 +19,8 @@ use mirror_policy::limits::{EXCHANGE_BYTES, URGENT_PAUSE_MAX};
 use mirror_policy::time::Now;
 use mirror_policy::topic_names::near_miss;
 
-use super::Metadata;
 use super::topic::Outcome;
+use super::{Metadata, Respondent};
 use crate::link::brokers::Need;
 use crate::{Address, ConnectionId};
 
@@ -55,6 +55,11 @@ impl Metadata {
         for topic in due.filter_map(|name| self.topics.get(name)) {
             need.is_urgent |= topic.is_urgent;
             need.is_disputed |= topic.is_disputed;
+            if let Some(cross_check) = &topic.cross_check {
+                need.is_urgent = true;
+                need.responded
+                    .get_or_insert_with(|| cross_check.responded.clone());
+            }
         }
         need
     }
@@ -154,6 +159,7 @@ impl Metadata {
         random: &mut Random,
         response: &MetadataResponse<'_>,
         bytes: u64,
+        respondent: Respondent<'_>,
     ) {
         let Some(request) = self.request.take() else {
             return;
@@ -172,7 +178,7 @@ impl Metadata {
             self.all_requested_at = now.monotonic;
         }
         self.take_cluster(response);
-        let outcomes = self.take_topics(now, request, response);
+        let outcomes = self.take_topics(now, request, response, respondent);
         self.reschedule(now, random, outcomes);
     }
 
@@ -198,6 +204,7 @@ impl Metadata {
         now: &Now,
         request: Request,
         response: &MetadataResponse<'_>,
+        respondent: Respondent<'_>,
     ) -> Vec<(String, Outcome)> {
         let listed = response.topics.iter();
         let listed: BTreeMap<&str, &MetadataResponseTopic<'_>> = listed
@@ -215,7 +222,9 @@ impl Metadata {
         let take = |name: String| {
             let topic = self.topics.get_mut(&name)?;
             let outcome = match listed.get(name.as_str()) {
-                Some(found) => topic.handle_response(now.monotonic, &name, found),
+                Some(found) => {
+                    topic.handle_response(now.monotonic, &name, found, (respondent, &self.brokers))
+                }
                 None if request.is_listing => topic.handle_unlisted(now.monotonic),
                 None => Outcome::Incomplete,
             };
@@ -276,7 +285,9 @@ impl Metadata {
         match (outcome, selection) {
             (Outcome::Complete, _) if was_insufficient => {}
             (Outcome::Complete, _) => topic.reset_pauses(),
-            (Outcome::Unlisted, _) => self.schedule.request_by(name, Duration::ZERO),
+            (Outcome::Unlisted | Outcome::CrossChecking, _) => {
+                self.schedule.request_by(name, Duration::ZERO);
+            }
             (Outcome::Missing | Outcome::Denied, Some(selection)) => {
                 if outcome == Outcome::Missing {
                     topic.fault = Some(missing_fault(name));

@@ -1,5 +1,6 @@
 //! What is known of one topic of the centre, and how far that can be trusted.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_lite::api::metadata::MetadataResponseTopic;
@@ -8,8 +9,11 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::random::Random;
 use mirror_policy::fault::{Fault, Right};
-use mirror_policy::limits::{METADATA_PAUSE, OLDER_EPOCH_RESPONSES};
+use mirror_policy::limits::METADATA_PAUSE;
 use mirror_policy::refusal::Streak;
+
+use super::cross_check::{CrossCheck, Respondent};
+use crate::Address;
 
 /// Estimated bytes of a topic in a Metadata exchange beside its name, and of each partition.
 const TOPIC_BYTES: usize = 50;
@@ -35,6 +39,8 @@ pub(super) enum Outcome {
     Complete,
     /// The response was outdated, or lacked a leader: the request is repeated after a pause.
     Incomplete,
+    /// The next broker of a cross-check is asked at once.
+    CrossChecking,
     /// The topic does not exist.
     Missing,
     /// This login may not describe the topic.
@@ -70,8 +76,11 @@ pub(super) struct Topic {
     pub(super) is_disputed: bool,
     /// A broker has contradicted `info` since it last changed.
     was_contradicted: bool,
-    /// Responses in a row with an older leader epoch.
-    older_responses: u32,
+    /// The id that the topic had before it was last deleted.
+    former_id: Option<Uuid>,
+    pub(super) cross_check: Option<CrossCheck>,
+    /// When the last complete cross-check began.
+    pub(super) cross_checked_at: Option<Duration>,
     pub(super) backoff: Backoff,
     pub(super) streak: Streak,
 }
@@ -97,10 +106,10 @@ impl TopicInfo {
         }
     }
 
-    /// Whether some partition has an older leader epoch than in `known` (KIP-320).
+    /// Whether it lacks a partition of `known`, or has an older leader epoch for one (KIP-320).
     fn is_older_than(&self, known: &Self) -> bool {
         let mut pairs = self.epochs.iter().zip(&known.epochs);
-        self.topic_id == known.topic_id && pairs.any(|(new, old)| new.is_some() && new < old)
+        self.epochs.len() < known.epochs.len() || pairs.any(|(new, old)| new.is_some() && new < old)
     }
 }
 
@@ -135,39 +144,90 @@ impl Topic {
         (2 * name.len() + TOPIC_BYTES + partitions * PARTITION_BYTES) as u64
     }
 
-    /// Takes what a response says of the topic.
+    /// Takes what a response says of the topic. `listed` are the brokers in that response.
     pub(super) fn handle_response(
         &mut self,
         now: Duration,
         name: &str,
         response: &MetadataResponseTopic<'_>,
+        (respondent, listed): (Respondent<'_>, &BTreeMap<i32, Address>),
     ) -> Outcome {
         let code = response.error_code;
         if code == ErrorCode::UnknownTopicOrPartition {
             return self.handle_missing(now);
         }
-        let info = TopicInfo::of(response);
-        if self.is_outdated(&info) {
-            self.is_disputed = true;
-            return Outcome::Incomplete;
+        if !code.is_none() {
+            return self.handle_error(now, name, code);
         }
+        let info = TopicInfo::of(response);
+        let is_older = self.is_older(&info);
+        let Some(mut cross_check) = self.take_cross_check(now, is_older) else {
+            return self.accept(now, info);
+        };
+        let is_new_broker = cross_check.responded.insert(respondent.address.clone());
+        cross_check.has_current_response |= !is_older;
+        if cross_check.is_complete(listed, respondent.dials) {
+            self.cross_checked_at = Some(cross_check.started_at);
+            // If every broker knows less than the link, the centre was restored.
+            let known = self.info.clone();
+            let newest = known.filter(|_| is_older && cross_check.has_current_response);
+            return self.accept(now, newest.unwrap_or(info));
+        }
+        self.cross_check = Some(cross_check);
+        if !is_older {
+            self.accept(now, info);
+        }
+        match is_new_broker {
+            true => Outcome::CrossChecking,
+            false => Outcome::Incomplete,
+        }
+    }
+
+    /// Whether a response describes an earlier state than the known one.
+    fn is_older(&self, info: &TopicInfo) -> bool {
+        self.info
+            .as_ref()
+            .is_some_and(|known| match known.topic_id == info.topic_id {
+                true => info.is_older_than(known),
+                false => self.former_id == Some(info.topic_id),
+            })
+    }
+
+    /// The cross-check that a response belongs to. An older response begins one.
+    fn take_cross_check(&mut self, now: Duration, is_older: bool) -> Option<CrossCheck> {
+        let cross_check = self.cross_check.take();
+        match is_older {
+            true => Some(cross_check.unwrap_or_else(|| CrossCheck::new(now, false))),
+            false => cross_check.filter(|cross_check| cross_check.is_requested),
+        }
+    }
+
+    fn accept(&mut self, now: Duration, info: TopicInfo) -> Outcome {
         self.handle_answered(now);
         (self.is_missing, self.is_needed) = (false, false);
-        if !code.is_none() {
-            let text = format!("topic {name}: {}", code.name());
-            self.fault = Some(Fault::of_response(text, code, Right::Describe));
-            return match code == ErrorCode::TopicAuthorizationFailed {
-                true => Outcome::Denied,
-                false => Outcome::Incomplete,
-            };
-        }
         let is_complete = !info.leaders.is_empty() && info.leaders.iter().all(Option::is_some);
         if self.info.as_ref() != Some(&info) {
             (self.was_contradicted, self.is_insufficient) = (false, false);
         }
+        if let Some(known) = &self.info
+            && known.topic_id != info.topic_id
+        {
+            self.former_id = Some(known.topic_id);
+        }
         (self.info, self.fault) = (Some(info), None);
         match is_complete {
             true => Outcome::Complete,
+            false => Outcome::Incomplete,
+        }
+    }
+
+    fn handle_error(&mut self, now: Duration, name: &str, code: ErrorCode) -> Outcome {
+        self.handle_answered(now);
+        (self.is_missing, self.is_needed) = (false, false);
+        let text = format!("topic {name}: {}", code.name());
+        self.fault = Some(Fault::of_response(text, code, Right::Describe));
+        match code == ErrorCode::TopicAuthorizationFailed {
+            true => Outcome::Denied,
             false => Outcome::Incomplete,
         }
     }
@@ -182,7 +242,10 @@ impl Topic {
 
     fn handle_missing(&mut self, now: Duration) -> Outcome {
         self.handle_answered(now);
-        let was_known = self.info.take().is_some();
+        let known = self.info.take();
+        let was_known = known.is_some();
+        self.former_id = known.map(|known| known.topic_id).or(self.former_id);
+        self.cross_check = None;
         self.was_awaited |= !self.is_missing && !was_known;
         // This broker may only have missed the topic's creation.
         self.is_disputed = was_known;
@@ -193,15 +256,5 @@ impl Topic {
     fn handle_answered(&mut self, now: Duration) {
         (self.is_current, self.answered_at) = (true, now);
         (self.is_urgent, self.is_disputed) = (false, false);
-        self.older_responses = 0;
-    }
-
-    /// Older epochs come from a broker that lags, unless they are repeated: then the centre was
-    /// restored from a backup.
-    fn is_outdated(&mut self, info: &TopicInfo) -> bool {
-        let known = self.info.as_ref();
-        let is_older = known.is_some_and(|known| info.is_older_than(known));
-        self.older_responses += u32::from(is_older);
-        is_older && self.older_responses < OLDER_EPOCH_RESPONSES
     }
 }
