@@ -660,7 +660,6 @@ impl Mirror {
                 self.group.poll_timeout(),
                 self.expiry.poll_timeout(),
                 self.evidence_timeout(),
-                self.quota_timeout(),
                 self.unplaced_retry_at,
             ])
             .flatten()

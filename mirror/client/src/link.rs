@@ -435,7 +435,7 @@ impl<P> Link<P> {
         {
             dial.fetch_halvings = dial.fetch_halvings.saturating_sub(1);
         }
-        let (correlation_id, _) =
+        let (correlation_id, body) =
             decode_response_header(pending.api.table(), pending.version, &frame)
                 .map_err(|error| error.to_string())?;
         if correlation_id != pending.correlation_id {
@@ -443,6 +443,9 @@ impl<P> Link<P> {
                 "response has correlation id {correlation_id}, expected {}",
                 pending.correlation_id
             ));
+        }
+        if pending.api == ApiKey::Fetch {
+            self.mute_after_fetch(now, id, body);
         }
         Ok(Some(Answer {
             purpose: pending.purpose,

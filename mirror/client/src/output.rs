@@ -1,5 +1,7 @@
 //! What a [`crate::Link`] asks of the sockets, and the names of its connections.
 
+use std::time::Duration;
+
 use kafka_lite::primitive::EncodedFrame;
 use mirror_policy::brokers::Address;
 
@@ -36,6 +38,13 @@ pub enum LinkOutput {
         connection: ConnectionId,
         /// The frame.
         frame: EncodedFrame,
+    },
+    /// The broker reads nothing for a while, so frames that cannot leave show no dead link.
+    Throttled {
+        /// On which connection.
+        connection: ConnectionId,
+        /// For how long.
+        time: Duration,
     },
     /// Close a connection at once; nothing is heard of it afterwards.
     Close {

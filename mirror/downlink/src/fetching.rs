@@ -47,7 +47,7 @@ impl Downlink {
             let Some(id) = self.link.connection_to(now, &address) else {
                 continue;
             };
-            if !self.fetching.contains_key(&id) {
+            if !self.fetching.contains_key(&id) && self.link.room(id) > 0 {
                 let keys = self
                     .ready
                     .0

@@ -461,6 +461,10 @@ pub const SIZE_PROBE_SHARE: usize = 128;
 /// Time over which Kafka measures a client's rate, by default.
 pub const QUOTA_WINDOW: Duration = Duration::from_secs(10);
 
+/// The lowest bound on the unanswered bytes to a broker that throttles. A neighbour's backlog causes
+/// a pause of several seconds after each request, however small, and a site must still keep up.
+pub const THROTTLED_BYTES_MIN: u64 = 64 << 10;
+
 /// Longest `throttle_time_ms` that is honoured; a larger value must not stop the mirror for days.
 pub const THROTTLE_MAX: Duration = Duration::from_secs(300);
 

@@ -43,7 +43,8 @@ pub struct Passage {
     pub bytes: u64,
     /// What had to pass until it was answered, with itself.
     until_answered: u64,
-    sent_at: Duration,
+    /// When it left.
+    pub sent_at: Duration,
     /// Time that those bytes may take, by what the link has carried so far.
     pub expected_time: Duration,
 }
@@ -63,7 +64,7 @@ impl Pace {
     }
 
     /// Time in which what is on the link is to pass.
-    fn passing_time(&self) -> Duration {
+    pub fn passing_time(&self) -> Duration {
         match self.has_priorities {
             true => PASSING_TIME_URGENT,
             false => PASSING_TIME,
@@ -130,6 +131,11 @@ impl Pace {
         self.quickest = Duration::MAX;
         self.answers = 0;
         self.large_batch_bytes = 0;
+    }
+
+    /// A request was answered after a throttle time, so its delay says nothing about the link.
+    pub fn handle_delayed(&mut self, load: Passage) {
+        self.under_way = self.under_way.saturating_sub(load.bytes);
     }
 
     /// A request was answered.

@@ -1,127 +1,117 @@
-//! The rate at which a broker takes records, as learned from its throttle times.
+//! A bound on the unanswered bytes to a broker that throttles.
 //!
 //! Kafka accepts a burst above a quota at once, and then reads nothing from that connection for as
-//! long as the excess takes (KIP-219). Small, evenly spaced requests keep those pauses short, so
-//! that an urgent record does not wait behind a backlog.
+//! long as the excess takes (KIP-219). The fewer bytes are unanswered, the sooner an urgent record
+//! passes. A quota is shared by all clients of a user or a client id, so a throttle time says nothing
+//! about this site's rate, and never delays a request beyond its own end.
 //!
-//! Invariants        1. a broker that has never throttled has no rate. 2. a throttle time never
-//!                   raises the rate. 3. a rate that is used without a throttle time rises.
+//! Invariants        1. only a long pause sets or lowers the bound, and never below
+//!                   [`THROTTLED_BYTES_MIN`]. 2. a bound that is used without a long pause doubles,
+//!                   until there is none.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::limits::{PACE_BYTES, PASSING_TIME_URGENT, QUOTA_WINDOW, SLOWEST_LINK_BYTES};
-use crate::rate::Rate;
+use crate::limits::{PACE_BYTES, QUOTA_WINDOW, THROTTLED_BYTES_MIN};
 
-/// The first rise after a throttle time is by 1/16. Each further one is twice as large, until the
-/// rate doubles.
-const FIRST_RISE_SHIFT: u32 = 4;
-
-/// What is known of one broker.
-#[derive(Debug)]
-pub struct Quota {
-    rate: Rate,
-    /// The start of each second in the window with a response, and the bytes of those requests.
-    samples: VecDeque<(Duration, u64)>,
-    /// When the last throttle time ends, and the bytes that were answered after its response.
-    throttle_end: Duration,
-    bytes_since_throttle: u64,
-    changed_at: Duration,
-    rise_shift: u32,
+/// A Produce request and its response.
+#[derive(Clone, Copy, Debug)]
+pub struct Exchange {
+    /// When the request left.
+    pub sent_at: Duration,
+    /// Of its batches.
+    pub bytes: u64,
+    /// Of the later requests to that broker, which are still unanswered.
+    pub later_bytes: u64,
+    /// What the response names.
+    pub throttle_time: Duration,
 }
 
-impl Default for Quota {
-    fn default() -> Self {
-        Self {
-            rate: Rate::new(None),
-            samples: VecDeque::new(),
-            throttle_end: Duration::ZERO,
-            bytes_since_throttle: 0,
-            changed_at: Duration::ZERO,
-            rise_shift: FIRST_RISE_SHIFT,
-        }
-    }
+/// The throttle times of requests that were unanswered together. A new request waits for them all.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    started_at: Duration,
+    time: Duration,
+    bytes: u64,
+}
+
+/// What is known of one broker.
+#[derive(Debug, Default)]
+pub struct Quota {
+    bytes_max: Option<u64>,
+    pause: Option<Pause>,
+    /// For how long the present bound has been in use, and until when that is counted.
+    used_time: Duration,
+    counted_until: Duration,
 }
 
 impl Quota {
-    /// The most bytes of a request, which cause a short throttle time at worst.
+    /// The most bytes that may be unanswered. A larger batch goes alone.
     #[must_use]
-    pub fn request_bytes_max(&self) -> usize {
-        let rate = self.rate.per_second.unwrap_or(u64::MAX);
-        // After a rise, the rate can be twice the quota.
-        let bytes = rate.saturating_mul(PASSING_TIME_URGENT.as_secs()) >> 1;
-        usize::try_from(bytes.max(PACE_BYTES.0)).unwrap_or(usize::MAX)
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max.unwrap_or(u64::MAX)
     }
 
-    /// When the next request may leave that is not urgent.
+    /// Whether a request that left at this time has waited for the throttle time of an earlier one.
     #[must_use]
-    pub const fn clear_at(&self) -> Duration {
-        self.rate.clear_at
+    pub fn has_delayed(&self, sent_at: Duration) -> bool {
+        self.pause.is_some_and(|pause| sent_at <= pause.started_at)
     }
 
-    /// A Produce request leaves.
-    pub fn handle_sent(&mut self, now: Duration, bytes: u64) {
-        self.rate.spend(now, bytes);
-    }
-
-    /// The response to a Produce request of so many bytes.
-    pub fn handle_response(&mut self, now: Duration, bytes: u64, throttle_time: Duration) {
-        let window_bytes = self.count(now, bytes);
-        self.bytes_since_throttle = self.bytes_since_throttle.saturating_add(bytes);
-        if throttle_time.is_zero() {
-            return self.raise(now, window_bytes);
+    /// Takes a response. A pause of up to `pause_max` is short enough for the mirror's records.
+    pub fn handle_response(&mut self, now: Duration, exchange: Exchange, pause_max: Duration) {
+        if !exchange.throttle_time.is_zero() {
+            let pause = self.extend_pause(now, exchange);
+            if pause.time > pause_max {
+                return self.lower(pause, pause_max);
+            }
         }
-        // Kafka chooses the time that brings the mean over its window down to the quota. That says
-        // too little after a long pause; then the bytes between two throttle times say more.
-        let by_window = per_second(window_bytes, QUOTA_WINDOW + throttle_time);
-        let end = now + throttle_time;
-        let elapsed = end.saturating_sub(std::mem::replace(&mut self.throttle_end, end));
-        let by_interval = per_second(std::mem::take(&mut self.bytes_since_throttle), elapsed);
-        let rate = match self.rate.per_second {
-            Some(rate) => by_window.max(by_interval).min(rate),
-            None => by_window,
+        self.count_use(now, exchange);
+    }
+
+    fn extend_pause(&mut self, now: Duration, exchange: Exchange) -> Pause {
+        let earlier = self.pause.filter(|_| self.has_delayed(exchange.sent_at));
+        let mut pause = earlier.unwrap_or(Pause {
+            started_at: now,
+            time: Duration::ZERO,
+            bytes: 0,
+        });
+        pause.time += exchange.throttle_time;
+        pause.bytes += exchange.bytes;
+        self.pause = Some(pause);
+        pause
+    }
+
+    fn lower(&mut self, pause: Pause, pause_max: Duration) {
+        let share = u128::from(pause.bytes) * pause_max.as_micros();
+        let bytes = u64::try_from(share.div_euclid(pause.time.as_micros())).unwrap_or(u64::MAX);
+        self.bytes_max = Some(bytes.clamp(THROTTLED_BYTES_MIN, self.bytes_max()));
+        self.used_time = Duration::ZERO;
+    }
+
+    /// The quota may have been raised, or other sites may use less of it. A bound that is hardly
+    /// used stays, or the next backlog would begin with a long pause again.
+    fn count_use(&mut self, now: Duration, exchange: Exchange) {
+        let unanswered_bytes = exchange.bytes + exchange.later_bytes;
+        let Some(bytes_max) = self
+            .bytes_max
+            .filter(|bytes| unanswered_bytes >= bytes >> 2)
+        else {
+            return;
         };
-        self.rate.per_second = Some(rate.max(SLOWEST_LINK_BYTES));
-        (self.changed_at, self.rise_shift) = (end, FIRST_RISE_SHIFT);
-    }
-
-    /// Adds a request to the window; returns the bytes in that.
-    fn count(&mut self, now: Duration, bytes: u64) -> u64 {
-        let second = Duration::from_secs(now.as_secs());
-        self.samples
-            .retain(|(start, _)| *start + QUOTA_WINDOW >= second);
-        match self
-            .samples
-            .back_mut()
-            .filter(|(start, _)| *start == second)
-        {
-            Some((_, sum)) => *sum += bytes,
-            None => self.samples.push_back((second, bytes)),
-        }
-        self.samples.iter().map(|(_, bytes)| bytes).sum()
-    }
-
-    /// The quota may have been raised, or other sites may use less of it. A rate that is hardly
-    /// used stays, or the next backlog would begin with a burst again.
-    fn raise(&mut self, now: Duration, window_bytes: u64) {
-        if let Some(rate) = &mut self.rate.per_second
-            && now >= self.changed_at + QUOTA_WINDOW
-            && per_second(window_bytes, QUOTA_WINDOW) >= *rate >> 2
-        {
-            *rate = rate.saturating_add(*rate >> self.rise_shift);
-            (self.changed_at, self.rise_shift) = (now, self.rise_shift.saturating_sub(1));
+        let start = exchange.sent_at.max(self.counted_until);
+        self.counted_until = self.counted_until.max(now + exchange.throttle_time);
+        self.used_time += self.counted_until.saturating_sub(start);
+        if self.used_time >= QUOTA_WINDOW {
+            self.bytes_max = Some(bytes_max << 1).filter(|bytes| *bytes < PACE_BYTES.1);
+            self.used_time = Duration::ZERO;
         }
     }
-}
-
-fn per_second(bytes: u64, time: Duration) -> u64 {
-    let rate = (u128::from(bytes) * 1000).div_euclid(time.as_millis().max(1));
-    u64::try_from(rate).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Quota};
+    use super::{Duration, Exchange, Quota, THROTTLED_BYTES_MIN};
+    use crate::limits::PASSING_TIME_URGENT;
 
     /// Kafka's rule: the mean over eleven samples of a second.
     #[derive(Default)]
@@ -131,49 +121,94 @@ mod tests {
     }
 
     impl Broker {
-        /// Sends a backlog for this time; returns the bytes per second and the longest throttle.
+        /// Takes a request; returns its throttle time.
+        fn handle_request(&mut self, bytes: u64, limit: u64) -> Duration {
+            let second = self.now.as_secs();
+            self.requests.retain(|(at, _)| at + 10 >= second);
+            self.requests.push((second, bytes));
+            let total: u64 = self.requests.iter().map(|(_, bytes)| bytes).sum();
+            let window = Duration::new(10, self.now.subsec_nanos());
+            Duration::from_millis((total * 1000).div_euclid(limit)).saturating_sub(window)
+        }
+
+        /// Sends a backlog for this time, four requests at once. Returns the bytes per second and
+        /// the longest pause.
         fn drain(&mut self, quota: &mut Quota, seconds: u64, limit: u64) -> (u64, Duration) {
             let end = self.now + Duration::from_secs(seconds);
             let (mut sent, mut longest) = (0, Duration::ZERO);
             while self.now < end {
-                self.now = self.now.max(quota.clear_at());
-                let bytes = quota.request_bytes_max().min(1_000_000) as u64;
-                quota.handle_sent(self.now, bytes);
+                let (sent_at, bytes) = (self.now, quota.bytes_max().min(4_000_000) >> 2);
                 self.now += Duration::from_millis(50);
-                let second = self.now.as_secs();
-                self.requests.retain(|(at, _)| at + 10 >= second);
-                self.requests.push((second, bytes));
-                let total: u64 = self.requests.iter().map(|(_, bytes)| bytes).sum();
-                let window = Duration::new(10, self.now.subsec_nanos());
-                let needed = Duration::from_millis((total * 1000).div_euclid(limit));
-                let throttle_time = needed.saturating_sub(window);
-                quota.handle_response(self.now, bytes, throttle_time);
-                self.now += throttle_time;
-                (sent, longest) = (sent + bytes, longest.max(throttle_time));
+                for later_count in (0..4).rev() {
+                    let exchange = Exchange {
+                        sent_at,
+                        bytes,
+                        later_bytes: later_count * bytes,
+                        throttle_time: self.handle_request(bytes, limit),
+                    };
+                    quota.handle_response(self.now, exchange, PASSING_TIME_URGENT);
+                    self.now += exchange.throttle_time;
+                }
+                (sent, longest) = (sent + 4 * bytes, longest.max(self.now - sent_at));
             }
             (sent.div_euclid(seconds), longest)
         }
     }
 
+    fn after_one_response(bytes: u64, throttle_time: Duration) -> Quota {
+        let mut quota = Quota::default();
+        let exchange = Exchange {
+            sent_at: Duration::ZERO,
+            bytes,
+            later_bytes: 0,
+            throttle_time,
+        };
+        quota.handle_response(Duration::ZERO, exchange, PASSING_TIME_URGENT);
+        quota
+    }
+
     #[test]
     fn a_quota_is_used_with_short_pauses_and_followed_when_it_is_raised() {
-        for limit in [5_000, 20_000, 300_000] {
+        for limit in [20_000, 50_000, 300_000] {
             let (mut broker, mut quota) = (Broker::default(), Quota::default());
-            broker.drain(&mut quota, 300, limit);
+            broker.drain(&mut quota, 600, limit);
             let (rate, longest) = broker.drain(&mut quota, 3600, limit);
             assert!(rate * 10 > limit * 8, "{rate} of {limit}");
-            assert!(longest < Duration::from_secs(5), "{longest:?} at {limit}");
-            broker.drain(&mut quota, 150, 50 * limit);
+            assert!(longest < Duration::from_secs(10), "{longest:?} at {limit}");
+            broker.drain(&mut quota, 90, 50 * limit);
             let (rate, _) = broker.drain(&mut quota, 60, 50 * limit);
-            assert!(rate > 30 * limit, "{rate} after {limit}");
+            assert!(rate > 40 * limit, "{rate} after {limit}");
         }
     }
 
     #[test]
-    fn a_rate_that_other_sites_have_pushed_down_recovers_within_minutes() {
-        let (mut broker, mut quota) = (Broker::default(), Quota::default());
-        quota.handle_response(Duration::ZERO, 200, Duration::from_secs(3));
-        broker.drain(&mut quota, 180, 1_000_000);
-        assert!(broker.drain(&mut quota, 60, 1_000_000).0 > 700_000);
+    fn a_short_throttle_time_changes_nothing() {
+        let quota = after_one_response(200, PASSING_TIME_URGENT);
+        assert_eq!(quota.bytes_max(), u64::MAX);
+    }
+
+    #[test]
+    fn a_bound_that_a_neighbour_has_caused_stays_usable_and_ends_with_use() {
+        let mut quota = after_one_response(200, Duration::from_secs(6));
+        assert_eq!(quota.bytes_max(), THROTTLED_BYTES_MIN);
+        Broker::default().drain(&mut quota, 80, u64::MAX);
+        assert_eq!(quota.bytes_max(), u64::MAX);
+    }
+
+    #[test]
+    fn a_bound_stays_while_the_site_sends_little() {
+        let mut quota = after_one_response(1_000_000, Duration::from_secs(10));
+        for second in 10..1_000 {
+            let sent_at = Duration::from_secs(second);
+            let exchange = Exchange {
+                sent_at,
+                bytes: 1_000,
+                later_bytes: 0,
+                throttle_time: Duration::ZERO,
+            };
+            let now = sent_at + Duration::from_millis(900);
+            quota.handle_response(now, exchange, PASSING_TIME_URGENT);
+        }
+        assert_eq!(quota.bytes_max(), 200_000);
     }
 }

@@ -48,12 +48,16 @@ impl Mirror {
         self.count_cost(answer);
         match &answer.purpose {
             Purpose::Produce(batches, load) => {
-                self.pace.handle_answered(now, *load);
+                self.review_pace(now, connection, *load);
                 let response = answer.read()?;
                 self.handle_produced(now, connection, batches, &response);
-                self.review_quota(now, connection, load.bytes, response.throttle_time_ms);
+                self.review_quota(now, connection, *load, response.throttle_time_ms);
             }
-            Purpose::Status => self.handle_status_response(now, connection, &answer.read()?),
+            Purpose::Status => {
+                let response = answer.read()?;
+                self.handle_status_response(now, connection, &response);
+                self.handle_throttle(now, connection, response.throttle_time_ms);
+            }
             Purpose::Clock => self.handle_quorum(now, answer.read().ok()),
             Purpose::TargetSettings => self.handle_target_settings(now, answer),
             Purpose::Codec(key) => self.handle_codec(now, *key, &answer.read()?),
@@ -64,6 +68,7 @@ impl Mirror {
                     let code = result_for(lane, &response).err().map(|(code, _)| code);
                     mirror.handle_probed(now, lane, code);
                 });
+                self.handle_throttle(now, connection, response.throttle_time_ms);
             }
             Purpose::ProducerId(key) => {
                 let response: InitProducerIdResponse = answer.read()?;

@@ -2,17 +2,18 @@
 //! and by throttling. They are not stored: after a restart, one more refusal brings each back.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use mirror_client::fetched::throttle_time;
 use mirror_client::{Address, ConnectionId};
-use mirror_policy::quota::Quota;
+use mirror_policy::pace::Passage;
+use mirror_policy::quota::{Exchange, Quota};
 use mirror_policy::size_limit::SizeLimit;
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Limit;
 
 use super::Mirror;
 use crate::lane::Lane;
+use crate::purpose::Purpose;
 
 /// What has been learned.
 #[derive(Debug, Default)]
@@ -20,21 +21,14 @@ pub(super) struct CentreLimits {
     /// By target topic, once it has refused a batch.
     pub(super) sizes: BTreeMap<String, SizeLimit>,
     /// By broker.
-    pub(super) quotas: BTreeMap<Address, Quota>,
+    quotas: BTreeMap<Address, Quota>,
 }
 
 impl CentreLimits {
-    /// The most bytes of a request to a broker.
-    pub(super) fn request_bytes_max(&self, broker: &Address) -> usize {
-        self.quotas
-            .get(broker)
-            .map_or(usize::MAX, Quota::request_bytes_max)
-    }
-
-    /// Whether a request that is not urgent may go to a broker.
-    pub(super) fn is_clear(&self, now: &Now, broker: &Address) -> bool {
-        let quota = self.quotas.get(broker);
-        quota.is_none_or(|quota| quota.clear_at() <= now.monotonic)
+    /// The most bytes that may be unanswered at a broker.
+    pub(super) fn unanswered_bytes_max(&self, broker: &Address) -> usize {
+        let bytes = self.quotas.get(broker).map_or(u64::MAX, Quota::bytes_max);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 }
 
@@ -44,8 +38,8 @@ impl Mirror {
         let limits = &self.centre_limits;
         let size = limits.sizes.get(&lane.target_topic);
         let leader = self.leader_of(lane);
-        let by_rate = leader.map_or(usize::MAX, |leader| limits.request_bytes_max(&leader));
-        by_rate.min(size.map_or(usize::MAX, SizeLimit::ceiling_bytes))
+        let by_quota = leader.map_or(usize::MAX, |leader| limits.unanswered_bytes_max(&leader));
+        by_quota.min(size.map_or(usize::MAX, SizeLimit::ceiling_bytes))
     }
 
     /// Whether the lane's next batch was built before a far lower limit was known, and can still be
@@ -84,17 +78,54 @@ impl Mirror {
         self.give_up_batch(lane, reason);
     }
 
-    /// The response to a Produce request of so many bytes.
+    /// Bytes of the batches that a connection has not answered.
+    fn unanswered_bytes(&self, connection: ConnectionId) -> u64 {
+        let requests = self.link.unanswered().filter(|(id, _)| *id == connection);
+        let bytes = requests.filter_map(|(_, purpose)| {
+            let Purpose::Produce(_, load) = purpose else {
+                return None;
+            };
+            Some(load.bytes)
+        });
+        bytes.sum()
+    }
+
+    /// Whether a request of this size may follow those that a broker has not answered.
+    pub(super) fn fits_quota(&self, broker: &Address, bytes: usize) -> bool {
+        let bytes_max = self.centre_limits.unanswered_bytes_max(broker);
+        let connection = self.link.ready_connection(broker);
+        let throttled = connection.filter(|_| bytes_max < usize::MAX);
+        let unanswered = throttled.map_or(0, |connection| self.unanswered_bytes(connection));
+        unanswered == 0 || unanswered + bytes as u64 <= bytes_max as u64
+    }
+
+    /// Gives the time of a response to the send window, unless a throttle time is part of it.
+    pub(super) fn review_pace(&mut self, now: &Now, connection: ConnectionId, load: Passage) {
+        let broker = self.link.address(connection);
+        let quota = broker.and_then(|broker| self.centre_limits.quotas.get(broker));
+        match quota.is_some_and(|quota| quota.has_delayed(load.sent_at)) {
+            true => self.pace.handle_delayed(load),
+            false => self.pace.handle_answered(now, load),
+        }
+    }
+
+    /// The response to a Produce request with batches.
     pub(super) fn review_quota(
         &mut self,
         now: &Now,
         connection: ConnectionId,
-        bytes: u64,
+        load: Passage,
         throttle_time_ms: i32,
     ) {
+        let exchange = Exchange {
+            sent_at: load.sent_at,
+            bytes: load.bytes,
+            later_bytes: self.unanswered_bytes(connection),
+            throttle_time: throttle_time(throttle_time_ms),
+        };
         if let Some(broker) = self.link.address(connection) {
             let quota = self.centre_limits.quotas.entry(broker.clone()).or_default();
-            quota.handle_response(now.monotonic, bytes, throttle_time(throttle_time_ms));
+            quota.handle_response(now.monotonic, exchange, self.pace.passing_time());
         }
         self.handle_throttle(now, connection, throttle_time_ms);
     }
@@ -102,19 +133,8 @@ impl Mirror {
     /// The broker responds at once to a request above its quota, and expects a pause (KIP-219).
     pub(super) fn handle_throttle(&mut self, now: &Now, connection: ConnectionId, time_ms: i32) {
         if time_ms > 0 {
-            self.link
-                .mute(connection, now.monotonic + throttle_time(time_ms));
+            self.link.mute(now, connection, throttle_time(time_ms));
             self.link.warnings.reach(now, Limit::CentreQuota);
         }
-    }
-
-    /// When a broker's rate allows the next of the batches that are ready for it.
-    pub(super) fn quota_timeout(&self) -> Option<Duration> {
-        let brokers = self.ready.0.keys();
-        let quotas = brokers.filter_map(|broker| self.centre_limits.quotas.get(broker));
-        quotas
-            .map(Quota::clear_at)
-            .filter(|at| *at > self.last_timeout)
-            .min()
     }
 }

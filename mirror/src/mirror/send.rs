@@ -4,7 +4,7 @@
 //!                   begins with the highest number, so that it does not starve. 2. lanes of one
 //!                   priority take turns. 3. a request has one batch of a lane and one of a target
 //!                   partition. 4. what is not urgent waits until what is on the link has
-//!                   nearly passed, and for the rate of its broker's quota.
+//!                   nearly passed, and until it fits the bound of a broker that throttles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -148,7 +148,8 @@ impl Mirror {
         for (_, key) in order {
             let address = self.lanes.get(&key).and_then(|lane| self.leader_of(lane));
             let Some(address) = address else { continue };
-            let is_paced = !self.is_urgent(key) && !self.centre_limits.is_clear(now, &address);
+            let is_paced =
+                !self.is_urgent(key) && !self.fits_quota(&address, self.next_bytes(now, key));
             let awaits_cut = |lane: &Lane| lane.outstanding() > 0 && self.is_oversized(now, lane);
             if is_paced || self.lanes.get(&key).is_some_and(awaits_cut) {
                 continue;
@@ -197,8 +198,7 @@ impl Mirror {
         let mut bytes = 0;
         let bytes_max = REQUEST_BYTES_MAX
             .min(self.schedule.batch_bytes_max())
-            .min(self.centre_limits.request_bytes_max(address));
-        let is_clear = self.centre_limits.is_clear(now, address);
+            .min(self.centre_limits.unanswered_bytes_max(address));
         let ready = self.ready.0.get(address).into_iter().flatten();
         let others = ready.take(REQUEST_LANES_MAX).map(|(_, key)| *key);
         for key in [first]
@@ -215,7 +215,8 @@ impl Mirror {
             let all = bytes + load.bytes.len();
             let passes = !load.is_resend
                 && all <= bytes_max
-                && (self.is_urgent(key) || (is_clear && self.pace.has_room(all)));
+                && (self.is_urgent(key)
+                    || (self.fits_quota(address, all) && self.pace.has_room(all)));
             if (loads.is_empty() || passes)
                 && partitions.insert((load.topic.clone(), load.partition))
             {
@@ -275,10 +276,6 @@ impl Mirror {
         }
         let sent_bytes = self.link.sent_bytes - before;
         self.schedule.spend(now, sent_bytes);
-        let broker = self.link.address(connection);
-        if let Some(quota) = broker.and_then(|broker| self.centre_limits.quotas.get_mut(broker)) {
-            quota.handle_sent(now.monotonic, load.bytes);
-        }
         let mut lanes = loads.iter().filter_map(|load| self.lanes.get(&load.key));
         if lanes.any(|lane| lane.refused.losses > 0) {
             self.link.allow_slow_request(now, connection, sent_bytes);

@@ -199,7 +199,8 @@ impl World {
                 DownlinkOutput::Append { lane, batch } => Task::Append(lane, batch),
                 DownlinkOutput::DeadLetter { .. } => panic!("nothing is refused for good"),
                 DownlinkOutput::Write { lane, key, value } => Task::Write(lane, key, value),
-                DownlinkOutput::Missed { .. } => continue,
+                DownlinkOutput::Missed { .. }
+                | DownlinkOutput::Link(LinkOutput::Throttled { .. }) => continue,
                 DownlinkOutput::Exhausted { lane } => {
                     self.exhausted.push(lane.partition);
                     continue;

@@ -87,7 +87,7 @@ fn a_quota_delays_no_alarm_for_long_and_is_left_behind_when_it_is_raised() {
         let before = world.mirror.status().lanes[1].cursor;
         while world.now_ms < 290_000 {
             let delay_ms = alarm_delay_ms(&mut world);
-            assert!(delay_ms < 5_000, "seed {seed}: {delay_ms} ms");
+            assert!(delay_ms < 10_000, "seed {seed}: {delay_ms} ms");
             world.run_until(world.now_ms + 3_000);
         }
         // The quota allows 1,000 records in that time.
@@ -99,6 +99,36 @@ fn a_quota_delays_no_alarm_for_long_and_is_left_behind_when_it_is_raised() {
         );
         world.broker(1).quota = None;
         world.finish(120_000);
+    }
+}
+
+#[test]
+fn a_neighbours_throttle_time_delays_nothing_after_its_end() {
+    for throttle_ms in [50, 6_000, 60_000] {
+        let mut world = World::new(1, 2, Weather::CALM, |_| {});
+        world.centre.throttle_ms = throttle_ms;
+        alarm_delay_ms(&mut world);
+        world.centre.throttle_ms = 0;
+        world.run_until(world.now_ms + u64::from(throttle_ms.unsigned_abs()));
+        world.append_large(1, 300_000);
+        world.append(1, 1);
+        world.finish(3_000);
+        assert_eq!(world.judge(&BTreeSet::new()), 3);
+    }
+}
+
+#[test]
+fn a_site_keeps_up_while_a_neighbour_uses_up_the_quota() {
+    for seed in crate::seeds(0..3) {
+        let mut world = World::with_brokers(seed, &[1, 1]);
+        world.broker(1).neighbours_throttle_ms = 3_000;
+        for _ in 0..3_000 {
+            world.append_large(1, 1_000);
+            world.run_until(world.now_ms + 100);
+        }
+        assert!(alarm_delay_ms(&mut world) < 25_000);
+        world.finish(30_000);
+        assert_eq!(world.mirror.status().counters.retries, 0);
     }
 }
 

@@ -407,6 +407,7 @@ impl World {
                 let bytes = frame.to_vec().split_off(4);
                 self.travel(connection, true, bytes);
             }
+            Output::Link(LinkOutput::Throttled { .. }) => {}
             Output::Link(LinkOutput::Close { connection, .. }) => {
                 self.open.remove(&connection);
             }

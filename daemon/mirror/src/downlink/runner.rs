@@ -235,6 +235,9 @@ impl DownlinkRunner {
                 address,
             } => Links::connect(self, connection, address),
             LinkOutput::Send { connection, frame } => self.links.send(connection, frame),
+            LinkOutput::Throttled { connection, time } => {
+                Links::throttle(&**self, connection, time)
+            }
             LinkOutput::Close { connection, reason } => {
                 let mirror = &self.config().name;
                 debug!(%mirror, reason, "closing a connection of the downlink");

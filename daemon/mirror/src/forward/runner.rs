@@ -317,6 +317,9 @@ impl Runner {
             Output::Link(LinkOutput::Send { connection, frame }) => {
                 self.links.send(connection, frame)
             }
+            Output::Link(LinkOutput::Throttled { connection, time }) => {
+                Links::throttle(&**self, connection, time);
+            }
             Output::Link(LinkOutput::Close { connection, reason }) => {
                 debug!(mirror = %self.config.name, reason, "closing a connection to the centre");
                 self.links.close(connection);

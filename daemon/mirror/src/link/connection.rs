@@ -117,6 +117,16 @@ impl Links {
         }
     }
 
+    /// Turns TCP's timeout off for a throttle time, because it also counts a closed window. The
+    /// host's own timeout finds a link that dies meanwhile.
+    pub(crate) fn throttle<H: Host>(host: &H, id: ConnectionId, time: Duration) {
+        if let Some(link) = host.links().0.borrow().get(&id) {
+            let end = host.shard().clock().now() + time;
+            link.throttled_until.update(|until| until.max(Some(end)));
+            link.set_timeout(Duration::ZERO);
+        }
+    }
+
     /// Ends the open connections as their brokers might, so that the host connects again.
     pub(crate) fn interrupt(&self) {
         for descriptor in self
@@ -168,6 +178,8 @@ struct Link {
     descriptor: Cell<Option<RawFd>>,
     /// Answers that are to come: one for each frame.
     owed: Cell<usize>,
+    /// The end of the throttle time for which TCP's timeout is off.
+    throttled_until: Cell<Option<Duration>>,
     arriving: Arriving,
     /// Of the broker's certificate, once the connection is open.
     expiry: Cell<Option<Expiry>>,
@@ -223,6 +235,25 @@ impl Link {
             && (before == 0) != (owed == 0)
         {
             socket::probe(descriptor, owed > 0);
+        }
+    }
+
+    /// Zero leaves it to the system. An error means that the connection has ended already.
+    fn set_timeout(&self, time: Duration) {
+        if let Some(descriptor) = self.descriptor.get() {
+            let _ignored: io::Result<()> = socket::give_up_after(descriptor, time);
+        }
+    }
+
+    /// A response has come. TCP's timeout applies again once nothing waits for a throttle time.
+    fn handle_response(&self, shard: &Shard) {
+        self.arriving.bytes.set(0);
+        self.set_owed(self.owed.get().saturating_sub(1));
+        if let Some(until) = self.throttled_until.get()
+            && (self.owed.get() == 0 || shard.clock().now() >= until)
+        {
+            self.throttled_until.set(None);
+            self.set_timeout(MIRROR_SEGMENT_TIMEOUT / shard.config().timeout_divisor());
         }
     }
 
@@ -388,8 +419,7 @@ async fn serve<H: Host>(
                 count_overhead(host, reader.take_overhead());
                 address.confirm();
                 monitor.handle_response();
-                link.arriving.bytes.set(0);
-                link.set_owed(link.owed.get().saturating_sub(1));
+                link.handle_response(host.shard());
                 host.handle_frame(id, response.bytes, response.reserved);
                 if let Some(token) = &token {
                     count_overhead(host, token.meter.take());

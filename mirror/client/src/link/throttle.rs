@@ -7,14 +7,27 @@ use std::time::Duration;
 use mirror_policy::time::Now;
 
 use super::Link;
-use crate::{Address, ConnectionId};
+use crate::fetched::throttle_time;
+use crate::{Address, ConnectionId, LinkOutput};
 
 impl<P> Link<P> {
-    /// A response has asked for a pause until this time.
-    pub fn mute(&mut self, id: ConnectionId, until: Duration) {
-        if let Some(connection) = self.connections.get_mut(&id) {
-            connection.muted_until = connection.muted_until.max(Some(until));
+    /// A response has asked for a pause.
+    pub fn mute(&mut self, now: &Now, id: ConnectionId, time: Duration) {
+        let connection = self.connections.get_mut(&id);
+        let Some(connection) = connection.filter(|_| !time.is_zero()) else {
+            return;
+        };
+        connection.muted_until = connection.muted_until.max(Some(now.monotonic + time));
+        if !connection.pending.is_empty() {
+            let connection = id;
+            (self.outputs).push_back(LinkOutput::Throttled { connection, time });
         }
+    }
+
+    /// Honours the throttle time with which the body of every Fetch response begins.
+    pub(super) fn mute_after_fetch(&mut self, now: &Now, id: ConnectionId, body: &[u8]) {
+        let time_ms = body.first_chunk().copied().map_or(0, i32::from_be_bytes);
+        self.mute(now, id, throttle_time(time_ms));
     }
 
     /// Whether some connection is in such a pause.

@@ -36,6 +36,8 @@ pub(crate) struct Broker {
     /// Bytes per second of Produce requests.
     pub(crate) quota: Option<u64>,
     paid_at_ms: u64,
+    /// The throttle time of every Produce request while other clients use up the quota.
+    pub(crate) neighbours_throttle_ms: u16,
     /// Attempts to connect to it.
     pub(crate) dials: u64,
 }
@@ -154,6 +156,10 @@ impl World {
             let until_ms = self.now_ms + PRODUCE_TIMEOUT_MS;
             self.last_arrival.insert((way.0, way.1, false), until_ms);
             self.mute(way, until_ms);
+        } else if is_produce && broker.neighbours_throttle_ms > 0 {
+            let time_ms = broker.neighbours_throttle_ms;
+            self.centre.throttle_ms = time_ms.into();
+            self.mute(way, self.now_ms + u64::from(time_ms));
         } else if let Some(quota) = broker.quota.filter(|_| is_produce) {
             let start_ms = broker.paid_at_ms.max(self.now_ms.saturating_sub(BURST_MS));
             broker.paid_at_ms = start_ms + (frame.len() as u64 * 1000).div_euclid(quota);

@@ -119,7 +119,7 @@ impl Site {
                 Some(LinkOutput::Send { connection, frame }) => {
                     self.receive(connection, &frame.to_vec().split_off(4));
                 }
-                Some(LinkOutput::Close { .. }) => {}
+                Some(LinkOutput::Close { .. } | LinkOutput::Throttled { .. }) => {}
             }
         }
     }

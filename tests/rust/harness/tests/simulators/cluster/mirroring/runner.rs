@@ -293,6 +293,7 @@ impl Runner {
         match output {
             Output::Link(LinkOutput::Connect { connection, .. }) => self.connect(connection),
             Output::Link(LinkOutput::Send { connection, frame }) => self.send(connection, &frame),
+            Output::Link(LinkOutput::Throttled { .. }) => {}
             Output::Link(LinkOutput::Close { connection, .. }) => {
                 self.connections.close(connection)
             }
