@@ -72,6 +72,7 @@ mod reach;
 mod receipts;
 mod refused;
 mod replay;
+mod replica_watch;
 mod report;
 mod send;
 mod sharing;
@@ -660,6 +661,7 @@ impl Mirror {
                 self.group.poll_timeout(),
                 self.expiry.poll_timeout(),
                 self.evidence_timeout(),
+                self.refusals.poll_timeout(),
                 self.unplaced_retry_at,
             ])
             .flatten()
@@ -754,6 +756,7 @@ impl Mirror {
                 || self.heartbeat.wants_link()
                 || self.clocks.wants_link(&self.last_now)
                 || self.idle_checks.is_open()
+                || self.refusals.wants_link(&self.last_now)
                 || self.queries.wants_link()
                 || self.group.wants_link()
                 || self.copy_search.wants_link()

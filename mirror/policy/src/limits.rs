@@ -337,6 +337,10 @@ pub const REFUSAL_PROBES_MAX: u32 = 4000;
 /// Probes in a row that miss a refusal before the pause is that for the whole batch.
 pub const PROBE_MISSES_MAX: u32 = 2;
 
+/// Time between two requests for the metadata of a partition whose refusal no probe shows: about
+/// 200 kB a day. A lane with a shorter pause needs none.
+pub const REPLICA_WATCH_INTERVAL: Duration = Duration::from_mins(5);
+
 /// Bytes of a refused batch above which a probe is sent in its place.
 pub const PROBED_BATCH_BYTES: usize = 1024;
 

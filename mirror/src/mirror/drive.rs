@@ -29,6 +29,7 @@ impl Mirror {
         self.prepare_status(now);
         self.review_held(now);
         self.advance_idle_checks(now);
+        self.watch_replicas(now);
         self.queries.expire(now);
         self.group.handle_time(now);
         self.refresh();

@@ -11,12 +11,13 @@ use kafka_lite::error_code::ErrorCode;
 use mirror_client::is_elsewhere;
 use mirror_policy::limits::{
     EXCHANGE_BYTES, HANDSHAKE_BYTES, PROBE_MISSES_MAX, PROBED_BATCH_BYTES, REFUSAL_GAP,
-    REFUSAL_PROBES_MAX, REFUSAL_REST_MIN, REFUSAL_TURN_AGES, REFUSALS_FREE,
+    REFUSAL_PROBES_MAX, REFUSAL_REST_MIN, REFUSAL_TURN_AGES, REFUSALS_FREE, REPLICA_WATCH_INTERVAL,
 };
 use mirror_policy::time::Now;
 use mirror_state::progress::LaneKey;
 
 use super::Mirror;
+use super::replica_watch::ReplicaWatch;
 use crate::lane::{Lane, Probe};
 
 /// The refused lanes of a mirror.
@@ -27,6 +28,7 @@ pub(super) struct Refusals {
     resting: BTreeSet<LaneKey>,
     /// The link's count of connections at the last refusal.
     connects: u64,
+    watch: Option<ReplicaWatch>,
 }
 
 impl Mirror {
@@ -62,11 +64,31 @@ impl Mirror {
         if lane.refused.is_resting {
             self.refusals.resting.insert(lane.key);
         }
+        if lane.refused.probe_misses >= PROBE_MISSES_MAX
+            && at > now.monotonic + REPLICA_WATCH_INTERVAL
+            && self.refusals.watch.is_none()
+            && let Some(target) = lane.progress.target.clone()
+        {
+            let watch = ReplicaWatch::new(now.monotonic, lane.key, target, &self.link.metadata);
+            self.refusals.watch = Some(watch);
+        }
         lane.prepare_probe();
+    }
+
+    /// Ends all pauses if the watched partition may take records again.
+    pub(super) fn watch_replicas(&mut self, now: &Now) {
+        let watch = &mut self.refusals.watch;
+        watch.take_if(|watch| self.lanes.get(&watch.lane).is_none());
+        if let Some(watch) = watch
+            && watch.has_improved(now.monotonic, &mut self.link.metadata)
+        {
+            self.end_rests();
+        }
     }
 
     fn end_rests(&mut self) {
         self.refusals.turns.clear();
+        self.refusals.watch = None;
         for key in std::mem::take(&mut self.refusals.resting) {
             if let Some(lane) = self.lanes.get_mut(&key) {
                 (lane.retry_at, lane.refused.is_resting) = (None, false);
@@ -98,6 +120,15 @@ impl Mirror {
 }
 
 impl Refusals {
+    /// When the metadata of the watched partition is requested next.
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        Some(self.watch.as_ref()?.due_at)
+    }
+
+    pub(super) fn wants_link(&self, now: &Now) -> bool {
+        self.poll_timeout().is_some_and(|at| at <= now.monotonic)
+    }
+
     /// When a lane may make its next attempt.
     fn take_turn(&mut self, now: Duration, lane: &mut Lane, bytes: u64) -> Duration {
         self.turns.retain(|_, at| now < *at + REFUSAL_GAP);

@@ -283,11 +283,17 @@ impl Centre {
                 return answer;
             };
             answer.topic_id = topic.id;
+            let isr_nodes = match self.refusal {
+                Some(ErrorCode::LeaderNotAvailable) => vec![],
+                Some(ErrorCode::NotEnoughReplicas) => vec![1],
+                _ => vec![1, 2, 3],
+            };
             let partitions = (0..).take(topic.partitions.len().min(self.listed_partitions_max));
             answer.partitions = partitions
                 .map(|partition_index| MetadataResponsePartition {
                     partition_index,
                     leader_id: (!self.leaderless.contains(&partition_index)).then_some(1),
+                    isr_nodes: isr_nodes.clone(),
                     ..MetadataResponsePartition::default()
                 })
                 .collect();

@@ -67,17 +67,17 @@ fn a_standing_refusal_costs_under_two_megabytes_a_day() {
 }
 
 /// Kafka rejects a probe before it checks the leader and the replicas. So the first record itself
-/// is repeated, and the retry budget pays for 200 kB once in ten hours.
+/// is repeated, and the retry budget pays for 200 kB once in ten hours. Metadata ends that pause.
 #[test]
 fn a_refusal_that_no_probe_shows_costs_a_few_copies_of_the_first_record() {
-    for code in [
-        ErrorCode::NotEnoughReplicas,
-        ErrorCode::LeaderNotAvailable,
-        ErrorCode::from_code(999),
+    for (code, minutes_max) in [
+        (ErrorCode::NotEnoughReplicas, 6),
+        (ErrorCode::LeaderNotAvailable, 6),
+        (ErrorCode::from_code(999), 11 * 60),
     ] {
         let cause = |centre: &mut Centre, is_on: bool| centre.refusal = is_on.then_some(code);
         let small = cost_of_a_day(code.name(), (1, 100), 15, cause);
-        let large = cost_of_a_day(code.name(), (1, 200_000), 11 * 60, cause);
+        let large = cost_of_a_day(code.name(), (1, 200_000), minutes_max, cause);
         assert!(small < 2_000_000, "{code}: {small}");
         assert!(large < 20 * 200_000, "{code}: {large}");
     }

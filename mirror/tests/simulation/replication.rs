@@ -147,8 +147,7 @@ fn a_batch_that_the_leader_had_is_looked_for_again_after_a_cut_before_its_resend
 /// Below `min.insync.replicas`, Kafka refuses new batches and keeps its high watermark.
 #[test]
 fn a_batch_that_waits_for_replicas_for_over_a_day_is_not_doubled() {
-    // The retry budget pays for the large record once in five hours.
-    for (bytes, hours_max) in [(100, 1), (100_000, 6)] {
+    for bytes in [100, 100_000] {
         let mut world = World::new(1, 1, Weather::CALM, |_| {});
         world.append(0, 10);
         world.run_until(5_000);
@@ -160,7 +159,7 @@ fn a_batch_that_waits_for_replicas_for_over_a_day_is_not_doubled() {
         world.centre.forget_producers();
         world.run_until(26 * 3_600_000);
         (world.centre.is_alone, world.centre.refusal) = (false, None);
-        world.finish(hours_max * 3_600_000);
+        world.finish(3_600_000);
         assert_eq!(world.judge(&BTreeSet::new()), 11);
     }
 }

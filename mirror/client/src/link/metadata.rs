@@ -279,6 +279,13 @@ impl Metadata {
         *self.topic(topic)?.epochs.get(index)?
     }
 
+    /// The in-sync replicas of a partition; 0 if it is unknown.
+    pub fn in_sync_count(&self, topic: &str, partition: i32) -> usize {
+        let index = usize::try_from(partition).unwrap_or(usize::MAX);
+        let count = (self.topic(topic)).and_then(|info| info.in_sync_counts.get(index));
+        count.copied().unwrap_or(0)
+    }
+
     /// What is wrong with a topic, if something is.
     pub fn fault(&self, topic: &str) -> Option<&Fault> {
         self.topics.get(topic)?.fault.as_ref()

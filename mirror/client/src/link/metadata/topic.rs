@@ -28,6 +28,8 @@ pub struct TopicInfo {
     pub leaders: Vec<Option<i32>>,
     /// Leader epoch of each partition, if the centre has such.
     pub epochs: Vec<Option<i32>>,
+    /// In-sync replicas of each partition.
+    pub in_sync_counts: Vec<usize>,
     /// The fewest replicas of any partition.
     pub replica_count: usize,
 }
@@ -89,11 +91,15 @@ impl TopicInfo {
     fn of(topic: &MetadataResponseTopic<'_>) -> Self {
         let count = topic.partitions.len();
         let (mut leaders, mut epochs) = (vec![None; count], vec![None; count]);
+        let mut in_sync_counts = vec![0; count];
         for partition in &topic.partitions {
             let index = usize::try_from(partition.partition_index).unwrap_or(usize::MAX);
             if let Some((leader, epoch)) = leaders.get_mut(index).zip(epochs.get_mut(index)) {
                 *leader = partition.leader_id.filter(|leader| *leader >= 0);
                 *epoch = partition.leader_epoch.filter(|epoch| *epoch >= 0);
+            }
+            if let Some(in_sync_count) = in_sync_counts.get_mut(index) {
+                *in_sync_count = partition.isr_nodes.len();
             }
         }
         let partitions = topic.partitions.iter();
@@ -102,6 +108,7 @@ impl TopicInfo {
             topic_id: topic.topic_id,
             leaders,
             epochs,
+            in_sync_counts,
             replica_count: replica_counts.min().unwrap_or(0),
         }
     }
