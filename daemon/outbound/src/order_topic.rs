@@ -149,6 +149,8 @@ pub struct OrderTopic {
     view: Option<View>,
     /// A broker that has contradicted it. The next connection starts there.
     disputing_broker: Option<HostPort>,
+    /// A second broker has responded at some time, so no firewall admits only one.
+    has_reached_several_brokers: bool,
     /// `None` while the topic does not exist. It is zero if the centre has no topic ids.
     topic_id: Option<Uuid>,
     /// The cluster that the position belongs to.
@@ -171,6 +173,7 @@ impl OrderTopic {
             known: None,
             view: None,
             disputing_broker: None,
+            has_reached_several_brokers: false,
             topic_id: None,
             cluster_id: None,
             next_offset: 0,
@@ -192,7 +195,8 @@ impl OrderTopic {
     pub fn set_mirror(&mut self, mirror: &MirrorConfig) {
         if self.mirror.bootstrap != mirror.bootstrap {
             // It may be another centre, even if neither has ids.
-            (self.topic_id, self.disputing_broker) = (None, None);
+            (self.topic_id, self.disputing_broker, self.address) = (None, None, None);
+            self.has_reached_several_brokers = false;
         }
         if self.mirror != *mirror {
             (self.mirror, self.connection) = (mirror.clone(), None);
@@ -339,7 +343,7 @@ impl OrderTopic {
         let is_same_cluster = view.cluster_id == self.cluster_id;
         let has_changed = !is_same_cluster || view.topic_id != self.topic_id;
         if has_changed && is_same_cluster && self.topic_id.is_some() {
-            self.confirm_view(Silence::Fails)?;
+            self.confirm_loss()?;
         } else if has_changed {
             // A new gateway must not miss the orders that an isolated broker lacks.
             self.confirm_view(Silence::Confirms)?;
@@ -385,6 +389,8 @@ impl OrderTopic {
             },
             Some(_) | None => (address, connection),
         };
+        self.has_reached_several_brokers |=
+            self.address.as_ref().is_some_and(|last| *last != address);
         (self.address, self.view) = (Some(address), Some(view.clone()));
         Ok((connection, view))
     }
@@ -525,7 +531,7 @@ impl OrderTopic {
                 let start = self.log_start(&mut connection)?;
                 if is_out_of_range && start <= offset {
                     // The log ends before the position.
-                    self.confirm_view(Silence::Fails)?;
+                    self.confirm_loss()?;
                 }
                 self.restart_at(start, inbox);
                 continue;

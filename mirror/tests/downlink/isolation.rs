@@ -1,6 +1,8 @@
 //! A broker that is cut off from its controller, against a centre of three that was restored. Both
 //! show older leader epochs and a shorter log.
 
+use std::time::Duration;
+
 use crate::{Random, World};
 
 impl World {
@@ -129,6 +131,25 @@ fn restore(circumstance: Circumstance, seed: u64) -> World {
     }
     world.cut();
     world
+}
+
+#[test]
+fn frequent_refreshes_do_not_postpone_the_check_of_a_restored_centre() {
+    for seed in crate::seeds(0..4) {
+        let mut world = World::with_partitions(3, seed);
+        // A firewall admits only broker 1. The others lead partitions of other topics.
+        world.centre.leaders = [(10, Some(2)), (11, Some(3))].into();
+        world.stopped.extend([2, 3]);
+        world.metadata_age = Duration::from_secs(5);
+        world.crash();
+        world.write_for(1);
+        let backup = world.centre.partitions.clone();
+        world.write_for(2);
+        world.centre.restore(backup);
+        world.cut();
+        world.poll_for(15);
+        assert_eq!(world.gaps()[0], 1);
+    }
 }
 
 #[test]

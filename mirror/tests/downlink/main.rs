@@ -34,7 +34,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, patch_base_offset_and_leader_epoch};
 use mirror::downlink::{CleanupPolicy, InletStart, LocalRead, Start, split_batch};
-use mirror::limits::{OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
+use mirror::limits::{METADATA_AGE_DEFAULT, OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
 use mirror::{
     Address, ConnectionId, Cursor, Downlink, DownlinkOptions, DownlinkOutput, DownlinkTopics,
     Found, LinkOutput, Now, ProgressTable, Site, SourceKey, StateKey, TargetName,
@@ -87,6 +87,8 @@ struct World {
     logs: BTreeMap<i32, Log>,
     journal: BTreeMap<Vec<u8>, Vec<u8>>,
     start: Start,
+    /// Of the next process.
+    metadata_age: Duration,
     /// Partitions that this process has; the others are on another shard.
     shard: Range<i32>,
     /// Of a hundred appends, so many fail, some of them though they are stored. With 100,
@@ -122,8 +124,9 @@ impl World {
             random: Random(seed),
             now_ms: 1,
             centre: Centre::new(),
-            downlink: downlink(start, seed),
+            downlink: downlink(start, METADATA_AGE_DEFAULT, seed),
             start,
+            metadata_age: METADATA_AGE_DEFAULT,
             shard: 0..PARTITIONS,
             tasks: Vec::new(),
             logs: BTreeMap::new(),
@@ -399,7 +402,7 @@ impl World {
         }
         self.connections.clear();
         self.polls.clear();
-        self.downlink = downlink(self.start, self.random.below(u64::MAX));
+        self.downlink = downlink(self.start, self.metadata_age, self.random.below(u64::MAX));
         self.input(Downlink::handle_timeout);
         self.offer_partitions();
     }
@@ -495,7 +498,7 @@ impl World {
     }
 }
 
-fn downlink(start: Start, seed: u64) -> Downlink {
+fn downlink(start: Start, metadata_age: Duration, seed: u64) -> Downlink {
     // A restart may change the form, and must find its cursor in the other one.
     let format = match seed % 2 {
         0 => mirror::HeaderFormat::Binary,
@@ -511,6 +514,7 @@ fn downlink(start: Start, seed: u64) -> Downlink {
     let topics = DownlinkTopics::new(&patterns, TargetName::default(), SITE).expect("topics");
     let options = DownlinkOptions {
         start,
+        metadata_age,
         ..DownlinkOptions::new("hq", site, vec![address], topics)
     };
     Downlink::new(options, seed)
@@ -612,7 +616,10 @@ fn what_the_centre_removed_is_a_gap_and_the_rest_comes() {
 
 #[test]
 fn a_topic_that_could_not_be_created_is_told_until_it_is_there() {
-    let (mut downlink, now) = (downlink(Start::Earliest, 1), Now::default());
+    let (mut downlink, now) = (
+        downlink(Start::Earliest, METADATA_AGE_DEFAULT, 1),
+        Now::default(),
+    );
     downlink.handle_created(&now, TOPIC, Err(ErrorCode::InvalidPartitions));
     let told = "failed to create local topic commands: INVALID_PARTITIONS";
     assert_eq!(downlink.status().link_fault.as_deref(), Some(told));

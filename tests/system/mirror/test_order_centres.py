@@ -1,10 +1,11 @@
 """A gateway's orders and modules at centres that size responses freely, or have a stale broker."""
 
 import copy
+from types import SimpleNamespace
 
 import pytest
 
-from support import Broker, wait_until
+from support import Broker, free_port, wait_until
 from support.kafka import Connection, batch
 from support.ordered_modules import (
     declaration,
@@ -118,3 +119,22 @@ def test_what_an_isolated_broker_lacks_counts_as_lost_only_if_another_agrees(tmp
             leader.disconnect()
             [result] = wait_until(lambda: read(outdated, TOPIC), "the copy of the order")
             assert result.key == b"settings.result"
+
+
+@pytest.mark.default
+def test_orders_continue_after_a_restore_if_a_firewall_admits_only_the_leader(tmp_path):
+    with (
+        ScriptedBroker() as leader,
+        broker_behind(leader, tmp_path / "leader") as current,
+        broker_behind(leader, tmp_path / "restored") as restored,
+    ):
+        leader.broker_port = current.kafka_port
+        set_metadata(leader, 0, other=SimpleNamespace(port=free_port()))
+        operator = Operator(tmp_path, current)
+        with operator.gateway(SITE, bootstrap=leader.address) as gateway:
+            leave_order(operator, SITE, operator.mirror(SITE, bootstrap=leader.address))
+            wait_until(lambda: operator.records(SITE)[-1].key == b"settings.result", "its result")
+            leader.broker_port = restored.kafka_port
+            leader.disconnect()
+            [result] = wait_until(lambda: read(restored, TOPIC), "the copy of the order")
+            assert result.key == b"settings.result", gateway.log()

@@ -105,6 +105,15 @@ enum Comparison {
 }
 
 impl OrderTopic {
+    /// Confirms a view that lacks what was read. Brokers that have never responded may be behind a
+    /// firewall, so their silence does not hold the orders back.
+    pub(super) fn confirm_loss(&mut self) -> Result<(), Problem> {
+        self.confirm_view(match self.has_reached_several_brokers {
+            true => Silence::Fails,
+            false => Silence::Confirms,
+        })
+    }
+
     /// Fails if the connection may rest on outdated metadata. If another broker has disputed it,
     /// the next connection starts there.
     pub(super) fn confirm_view(&mut self, silence: Silence) -> Result<(), Problem> {
@@ -114,6 +123,8 @@ impl OrderTopic {
             let (_, _, frame) = self.ask_broker(address.clone(), &security).ok()?;
             View::of(address, &frame.decode().ok()?, self.partition)
         });
+        self.has_reached_several_brokers |=
+            view.brokers.len() > 1 && comparison != Comparison::Unanswered;
         match comparison {
             Comparison::Disputed(address) => {
                 let reason = format!("{} and {address} disagree about it", view.source);

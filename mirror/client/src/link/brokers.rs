@@ -9,7 +9,6 @@
 //!                   serve only one request.
 //! Source            KIP-320, KIP-1102.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kafka_lite::api::metadata::MetadataResponse;
@@ -22,6 +21,7 @@ use mirror_policy::limits::{
 };
 use mirror_policy::time::Now;
 
+use super::metadata::CrossCheck;
 use super::{Connection, Dial, Link};
 use crate::{Address, ConnectionId};
 
@@ -34,13 +34,25 @@ pub(super) struct Need {
     pub(super) is_disputed: bool,
     /// It checks the leaders that are fetched from, which cannot vouch for themselves.
     pub(super) is_periodic: bool,
-    /// It belongs to a cross-check, to which these brokers have responded.
-    pub(super) responded: Option<BTreeSet<Address>>,
+    /// The cross-check that it advances.
+    pub(super) cross_check: Option<CrossCheck>,
 }
 
 impl Need {
+    /// Takes the cross-check of a requested topic, unless it has one already.
+    pub(super) fn add_cross_check(&mut self, cross_check: Option<&CrossCheck>) {
+        if self.cross_check.is_none() && cross_check.is_some() {
+            (self.is_urgent, self.cross_check) = (true, cross_check.cloned());
+        }
+    }
+
     fn has_response_of(&self, address: &Address) -> bool {
-        (self.responded.as_ref()).is_some_and(|responded| responded.contains(address))
+        (self.cross_check.as_ref()).is_some_and(|check| check.responded.contains(address))
+    }
+
+    /// A cross-check tries each broker anew, whatever has failed before it.
+    fn ignores_failure(&self, failed_at: Duration) -> bool {
+        (self.cross_check.as_ref()).is_some_and(|check| failed_at < check.started_at)
     }
 }
 
@@ -144,7 +156,7 @@ impl<P> Link<P> {
         let is_suitable = |connection: &Connection<P>| {
             let address = &connection.address;
             let is_listed = || self.listed().any(|listed| listed == address);
-            if need.responded.is_some() {
+            if need.cross_check.is_some() {
                 return is_listed() && !need.has_response_of(address);
             }
             !(is_disputed || need.is_periodic) || (avoided.as_ref() != Some(address) && is_listed())
@@ -166,7 +178,7 @@ impl<P> Link<P> {
         // The fetch of a suitable broker ends soon enough for a request that is not urgent. A cross-check
         // gains nothing from any other broker.
         let mut connections = self.connections.values();
-        let can_wait = (!need.is_urgent || need.responded.is_some())
+        let can_wait = (!need.is_urgent || need.cross_check.is_some())
             && connections.any(|connection| connection.is_ready && is_suitable(connection));
         let is_dialling = self.dial_spare(now, need, avoided.as_ref());
         best.filter(|_| !is_dialling && !can_wait)
@@ -214,7 +226,7 @@ impl<P> Link<P> {
             return true;
         }
         let is_urgent = need.is_urgent;
-        let may_double = need.responded.is_some() || (is_urgent && self.is_blocked());
+        let may_double = need.cross_check.is_some() || (is_urgent && self.is_blocked());
         let pause = if is_urgent {
             SPARE_PAUSE
         } else {
@@ -232,7 +244,8 @@ impl<P> Link<P> {
             let is_excluded = (is_second && !may_double)
                 || need.has_response_of(address)
                 || open.any(|connection| connection.is_spare || !connection.is_ready)
-                || failed_at.is_some_and(|at| now.monotonic < at + pause);
+                || failed_at
+                    .is_some_and(|at| now.monotonic < at + pause && !need.ignores_failure(at));
             // Beginning after the last one spreads the spare connections of a fleet.
             let is_earlier = Some(address) <= self.brokers.last_asked.as_ref();
             (!is_excluded).then_some((failed_at, is_second, is_earlier, address))

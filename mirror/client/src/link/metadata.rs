@@ -23,8 +23,7 @@ mod schedule;
 mod selection;
 mod topic;
 
-use cross_check::CrossCheck;
-pub(super) use cross_check::Respondent;
+pub(super) use cross_check::{CrossCheck, Respondent};
 use requests::Request;
 use schedule::Schedule;
 use selection::Refresh;

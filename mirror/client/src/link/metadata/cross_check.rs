@@ -26,10 +26,10 @@ pub(in crate::link) struct Respondent<'a> {
 }
 
 /// A cross-check in progress.
-#[derive(Debug)]
-pub(super) struct CrossCheck {
-    pub(super) started_at: Duration,
-    pub(super) responded: BTreeSet<Address>,
+#[derive(Clone, Debug)]
+pub(in crate::link) struct CrossCheck {
+    pub(in crate::link) started_at: Duration,
+    pub(in crate::link) responded: BTreeSet<Address>,
     /// The link's owner waits for it. Any other cross-check ends at the first current response.
     pub(super) is_requested: bool,
     /// Some broker knows at least as much as the link.

@@ -55,10 +55,12 @@ impl Metadata {
         for topic in due.filter_map(|name| self.topics.get(name)) {
             need.is_urgent |= topic.is_urgent;
             need.is_disputed |= topic.is_disputed;
-            if let Some(cross_check) = &topic.cross_check {
-                need.is_urgent = true;
-                need.responded
-                    .get_or_insert_with(|| cross_check.responded.clone());
+            need.add_cross_check(topic.cross_check.as_ref());
+        }
+        // A refresh asks for every topic, and postpones their own requests.
+        if self.is_refresh_due(now) {
+            for topic in self.topics.values() {
+                need.add_cross_check(topic.cross_check.as_ref());
             }
         }
         need
