@@ -285,8 +285,8 @@ pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Durat
 pub const METADATA_PAUSE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(30));
 
-/// Brokers that are asked before the centre counts as restored or truncated. At the bound: the others
-/// are not asked, because each costs a connection.
+/// Brokers that are asked before the centre counts as restored or truncated. At the bound: the
+/// others are not asked, because each costs a connection.
 pub const CROSS_CHECK_BROKERS_MAX: usize = 5;
 
 /// A request for metadata that is repeated after a longer pause may also wait for a fetch to end.
@@ -465,8 +465,8 @@ pub const SIZE_PROBE_SHARE: usize = 128;
 /// Time over which Kafka measures a client's rate, by default.
 pub const QUOTA_WINDOW: Duration = Duration::from_secs(10);
 
-/// The lowest bound on the unanswered bytes to a broker that throttles. A neighbour's backlog causes
-/// a pause of several seconds after each request, however small, and a site must still keep up.
+/// The lowest bound on the unanswered bytes to a broker that throttles. A neighbour's backlog
+/// causes a pause of seconds after each request, however small, and a site must still keep up.
 pub const THROTTLED_BYTES_MIN: u64 = 64 << 10;
 
 /// Longest `throttle_time_ms` that is honoured; a larger value must not stop the mirror for days.

@@ -2,8 +2,8 @@
 //!
 //! Kafka accepts a burst above a quota at once, and then reads nothing from that connection for as
 //! long as the excess takes (KIP-219). The fewer bytes are unanswered, the sooner an urgent record
-//! passes. A quota is shared by all clients of a user or a client id, so a throttle time says nothing
-//! about this site's rate, and never delays a request beyond its own end.
+//! passes. A quota is shared by all clients of a user or a client id, so a throttle time says
+//! nothing about this site's rate, and never delays a request beyond its own end.
 //!
 //! Invariants        1. only a long pause sets or lowers the bound, and never below
 //!                   [`THROTTLED_BYTES_MIN`]. 2. a bound that is used without a long pause doubles,

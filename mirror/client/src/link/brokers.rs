@@ -175,8 +175,8 @@ impl<P> Link<P> {
         if has_suitable || (best.is_none() && !self.is_blocked()) {
             return best;
         }
-        // The fetch of a suitable broker ends soon enough for a request that is not urgent. A cross-check
-        // gains nothing from any other broker.
+        // The fetch of a suitable broker ends soon enough for a request that is not urgent. A
+        // cross-check gains nothing from any other broker.
         let mut connections = self.connections.values();
         let can_wait = (!need.is_urgent || need.cross_check.is_some())
             && connections.any(|connection| connection.is_ready && is_suitable(connection));

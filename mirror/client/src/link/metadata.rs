@@ -137,8 +137,8 @@ impl Metadata {
         }
     }
 
-    /// Whether all brokers have been asked about a topic after `since`. If so, its known leaders have
-    /// every record that was committed before that time. If not, they are asked now.
+    /// Whether all brokers have been asked about a topic after `since`. If so, its known leaders
+    /// have every record that was committed before that time. If not, they are asked now.
     pub fn confirm_leaders(&mut self, now: &Now, name: &str, since: Duration) -> bool {
         let Some(topic) = self.topics.get_mut(name) else {
             return false;

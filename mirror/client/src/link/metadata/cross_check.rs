@@ -4,9 +4,9 @@
 //! every broker of a centre that was restored. Only the other brokers can tell the two apart, so
 //! repeated responses of one broker count once.
 //!
-//! Invariants        1. a listed broker is left out only if an attempt to reach it has failed during
-//!                   the cross-check. 2. one that has worked before is left out only if most brokers have
-//!                   responded. One that has never worked may be behind a firewall.
+//! Invariants        1. a listed broker is left out only if an attempt to reach it has failed
+//!                   during the cross-check. 2. one that has worked before is left out only if most
+//!                   brokers have responded. One that has never worked may be behind a firewall.
 //! Source            KIP-320.
 
 use std::collections::{BTreeMap, BTreeSet};
