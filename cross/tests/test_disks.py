@@ -16,6 +16,7 @@ MIRROR = f"""
 [[mirror]]
 name = "centre"
 site = "plant"
+target = "{{topic}}"
 bootstrap = ["{REMOTE_ADDRESS}"]
 topics = ["mqtt"]
 """

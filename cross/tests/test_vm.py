@@ -29,6 +29,7 @@ group.initial.rebalance.delay.ms = 0
 [[mirror]]
 name = "remote"
 site = "vm"
+target = "{{topic}}"
 bootstrap = ["{REMOTE_ADDRESS}"]
 topics = {list(MIRRORED)}
 partitions = "preserve"

@@ -7,6 +7,7 @@ use cli::command::tools::access::Account;
 use cli::command::{EXIT_USAGE, complain, show};
 use config::check::check_memory;
 use config::load::{self, DEFAULT_FILE, Flags, check_file};
+use config::site::mirror_keys::warnings_of_files;
 use config::uplink::Uplink;
 use config::warnings::{ignored_files, warnings};
 use config::{Config, environment, passwords};
@@ -18,6 +19,7 @@ pub fn run(file: Option<&Path>) -> ExitCode {
     match file.map_or_else(check_as_start, check_alone) {
         Ok(config) => {
             warnings(&config).into_iter().for_each(complain);
+            warnings_of_files(&config).into_iter().for_each(complain);
             for file in &config.files {
                 show(format_args!("{}: ok\n", file.display()));
             }

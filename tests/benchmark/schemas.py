@@ -15,6 +15,7 @@ from pathlib import Path
 
 from support import Broker, wait_until
 from support.kafka import LATEST, Connection
+from support.mirror_tables import completed
 from support.registry import avro, batch_of, listen, serialised
 
 BATCH_RECORDS = 2000
@@ -24,7 +25,7 @@ FIELDS = [f"f{number}" for number in range(100)]
 def drain(directory: Path, batches: int, translates: bool) -> float:
     """Records per second from `resume` until the centre has them all."""
     centre = Broker(directory / "centre", {"memory": "1G"})
-    table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
+    table = completed(f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n')
     # gzip is so slow on these records that it would hide the cost of the translation.
     table += 'compression = "zstd"\n'
     table += f'schemas.url = "{listen(centre).url}"\n' * translates

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from support import Broker, wait_until
 from support.http_ingest import listen
+from support.mirror_tables import completed
 from support.mqtt_client import PUBACK, Client, publish_packet
 from support.transforms import ROOT, go
 
@@ -95,7 +96,7 @@ def drain(broker: Broker, directory: Path, partitions: int) -> tuple[Counter[str
     records = broker.metrics().total(PRODUCED)
     with Broker(directory, {"memory": "1G", "num.partitions": partitions}) as centre:
         broker.stop()
-        broker.tables = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n'
+        broker.tables = completed(f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n')
         broker.tables += 'topics = ["events"]\n'
         broker.start()
         before = thread_times(broker)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from support import Broker, free_port, run_sluice, stored, wait_until
+from support.mirror_tables import completed
 from support.producers import publish
 from support.rebuilds import last_line, set_features
 from support.site_settings import apply
@@ -104,7 +105,9 @@ def test_a_failed_write_of_the_requirements_is_repeated(tmp_path):
     with Broker(tmp_path) as broker:
         obstacle = broker.data_dir / "sluice.meta.new"
         obstacle.mkdir()
-        mirror = '[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:1"\nunredacted = ["mqtt"]\n'
+        mirror = completed(
+            '[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:1"\nunredacted = ["mqtt"]\n'
+        )
         apply(broker, mirror, "--force")
         wait_until(lambda: "failed to store which releases" in broker.log(), "the warning")
         obstacle.rmdir()

@@ -38,14 +38,14 @@ def record(directory):
 
 
 @pytest.mark.default
-def test_a_mirror_without_the_key_recognises_its_text_headers(tmp_path):
+def test_a_mirror_with_binary_headers_recognises_its_text_headers(tmp_path):
     unpack(ARCHIVE, tmp_path)
     with (
         stored.central_broker(tmp_path) as central,
         Broker(tmp_path, stored.KEEP_FOREVER) as gateway,
     ):
         assert requires_the_feature(gateway)
-        apply(gateway, MIRROR.format(central.bootstrap))
+        apply(gateway, MIRROR.format(central.bootstrap) + 'headers = "binary"\n')
         wait_until(lambda: not requires_the_feature(gateway), "the end of the requirement")
         gateway.cli("mirror", "resume", "hq")
         assert '"present":1' in gateway.cli("mirror", "verify", "hq", "--output=json").stdout

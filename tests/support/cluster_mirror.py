@@ -1,11 +1,12 @@
 """A cluster that mirrors to one centre."""
 
 import json
-import struct
 import time
 
 from support import wait_until
 from support.kafka import Record, batch
+from support.mirror_tables import completed
+from support.origins import source_position
 
 PARTITIONS = 3
 
@@ -18,7 +19,9 @@ def mirror_table(centre, **keys):
         "linger.ms": 10,
         **keys,
     }
-    return "[[mirror]]\n" + "".join(f"{key} = {json.dumps(one)}\n" for key, one in values.items())
+    return completed(
+        "[[mirror]]\n" + "".join(f"{key} = {json.dumps(one)}\n" for key, one in values.items())
+    )
 
 
 def single_centre(make_cluster):
@@ -63,7 +66,7 @@ def assert_once_and_in_order(site, centre):
     arrived = {partition: [] for partition in range(PARTITIONS)}
     for target in range(len(centre.partitions("events"))):
         for record in centre.read("events", target):
-            partition, offset = struct.unpack(">iq", dict(record.headers)["_o"][-12:])
+            partition, offset = source_position(dict(record.headers)["_o"])
             arrived[partition].append((offset, record.value))
     for partition, records in arrived.items():
         stored = [(one.offset, one.value) for one in site.read("events", partition)]

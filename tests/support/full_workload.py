@@ -18,6 +18,8 @@ import zlib
 from pathlib import Path
 from typing import Any, Self
 
+from support.origins import source_position
+
 from . import meters, wait_until
 from .devices import Devices
 from .full_site import DEVICES, USER, FullSite
@@ -265,7 +267,7 @@ class FullWorkload:
                 f"{len(records)} records of {topic}-{partition} at the centre",
             )
         arrived = [
-            (struct.unpack(">q", dict(one.headers())["_o"][-8:])[0], one.key(), one.value())
+            (source_position(dict(one.headers())["_o"])[1], one.key(), one.value())
             for one in consume(bootstrap, topic, partition, committed=False)
         ]
         assert arrived == records, f"{topic}-{partition} differs at the centre"

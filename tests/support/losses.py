@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from support.mirror_tables import completed
+
 from .broker import Broker
 from .waiting import wait_until
 
@@ -23,4 +25,6 @@ def wait_for_entries(broker: Broker, *expected: tuple[Any, ...]) -> None:
 
 def mirror_table(bootstrap: str) -> str:
     """A mirror `hq` of the topic `t`."""
-    return f'[[mirror]]\nname = "hq"\nsite = "plant"\ntopics = ["t"]\nbootstrap = ["{bootstrap}"]\n'
+    return completed(
+        f'[[mirror]]\nname = "hq"\nsite = "plant"\ntopics = ["t"]\nbootstrap = ["{bootstrap}"]\n'
+    )

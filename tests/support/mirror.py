@@ -118,9 +118,9 @@ class Mirrored:
 
 
 def write_config(directory, bootstrap, **keys):
-    """A configuration with one mirror called hq."""
+    """A configuration with one mirror called hq. The judges read binary headers."""
     values = {"name": "hq", "site": "gateway-1", "bootstrap": bootstrap, "topics": ["events*"],
-              "linger.ms": 20, **keys}
+              "target": "{topic}", "headers": "binary", "linger.ms": 20, **keys}
     lines = ["[[mirror]]"] + [f"{key} = {json.dumps(value)}" for key, value in values.items()]
     path = pathlib.Path(directory) / "sluice.toml"
     path.write_text("\n".join(lines) + "\n")

@@ -3,6 +3,7 @@
 import contextlib
 
 from support import Broker
+from support.mirror_tables import completed
 from support.relay import Relay
 
 ON_MIRROR = "-i raw --on mirror --mirror hq"
@@ -15,7 +16,7 @@ def mirrored(directory, keys=""):
     with contextlib.closing(Relay(centre.bootstrap)) as relay:
         centre.settings["kafka.advertise"] = relay.bootstrap
         table = f'[[mirror]]\nname = "hq"\nbootstrap = "{relay.bootstrap}"\nlinger.ms = 0\n'
-        table += 'target = "{topic}"\n' + keys
+        table = completed(table + keys)
         with centre, Broker(directory / "gateway", tables=table) as gateway:
             gateway.cli("topic", "create", "raw")
             yield gateway, relay, centre

@@ -4,6 +4,7 @@ import time
 from typing import Any
 
 from support.broker_process import free_port
+from support.mirror_tables import completed
 
 from .broker import Broker
 from .forwarding import bridge_table
@@ -30,7 +31,7 @@ def mirror_table(bootstrap: str = "", name: str = "hq", topic: str = TOPIC) -> s
     """A mirror; by default its centre is down."""
     bootstrap = bootstrap or f"127.0.0.1:{free_port()}"
     keys = f'name = "{name}"\nbootstrap = ["{bootstrap}"]\ntopics = ["{topic}"]\n'
-    return f"[[mirror]]\n{keys}linger.ms = 0\nkeep.after.mirrored.ms = 0\n"
+    return completed(f"[[mirror]]\n{keys}linger.ms = 0\nkeep.after.mirrored.ms = 0\n")
 
 
 def all_tables() -> str:

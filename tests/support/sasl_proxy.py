@@ -8,6 +8,7 @@ import threading
 from pathlib import Path
 from typing import BinaryIO
 
+from support.mirror_tables import completed
 from support.secure_centre import make_authority, make_certificate
 
 HANDSHAKE, API_VERSIONS, AUTHENTICATE = 17, 18, 36
@@ -56,7 +57,7 @@ class SaslProxy:
 
     def mirror_table(self, authority: Path, password_file: Path) -> str:
         """A [[mirror]] that forwards the topic `readings` through this proxy."""
-        return (
+        return completed(
             f'[[mirror]]\nname = "hq"\nbootstrap = "{self.address}"\ntopics = "readings"\n'
             'linger.ms = 0\nsecurity.protocol = "SASL_SSL"\nsasl.mechanism = "PLAIN"\n'
             f'sasl.username = "gateway"\nsasl.password.file = "{password_file}"\n'

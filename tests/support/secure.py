@@ -9,6 +9,7 @@ import os
 import ssl
 import struct
 
+from support.mirror_tables import DESTINATION
 from support.mqtt5_client import Client5, connect5_packet, take_properties
 from support.mqtt_client import CONNACK, Client, packet, string
 
@@ -47,7 +48,9 @@ LISTENERS = {
 
 
 def table(kind, keys):
-    """A TOML table such as [[listener]]."""
+    """A TOML table such as [[listener]]. A mirror gets `site` and `target` if it lacks them."""
+    if kind == "mirror":
+        keys = keys | {key: value for key, value in DESTINATION.items() if key not in keys}
     lines = (f"{key} = {json.dumps(value, default=str)}\n" for key, value in keys.items())
     return f"[[{kind}]]\n" + "".join(lines)
 

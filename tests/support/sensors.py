@@ -12,6 +12,7 @@ from kafka.record.memory_records import MemoryRecords
 
 from support.broker import Broker
 from support.kafka import LATEST, Connection
+from support.mirror_tables import completed
 from support.mqtt_client import Client
 from support.waiting import wait_until
 
@@ -23,7 +24,7 @@ SETTINGS = {"mqtt.rules": f"site/# -> {TOPIC}"}
 def mirror_table(centre: Broker) -> str:
     """A mirror of the readings, with default settings."""
     names = f'name = "hq"\nsite = "plant"\ntopics = ["{TOPIC}"]\n'
-    return f'[[mirror]]\n{names}bootstrap = "{centre.bootstrap}"\n'
+    return completed(f'[[mirror]]\n{names}bootstrap = "{centre.bootstrap}"\n')
 
 
 def mirrored(centre: Broker) -> int:

@@ -9,7 +9,13 @@ from support import Broker, stored, wait_until
 from support.kafka import Connection
 
 ARCHIVE = Path(__file__).parents[1] / "release" / "mirror-receipts.tar.xz"
-MIRROR = '[[mirror]]\nname = "hq"\nbootstrap = "{}"\nsite = "plant"\nlinger.ms = 0\n'
+MIRROR = """[[mirror]]
+name = "hq"
+bootstrap = "{}"
+site = "plant"
+target = "{{topic}}"
+linger.ms = 0
+"""
 DAY_MS = 86_400_000
 TOPICS = ("lost", "ahead", "slow")
 

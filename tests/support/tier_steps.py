@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 from support import tiered, wait_until
 from support.kafka import Connection
+from support.mirror_tables import completed
 from support.s3 import error
 from support.tiered import LATEST_TIERED
 
@@ -118,7 +119,9 @@ def hanging(bucket, keys):
 
 
 def mirror_table(centre, more=""):
-    return f'[[mirror]]\nname = "hq"\nsite = "s"\nbootstrap = "{centre.bootstrap}"\n{more}'
+    return completed(
+        f'[[mirror]]\nname = "hq"\nsite = "s"\nbootstrap = "{centre.bootstrap}"\n{more}'
+    )
 
 
 def mirrored(centre, count):

@@ -10,6 +10,7 @@ from typing import Any, Self
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
+from support.mirror_tables import completed
 from wire import ATTRIBUTES, TRANSACTIONAL, changed
 
 from .kafka import LATEST, PLAINTEXT, Access, Connection, Record, batch, checked
@@ -296,7 +297,7 @@ def values(bootstrap: str, topic: str, partition: int = 0, *, committed: bool = 
 
 def mirror_table(centre: Any, topic: str) -> str:
     """The configuration of a mirror `hq` that keeps the partitions of one topic."""
-    return (
+    return completed(
         f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = ["{topic}"]\n'
         'partitions = "preserve"\nlinger.ms = 10\n'
     )

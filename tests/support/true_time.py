@@ -1,7 +1,6 @@
 """A gateway whose clock a test sets, and a centre that shows it its own clock or hides it."""
 
 import contextlib
-import struct
 import time
 
 from . import Broker, wait_until
@@ -76,7 +75,9 @@ class Uplink:
 
         def original(record):
             header = dict(record.headers).get("_ots")
-            return header and hours(record, struct.unpack(">q", header)[0])
+            # A mirror that an older release has begun keeps its binary headers.
+            is_binary = header and header.startswith(b"\0")
+            return header and hours(record, int.from_bytes(header) if is_binary else int(header))
 
         return [(one.value, hours(one, one.timestamp), original(one)) for one in records]
 

@@ -17,7 +17,6 @@ pub mod engine_plan;
 pub mod environment;
 pub mod fleet;
 pub mod hint;
-pub mod host_name;
 mod in_force;
 pub mod ineffective;
 mod key_types;
@@ -234,8 +233,10 @@ pub struct Config {
     pub mirrors: Vec<mirror::MirrorConfig>,
     /// `mirror.to`; its table is among `mirrors`.
     pub mirror_to: Option<new_mirror::Centre>,
-    /// `site.name`, the `site` of that table; `None` is the host name.
-    pub mirror_to_site: Option<String>,
+    /// `site.name`, the `site` of each mirror that has none.
+    pub site_name: Option<String>,
+    /// The recorded values that are in force among `mirrors`.
+    pub unwritten_keys: Vec<site::mirror_keys::UnwrittenKey>,
     /// The `[[mqtt.bridge]]` tables.
     pub mqtt_bridges: Vec<mqtt_bridge::BridgeConfig>,
     /// The `[[transform]]` tables.

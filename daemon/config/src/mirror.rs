@@ -45,12 +45,14 @@ const KEYS: &[Key] = &[
     Key::new("start", "earliest", "earliest|latest",
         "latest leaves out what was stored before the mirror was first configured",
         |mirror, text| set(&mut mirror.start, start(text))),
-    Key::new("target", "{topic}", "TEMPLATE",
-        "Topic name at the centre; may contain {topic} and {site}",
-        |mirror, text| set(&mut mirror.target, TargetName::new(clean(text)))),
-    Key::new("site", UNSET, "NAME",
-        "Identifies this gateway, in 1 to 100 bytes; if unset, the host name, or in a cluster that \
-         of the first node",
+    Key::new("target", REQUIRED, "TEMPLATE",
+        "Topic name at the centre, such as {site}.{topic}",
+        |mirror, text| {
+            mirror.has_target = true;
+            set(&mut mirror.target, TargetName::new(clean(text)))
+        }),
+    Key::new("site", REQUIRED, "NAME",
+        "Identifies this site, in 1 to 100 bytes; the node's site.name can take its place",
         |mirror, text| set_some(&mut mirror.site, site(text))),
     Key::new("partitions", "sticky", "sticky|preserve|key",
         "Target partition: the same number if the counts are equal, always the same number, or by \
@@ -76,7 +78,7 @@ const KEYS: &[Key] = &[
     Key::new("create.topics", "true", "true|false",
         "Create a missing target topic for its first record",
         |mirror, text| set(&mut mirror.create_topics, boolean(text))),
-    Key::new("headers", "binary", "text|binary",
+    Key::new("headers", "text", "text|binary",
         "Form of the headers that the mirror and its downlink add; some consumers read only text",
         |mirror, text| {
             let formats = [("text", HeaderFormat::Text), ("binary", HeaderFormat::Binary)];
@@ -202,10 +204,11 @@ pub(super) const SCHEMES: [&str; 6] = [
 
 /// A mirror as the operator wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent keys")]
 pub struct MirrorConfig {
     /// `name`
     pub name: String,
-    /// `site`; `None` is the name of the machine.
+    /// `site`
     pub site: Option<String>,
     /// `bootstrap`
     pub bootstrap: Vec<Address>,
@@ -231,6 +234,8 @@ pub struct MirrorConfig {
     pub topics: Vec<String>,
     /// `target`
     pub target: TargetName,
+    /// Whether `target` is set; see [`Self::is_complete`].
+    pub has_target: bool,
     /// `partitions`
     pub mapping: PartitionMapping,
     /// `unredacted`
@@ -339,13 +344,14 @@ impl Default for MirrorConfig {
             tls_files: TlsFiles::default(),
             topics: vec!["*".to_owned()],
             target: TargetName::default(),
+            has_target: false,
             mapping: PartitionMapping::Sticky,
             unredacted: Vec::new(),
             unchecked_topics: Vec::new(),
             create_topics: true,
             start: LogEnd::Earliest,
             rekeys: false,
-            headers: HeaderFormat::Binary,
+            headers: HeaderFormat::Text,
             compression: Compression::Gzip,
             batch_bytes: mirror::limits::BATCH_BYTES_DEFAULT,
             linger: Duration::from_millis(500),
@@ -492,7 +498,7 @@ impl MirrorConfig {
         files.into_iter().flatten()
     }
 
-    /// `site`, or the name of the machine.
+    /// `site`. A mirror without one does not run, and checks assume the name of the machine.
     pub fn site_name(&self) -> String {
         self.site.clone().unwrap_or_else(machine_name)
     }

@@ -33,8 +33,9 @@ pub fn effects<'a>(old: &'a [MirrorConfig], new: &'a [MirrorConfig]) -> Vec<(&'a
     for next in new {
         let effects = match old.iter().find(|one| one.name == next.name) {
             Some(previous) if previous == next => continue,
-            Some(previous) => of_changed(previous, next),
-            None => of_added(next, removed.clone()),
+            _ if !next.is_complete() => vec!["holds its records, and sends nothing".to_owned()],
+            Some(previous) if previous.is_complete() => of_changed(previous, next),
+            _ => of_added(next, removed.clone()),
         };
         all.extend(effects.iter().map(|effect| {
             (

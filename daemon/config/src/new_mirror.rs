@@ -13,7 +13,7 @@ pub const NAME: &str = "headquarters";
 /// The key that stands for such a mirror.
 pub const KEY: &str = "mirror.to";
 
-/// The key for the `site` of that mirror.
+/// The key for the `site` of every mirror that has none.
 pub const SITE_KEY: &str = "site.name";
 
 /// The default of `kafka.listen` if the centre has the usual port on this machine.
@@ -58,7 +58,7 @@ impl Centre {
         })
     }
 
-    /// The `[[mirror]]` table as TOML. Without a `site`, the mirror uses the host name.
+    /// The `[[mirror]]` table as TOML. It names `headers`, whose default in 0.8.0 is binary.
     pub fn mirror_table(&self, site: Option<&str>) -> String {
         let addresses = self.bootstrap.iter();
         let addresses = addresses.map(|address| quoted(&address.to_string()));

@@ -7,6 +7,7 @@ use mirror::progress::StateKey;
 use runtime::data_directory::OwnData;
 
 use crate::Config;
+use crate::site::recorded_keys;
 
 /// The topics and records that no client has written.
 pub const OWN_DATA: OwnData = OwnData {
@@ -22,7 +23,8 @@ fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
             Some(Ok(Command::CreateTopic { name, .. })) => is_internal(&name),
             // Without topics it only repeats the configuration.
             Some(Ok(Command::SetEntry { space, .. })) => {
-                [mqtt::history::SPACE, mqtt::live::SPACE].contains(&space.as_str())
+                space == recorded_keys::SPACE
+                    || [mqtt::history::SPACE, mqtt::live::SPACE].contains(&space.as_str())
             }
             _ => false,
         },

@@ -3,7 +3,6 @@
 use kafka_lite::order::StableSort;
 use kafka_lite::topic_config::broker_config;
 
-use crate::downlink::settle_directions;
 use crate::transform::read_module;
 use crate::{Config, mqtt_bridge};
 
@@ -27,19 +26,12 @@ const TOPIC_DEFAULTS: [&str; 13] = [
 
 impl Config {
     /// Uses the cluster's site name where this machine's name would be the default.
-    ///
-    /// # Errors
-    /// With that name, a topic would be both forwarded and written by a downlink.
-    pub fn adopt_site(&mut self, site: &str) -> Result<(), String> {
-        for mirror in &mut self.mirrors {
-            mirror.site.get_or_insert_with(|| site.to_owned());
-        }
+    pub fn adopt_site(&mut self, site: &str) {
         self.tier.site.get_or_insert_with(|| site.to_owned());
         for bridge in &mut self.mqtt_bridges {
             let default = || mqtt_bridge::default_client_id(site, &bridge.name);
             bridge.client_id = Some(bridge.client_id.take().unwrap_or_else(default));
         }
-        settle_directions(&mut self.mirrors)
     }
 
     /// Checksums of the mirror and of the MQTT settings that decide where records go, what is kept

@@ -17,8 +17,6 @@ use super::prepare::{Listeners, Sizes};
 /// The MQTT topic of the commands to try.
 const EXAMPLE_TOPIC: &str = "boiler/temperature";
 
-const HOST_NAME_NOTE: &str = "keep the host name, or all records are sent again to other topics";
-
 const LOOPBACK_NOTE: &str = "\
 NOTE: only programs on this machine can connect, because the listeners are on loopback.
   For sensors on other machines, use `sluice site init`, or --mqtt-listen 0.0.0.0:1883
@@ -89,8 +87,8 @@ pub(super) fn announce(
     let mqtt = mqtt.map(dialable);
     text.push_str(&match requested_mirror(config) {
         _ if listeners.kafka.is_none() => "  sudo sluice topic list\n".to_owned(),
-        Some(mirror) => mirror_examples(config, mirror, kafka, mqtt),
-        None => local_examples(kafka, mqtt),
+        Some(mirror) if mirror.is_complete() => mirror_examples(config, mirror, kafka, mqtt),
+        _ => local_examples(kafka, mqtt),
     });
     text.push_str(&notes(config, kafka, sizes));
     show(text);
@@ -116,7 +114,7 @@ fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
         warn!("{note}");
         text.push_str(&format!("NOTE: {note}.\n"));
     }
-    for warning in config::host_name::warnings(config, &config::machine_name()) {
+    for warning in config::site::mirror_keys::warnings(config) {
         warn!("{warning}");
         text.push_str(&format!("WARNING: {warning}.\n"));
     }
@@ -233,9 +231,8 @@ fn configuration_lines(config: &Config) -> String {
             mirror.name,
             brokers(mirror)
         ));
-        text.push_str(&destination_line(config, mirror));
-        if Some(mirror) == requested_mirror(config) && mirror.site.is_none() {
-            text.push_str(&format!("          {HOST_NAME_NOTE}\n"));
+        if mirror.is_complete() {
+            text.push_str(&destination_line(config, mirror));
         }
     }
     for bridge in &config.mqtt_bridges {

@@ -95,8 +95,7 @@ pub(super) fn open_directory(
     }
     config.node_id = data.identity().node_id;
     if let Some(site) = &data.identity().site {
-        let adopted = config.adopt_site(site);
-        adopted.map_err(|reason| refused(false, reason))?;
+        config.adopt_site(site);
     }
     Ok(data)
 }

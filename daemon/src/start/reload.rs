@@ -142,7 +142,7 @@ impl Reloader {
         fixed.files.clone_from(&at_start.files);
         fixed.written_values.clone_from(&at_start.written_values);
         fixed.mirror_to.clone_from(&at_start.mirror_to);
-        fixed.mirror_to_site.clone_from(&at_start.mirror_to_site);
+        fixed.site_name.clone_from(&at_start.site_name);
         // Only turning orders on or off needs a restart.
         let reloads_keys = fixed.fleet.is_enabled() && at_start.fleet.is_enabled();
         self.site.reload(Arc::new(config)).await?;

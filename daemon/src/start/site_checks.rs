@@ -6,7 +6,7 @@ use std::sync::Arc;
 use admin::Admin;
 use config::check::check_memory;
 use config::site::changes::changed_uplinks;
-use config::site::{confine, edits};
+use config::site::{confine, edits, mirror_keys};
 use config::transform::check_modules;
 use config::uplink::Uplink;
 use config::warnings::warnings_of_change;
@@ -91,7 +91,8 @@ fn check_on_disk(
         let uplinks = changed_uplinks(&current, &next);
         uplinks.iter().try_for_each(Uplink::check).map_err(locate)?;
     }
-    let lines = warnings_of_change(&current, &next);
+    let mut lines = warnings_of_change(&current, &next);
+    lines.extend(mirror_keys::warnings(&next));
     Ok((Arc::new(next), lines))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use admin::{Admin, process_info};
 use config::site::history::History;
-use config::site::{changes, edits};
+use config::site::{changes, edits, mirror_keys};
 use config::transform::MODULE_NOT_STORED;
 use config::{Config, ineffective};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
@@ -137,9 +137,12 @@ impl SiteSettings {
             return Ok(());
         }
         let (shared, files) = (Arc::clone(process), Arc::clone(&loaded));
-        let edited = blocking(move || match History::of(&catalog)?.text(&catalog)? {
-            Some(stored) => shared.with_edits(&catalog, stored, &files),
-            None => Ok((Config::clone(&files), Vec::new())),
+        let edited = blocking(move || {
+            let (written, ignored) = match History::of(&catalog)?.text(&catalog)? {
+                Some(stored) => shared.with_edits(&catalog, stored, &files)?,
+                None => (Config::clone(&files), Vec::new()),
+            };
+            Ok((shared.with_mirror_keys(written, &catalog, &files), ignored))
         });
         let checked = async {
             let (proposed, ignored) = edited.await?;
@@ -187,7 +190,7 @@ impl SiteSettings {
             state.own = self
                 .own_settings(state)
                 .unwrap_or_else(|_| Arc::clone(&state.own));
-        } else if catalog.entries_changed_at(edits::SPACE) <= known.bases_version {
+        } else if !known.has_other_inputs(&catalog) {
             return Ok(());
         }
         let (shared, own) = (Arc::clone(process), Arc::clone(&state.own));
@@ -320,21 +323,26 @@ impl SiteSettings {
         };
         let on_disk = self.own_settings(&state);
         let own = Arc::clone(on_disk.as_ref().unwrap_or(&state.own));
-        let proposed = match proposal {
-            Proposal::File { name, text } => {
-                Arc::new(site_checks::read_file(&name, &text, &current, &own)?)
-            }
+        let (catalog, is_apply) = (
+            self.catalog().await?,
+            matches!(proposal, Proposal::File { .. }),
+        );
+        let written = match proposal {
+            Proposal::File { name, text } => site_checks::read_file(&name, &text, &current, &own)?,
             Proposal::Stored(revision, text) => {
-                let catalog = self.catalog().await?;
                 let (edited, _) = process.with_fitting_edits(&catalog, (revision, &text), &own)?;
-                Arc::new(edited)
+                edited
             }
             // The cause may quote a password, and goes to another machine.
-            Proposal::OwnFiles => on_disk.map_err(
+            Proposal::OwnFiles => Arc::unwrap_or_clone(on_disk.map_err(
                 |_| "its configuration files have an error; run `sluice config check` there",
-            )?,
+            )?),
         };
+        let proposed = Arc::new(process.with_mirror_keys(written, &catalog, &own));
         let (next, review) = site_checks::check(&self.admin, proposed, tries_uplinks).await?;
+        if is_apply {
+            mirror_keys::check_change(&current, &next)?;
+        }
         let mut warnings = review.warnings;
         drop(state);
         match site_checks::check_replicas(&self.admin, Arc::clone(&next)).await {
@@ -379,7 +387,7 @@ fn export(current: &Config, applied: Option<u64>) -> Response {
         Some(revision) => format!("revision {revision}"),
         None => format!("from the configuration of node {}", current.node_id),
     };
-    let settings = current.site_text.to_editable();
+    let settings = current.site_text_in_force().to_editable();
     Response {
         text: format!("# Site settings, {origin}.\n{settings}"),
         ..Response::default()

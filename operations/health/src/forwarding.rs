@@ -23,6 +23,10 @@ pub struct Forwarding {
     /// Mirrors that are configured and have not loaded their state.
     pub not_started: Vec<String>,
     /// Only on shard 0.
+    pub incomplete: Vec<IncompleteMirror>,
+    /// Only on shard 0: mirrors, each with the keys and values that only an upgrade has recorded.
+    pub recorded_keys: Vec<(String, Vec<String>)>,
+    /// Only on shard 0.
     pub harmful_topics: Vec<HarmfulTopic>,
     /// Of the partitions that the shard leads.
     pub rejected: Vec<Rejected>,
@@ -40,6 +44,17 @@ pub struct Forwarding {
     pub waits: Vec<(Reader, u64)>,
     /// How long the windows of each mirror may keep it from sending.
     pub closed_seconds: BTreeMap<String, u64>,
+}
+
+/// A mirror that does not run, because it lacks `site` or `target`.
+#[derive(Debug)]
+pub struct IncompleteMirror {
+    /// Its name.
+    pub name: String,
+    /// What it lacks, as a sentence.
+    pub fault: String,
+    /// What to write.
+    pub advice: String,
 }
 
 /// The topic for a mirror's status records, whose responses show the centre's clock.
@@ -128,7 +143,7 @@ pub(crate) fn centre_clock_advice(facts: &Facts) -> String {
 
 /// The checks of this node's part.
 pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = unwritten_keys(facts);
     for mirror in BTreeSet::from_iter(shards(facts).flat_map(|one| &one.not_started)) {
         let name = format!("mirror {mirror}");
         findings.push(Finding::unknown(&name, "it has not started"));
@@ -169,6 +184,26 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
             .filter_map(rejected),
     );
     findings.extend(late_readers(facts));
+    findings
+}
+
+fn unwritten_keys(facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for mirror in shards(facts).flat_map(|shard| &shard.incomplete) {
+        let detail = format!(
+            "{}, so it holds its records and sends nothing",
+            mirror.fault
+        );
+        let name = format!("mirror {}", mirror.name);
+        findings.push(Finding::warning(&name, detail).advise(&mirror.advice));
+    }
+    // No warning, because the mirror sends as it always has.
+    for (mirror, lines) in shards(facts).flat_map(|shard| &shard.recorded_keys) {
+        let values = lines.join(", ");
+        let detail = format!("mirror {mirror} keeps {values} from before an upgrade");
+        let advice = "write these keys into its table, because a new data directory lacks them";
+        findings.push(Finding::ok(&format!("settings {mirror}"), detail).advise(advice));
+    }
     findings
 }
 

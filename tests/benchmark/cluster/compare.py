@@ -28,6 +28,7 @@ from support import mqtt_client, wait_until  # noqa: E402
 from support.cluster import Cluster, Node  # noqa: E402
 from support.history_workload import CLIENT_SETTINGS  # noqa: E402
 from support.kafka_cluster import KafkaCluster  # noqa: E402
+from support.mirror_tables import completed  # noqa: E402
 
 TOPIC = "events"
 SYSTEMS = ["sluice", "sluice-single", "kafka", "kafka-flush"]
@@ -151,7 +152,7 @@ def job_failover(system: str, options: Any) -> Figures:
     Each node is killed in turn, and the slowest failover counts.
     """
     with running("sluice-single", 1, options) as centre:
-        tables = (
+        tables = completed(
             f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = ["{TOPIC}"]\n'
         )
         with running(system, 1, options, tables, settings=MQTT_SETTINGS) as site:

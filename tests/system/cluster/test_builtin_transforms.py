@@ -3,6 +3,7 @@
 from support import free_port, wait_until
 from support.kafka import batch
 from support.leadership import lead_from_preferred, wait_for_version
+from support.mirror_tables import completed
 from support.producers import records_of
 from support.transforms import deploy_builtin, texts
 from support.two_gateways import WitnessedCluster
@@ -28,7 +29,9 @@ def test_deadband_forgets_a_partition_that_another_node_has_led(make_cluster):
 def test_a_witness_does_not_miss_the_mirror_of_a_transform(make_cluster):
     cluster = make_cluster(start=False, kind=WitnessedCluster)
     for node in cluster.nodes[:2]:
-        node.tables += f'[[mirror]]\nname = "hq"\nbootstrap = ["127.0.0.1:{free_port()}"]\n'
+        node.tables += completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = ["127.0.0.1:{free_port()}"]\n'
+        )
     cluster.start()
     first = cluster.nodes[0]
     wait_for_version(cluster, 3)

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import struct
 import time
 
 import pytest
@@ -19,6 +18,7 @@ from support.cluster_mirror import (
     status,
     wait_until_mirrored,
 )
+from support.origins import source_position
 from support.relay import Relay
 
 
@@ -89,7 +89,7 @@ def offsets_at(centre):
     arrived = {partition: [] for partition in range(PARTITIONS)}
     for target in range(PARTITIONS):
         for record in centre.read("events", target):
-            partition, offset = struct.unpack(">iq", dict(record.headers)["_o"][-12:])
+            partition, offset = source_position(dict(record.headers)["_o"])
             arrived[partition].append(offset)
     return arrived
 

@@ -8,7 +8,6 @@ import collections
 import contextlib
 import ipaddress
 import itertools
-import struct
 import sys
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from support.cluster_mqtt import SETTINGS, Sensors
 from support.history_workload import HistoryWorkload
 from support.kafka_cluster import KafkaCluster
 from support.network import CLIENTS
+from support.origins import source_position
 
 # MQTT sensors write to the first, Kafka producers to the second.
 TOPICS = ("events", "orders")
@@ -106,7 +106,7 @@ def consume(centre, topic):
         while messages := consumer.consume(1000, 0.1):
             for one in messages:
                 assert one.error() is None
-                partition, offset = struct.unpack(">iq", dict(one.headers())["_o"][-12:])
+                partition, offset = source_position(dict(one.headers())["_o"])
                 arrived[partition].append((offset, one.value()))
                 positions[one.partition()] = one.offset() + 1
         return positions == ends

@@ -5,6 +5,7 @@ import pytest
 from support import wait_until
 from support.broker_process import free_port
 from support.kafka import Connection
+from support.mirror_tables import completed
 from support.mqtt_client import Client
 from support.rebuilds import marker
 
@@ -13,7 +14,7 @@ DISCARDED = "no client has written to this single node"
 
 
 def mirror():
-    return f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{free_port()}"\n'
+    return completed(f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{free_port()}"\n')
 
 
 def start_alone(node):

@@ -15,6 +15,7 @@ from engines import IMAGE
 from support import wait_until
 from support.command import binary
 from support.guide import ROOT, blocks
+from support.mirror_tables import completed
 
 GUIDE = "docs/features/packages/run-in-a-container.md"
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="container engines need root")
@@ -127,9 +128,11 @@ def test_a_bundle_is_installed_into_volumes_and_survives_its_container(docker):
 def test_the_remedies_for_a_mounted_secret_work(docker):
     docker.run("mkdir secrets; echo PASSWORD > secrets/centre")
     (docker.home / "mirror.toml").write_text(
-        '[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:1"\nsecurity.protocol = "SASL_SSL"\n'
-        'sasl.mechanism = "PLAIN"\nsasl.username = "plant-7"\n'
-        'sasl.password.file = "/run/secrets/centre"\n'
+        completed(
+            '[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:1"\nsecurity.protocol = "SASL_SSL"\n'
+            'sasl.mechanism = "PLAIN"\nsasl.username = "plant-7"\n'
+            'sasl.password.file = "/run/secrets/centre"\n'
+        )
     )
     for is_kubernetes, mode in [(False, "644"), (False, "600"), (True, "644")]:
         docker.run(f"chgrp 0 secrets/centre; chmod {mode} secrets/centre")

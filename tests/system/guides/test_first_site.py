@@ -80,7 +80,8 @@ def test_the_tour_reaches_a_centre_with_tls(machine):
         systemctl start sluice
     """)
     shutil.copy(centre.path("/etc/sluice/tls/ca.pem"), gateway.path(AUTHORITIES))
-    gateway.run("sluice start --mirror-to SSL://kafka.example.com:9093 > started 2> log &")
+    flags = "--site lab-1 --mirror-to SSL://kafka.example.com:9093"
+    gateway.run(f"sluice start {flags} > started 2> log &")
     gateway.wait_for("cat started log", "The centre at kafka.example.com:9093 answered")
     publish, read = gateway.run("grep -A2 Try: started").splitlines()[1:]
     gateway.run(publish)

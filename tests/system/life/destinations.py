@@ -10,6 +10,7 @@ from life.books import Account, Violation, check_time
 from life.clients import RETRIABLE, Cursor, batches, copied_value, number_of, value
 from life.plant import BRIDGE, COPIES, HISTORY, MIRROR, TOPICS, places
 from support.mqtt_client import Client
+from support.origins import source_position
 
 
 class Destination(Account):
@@ -53,13 +54,6 @@ class Consumer(Destination):
                 reading = self.take(record.value)
                 if reading and reading[1:4] != (*place, record.offset):
                     raise Violation(f"falsified: {reading} is now at {record.offset} of {place}")
-
-
-def source_position(header):
-    """The partition and offset in an `_o` header, binary or text."""
-    if header.startswith(b"\x01"):
-        return struct.unpack(">iq", header[-12:])
-    return tuple(int(number) for number in header.split(b"/")[-2:])
 
 
 class Centre(Destination):

@@ -16,6 +16,7 @@ from support import Broker, memory_cgroup, pool, wait_until
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
 from support.kafka import Connection, Record, batch
+from support.mirror_tables import completed
 from support.mqtt_client import PUBACK, Client, Closed, packet
 
 # `MemoryMax=130M` in systemd/sluice.service.
@@ -197,7 +198,9 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         broker = Broker(tmp_path / "gateway", SITE | {"shards": seeded.choice([1, 1, 2])})
         if seeded.random() < 0.5:
             centre = stack.enter_context(Broker(tmp_path / "centre", {"memory": "1G"}))
-            broker.tables += f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n'
+            broker.tables += completed(
+                f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n'
+            )
             broker.tables += 'topics = "device.*"\n'
         for number in range(seeded.randrange(3)):
             cloud = stack.enter_context(LimitedBroker())

@@ -156,7 +156,7 @@ def test_a_site_that_does_not_fit_forwards_the_urgent_topics(tmp_path):
         gateway.kill()
         gateway.tables = (
             f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
-            'topics = ["device.alarm", "bulk"]\ntarget = "{topic}"\n'
+            'topics = ["device.alarm", "bulk"]\nsite = "plant"\ntarget = "{topic}"\n'
             '[[transform]]\nname = "private"\nbuiltin = "redact"\non = "mirror"\nmirror = "hq"\n'
             'input.topic = "device.alarm"\nvar.FIELDS = "name"\n'
         )

@@ -14,6 +14,7 @@ from support.cluster import Cluster
 from support.crowds import anonymous_bytes, produce, subscribed
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
+from support.mirror_tables import completed
 from support.mqtt5_client import Client5
 from support.mqtt_client import PINGRESP, PUBACK, Client
 from support.secure import SecureMqtt, Site
@@ -67,7 +68,9 @@ def test_partitions(tmp_path, fill):
 
 def test_mirrored_partitions(tmp_path):
     with Broker(tmp_path / "centre", {"memory": "400M"}) as centre:
-        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = "device.*"\n'
+        table = completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = "device.*"\n'
+        )
         with Broker(tmp_path / "gateway", SITE, table + "linger.ms = 0\n") as gateway:
 
             def add(numbers):

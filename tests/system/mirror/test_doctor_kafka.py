@@ -5,6 +5,7 @@ import json
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from support import PATIENCE_SECONDS, Broker, run_sluice, wait_until
+from support.mirror_tables import completed
 from support.secure_centre import MECHANISMS, SecureCentre
 
 
@@ -13,7 +14,7 @@ def test_doctor_logs_in_with_every_mechanism_and_creates_nothing(tmp_path):
         keys = centre.keys(mechanism, **changes)
         keys |= {"name": "hq", "bootstrap": centre.secure_bootstrap, "topics": ["old", "new"]}
         rows = "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
-        file = Broker(tmp_path / "gateway", tables="[[mirror]]\n" + rows).write_config()
+        file = Broker(tmp_path / "gateway", tables=completed("[[mirror]]\n" + rows)).write_config()
         result = run_sluice("doctor", "-c", file, "--output", "json", check=False)
         checks = json.loads(result.stdout)["checks"]
         return next(check for check in checks if check["name"] == "mirror hq")

@@ -121,8 +121,8 @@ def test_a_target_that_has_grown_from_one_partition_needs_only_rekey(centre, sta
 
 
 def test_two_sites_with_the_same_keys_in_a_compacted_target(centre, start_site):
-    first = start_site("plant-1", "{topic}")
-    second = start_site("plant-2", "{topic}", 'headers = "text"')
+    first = start_site("plant-1", "{topic}", 'headers = "binary"')
+    second = start_site("plant-2", "{topic}")
     for gateway, keys in ((first, range(2000)), (second, range(2000, 4000))):
         gateway.cli("topic", "create", "t", "-c", "cleanup.policy=compact")
         send(gateway, keys)

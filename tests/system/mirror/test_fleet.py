@@ -15,6 +15,7 @@ from support.cluster import Cluster
 from support.fleet_status import TOPIC, exporter, simulate
 from support.kafka import Connection
 from support.kafka_cluster import KafkaCluster
+from support.mirror_tables import completed
 from support.monitoring import alert_queries, dashboard_queries, metrics_of
 from support.old_releases import old_binary
 from support.producers import produce
@@ -28,7 +29,7 @@ DEBUG_MEMORY = {"memory": "250M"}
 
 def table(bootstrap, site, keys="", interval="1s"):
     head = f'[[mirror]]\nname = "hq"\nbootstrap = "{bootstrap}"\nsite = "{site}"\n'
-    return f'{head}status.interval = "{interval}"\n{keys}'
+    return completed(f'{head}status.interval = "{interval}"\n{keys}')
 
 
 def status(centre, *flags):

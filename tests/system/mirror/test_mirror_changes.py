@@ -11,12 +11,13 @@ import pytest
 from support import Broker, site_settings, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
+from support.mirror_tables import completed
 
 
 def mirror(centre, **keys):
     keys = {"name": "hq", "bootstrap": centre.bootstrap, "site": "plant", "linger.ms": 0} | keys
     lines = [f"{key.replace('_', '.')} = {json.dumps(value)}\n" for key, value in keys.items()]
-    return "[[mirror]]\n" + "".join(lines)
+    return completed("[[mirror]]\n" + "".join(lines))
 
 
 def reload(gateway, tables):

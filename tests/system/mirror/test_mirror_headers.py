@@ -6,12 +6,13 @@ import pytest
 
 from support import Broker, stored, wait_until
 from support.kafka import Connection, Record, batch
+from support.mirror_tables import completed
 from support.mqtt_client import PUBREC
 from support.old_releases import old_binary
 from support.relay import Relay
 from support.site_settings import apply
 
-TEXT = 'headers = "text"\n'
+TEXT, BINARY = 'headers = "text"\n', 'headers = "binary"\n'
 DOWNLINK = """downlink.topics = ["mqtt"]
 downlink.target = "down.{topic}"
 downlink.metadata.max.age.ms = 500
@@ -22,7 +23,7 @@ ATTRIBUTES_BYTE, CODEC_MASK, GZIP, ZSTD = 22, 7, 1, 4
 
 def mirror(site, centre, keys=""):
     address = f'bootstrap = "{centre.bootstrap}"'
-    return f'[[mirror]]\nname = "hq"\nsite = "{site}"\n{address}\nlinger.ms = 0\n{keys}'
+    return completed(f'[[mirror]]\nname = "hq"\nsite = "{site}"\n{address}\nlinger.ms = 0\n{keys}')
 
 
 def records(broker, count, topic="mqtt"):
@@ -64,7 +65,7 @@ def publish_exactly_once(gateway):
 def test_headers_are_text_in_both_directions_and_own_records_do_not_return(tmp_path):
     with (
         Broker(tmp_path / "centre") as centre,
-        Broker(tmp_path / "gateway", tables=mirror("plant", centre, TEXT + DOWNLINK)) as gateway,
+        Broker(tmp_path / "gateway", tables=mirror("plant", centre, DOWNLINK)) as gateway,
     ):
         publish_exactly_once(gateway)
         [reading] = records(centre, 1)
@@ -84,7 +85,7 @@ def test_a_hub_converts_the_headers_of_a_site_and_neither_sends_records_back(tmp
         Broker(tmp_path / "site") as site,
     ):
         site.cli("topic", "create", "mqtt")
-        apply(site, mirror("site", hub))
+        apply(site, mirror("site", hub, BINARY))
         site.cli("produce", "mqtt", stdin="first\n")
         records(hub, 1)
         site.cli("mirror", "pause", "hq")
@@ -114,7 +115,7 @@ def test_a_batch_in_flight_during_the_upgrade_and_a_change_of_form_arrives_once(
     with centre, gateway:
         stored.publish(gateway, "t", "0")
         records(centre, 1)
-        for number, keys in enumerate([TEXT, ""], 1):
+        for number, keys in enumerate([TEXT, BINARY], 1):
             relay.arm(action)
             stored.publish(gateway, "t", str(number))
             assert (relay.answered if action == "hold" else relay.seen).wait(60)

@@ -9,6 +9,7 @@ import pytest
 
 from support.loop_disk import UNSHARE_MOUNTS
 from support.mirror import status, wait_for, write_config
+from support.mirror_tables import DESTINATION
 from support.mosquitto import table
 from support.producers import deliver
 
@@ -47,7 +48,7 @@ def test_lookups_without_an_answer_keep_neither_records_nor_the_stop_waiting(
     server, prefix = silent_server
     mirrors = [
         {"name": f"hq{number}", "bootstrap": f"centre{number}.test:9092", "topics": ["events"]}
-        for number in range(MIRRORS)]
+        | DESTINATION for number in range(MIRRORS)]
     lines = [line for mirror in mirrors for line in
              ["[[mirror]]", *(f"{key} = {json.dumps(value)}" for key, value in mirror.items())]]
     config = tmp_path / "sluice.toml"

@@ -7,6 +7,7 @@ import pytest
 from support import Broker, wait_until
 from support.cluster import Cluster
 from support.mirror import create_topic
+from support.mirror_tables import completed
 from support.old_releases import old_binary
 
 COMPACT = {"cleanup.policy": "compact"}
@@ -21,7 +22,7 @@ OWN = {"recipe-changelog": COMPACT, "device-configs": COMPACT, "disk-repartition
 
 def mirror(centre, *topics):
     keys = f'bootstrap = "{centre.bootstrap}"\nlinger.ms = 0\ntopics = {json.dumps(topics)}\n'
-    return f'[[mirror]]\nname = "hq"\n{keys}'
+    return completed(f'[[mirror]]\nname = "hq"\n{keys}')
 
 
 def fill(gateway, topics):

@@ -12,6 +12,8 @@ from support.relay import Relay
 MIRROR = """
 [[mirror]]
 name = "hq"
+site = "plant"
+target = "{{topic}}"
 bootstrap = ["{}"]
 topics = ["events"]
 linger.ms = 0

@@ -6,7 +6,8 @@ from support.site_settings import apply
 SITE = """[[mirror]]
 name = "hq"
 bootstrap = "{}"
-headers = "text"
+site = "plant"
+target = "{{topic}}"
 compression = "none"
 linger.ms = 0
 

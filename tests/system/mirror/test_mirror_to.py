@@ -8,7 +8,7 @@ import pytest
 from support import Broker, free_port, run_sluice, wait_until
 from support.site_settings import apply, export, origins, reload, reloadable
 
-TARGET = f"{socket.gethostname()}.mqtt"
+TARGET = "plant.mqtt"
 
 
 def wait_for_line(gateway, text):
@@ -24,7 +24,7 @@ def wait_for_values(centre, expected):
 
 def gateway_to(directory, address, settings=None):
     gateway = Broker(directory / "gateway", settings)
-    gateway.flags = ["--mirror-to", address]
+    gateway.flags = ["--mirror-to", address, "--site", "plant"]
     return gateway
 
 
@@ -41,7 +41,6 @@ def test_readings_wait_for_the_centre_and_a_table_continues_where_the_flag_was(t
             wait_for_line(gateway, f"The centre at {centre.bootstrap} answered.")
             wait_for_values(centre, ["1"])
             assert f"export SLUICE_BROKERS={gateway.bootstrap}\n" in gateway.log()
-            assert "keep the host name" in gateway.log() and "set `site`" not in gateway.log()
             gateway.tables = export(gateway).replace("[mqtt]\n", "")
             gateway.flags = []
             gateway.stop()
@@ -54,7 +53,7 @@ def test_it_has_the_keys_of_a_new_site_and_the_tools_know_it(tmp_path):
     address = f"127.0.0.1:{free_port()}"
     run_sluice("site", "init", tmp_path / "site", "--nodes", "gw1", "--centre", address)
     [of_site] = tomllib.loads((tmp_path / "site/mirror.toml").read_text())["mirror"]
-    del of_site["site"]
+    of_site["site"] = "plant"
     with reloadable(gateway_to(tmp_path, f"SSL://{address}")) as gateway:
         assert reload(gateway) is None
         assert tomllib.loads(export(gateway)) == {"mqtt": {}, "mirror": [of_site]}
@@ -69,7 +68,7 @@ def test_a_silent_centre_delays_no_client_and_the_topics_follow_the_rules(tmp_pa
         with gateway_to(tmp_path, address, {"mqtt.rules": "hall/+/# -> hall.{1}"}) as gateway:
             gateway.cli("produce", "mqtt", stdin="1\n")
             wait_for_line(gateway, "did not answer")
-            assert f"the topics {socket.gethostname()}.hall.*, {TARGET}\n" in gateway.log()
+            assert f"the topics plant.hall.*, {TARGET}\n" in gateway.log()
 
 
 def test_a_centre_that_advertises_an_unreachable_address_has_not_answered(tmp_path):
@@ -100,7 +99,9 @@ def test_the_start_says_if_applied_settings_override_the_flag(tmp_path):
 
 def test_the_key_in_a_file_is_reloaded(tmp_path):
     first, second = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    with reloadable(Broker(tmp_path, tables=f'mirror.to = "{first}"\n')) as gateway:
+    with reloadable(
+        Broker(tmp_path, {"site.name": "plant"}, f'mirror.to = "{first}"\n')
+    ) as gateway:
         gateway.tables = f'mirror.to = ["{first}", "{second}"]\n'
         assert reload(gateway) is None
         assert second in export(gateway) and "need a restart" not in gateway.log()

@@ -13,6 +13,7 @@ from support.cluster import Cluster
 from support.hosted_centre import HostedCentre
 from support.kafka import Connection, Record, batch
 from support.losses import wait_for_entries
+from support.mirror_tables import completed
 from support.old_releases import old_binary
 from support.readers import wait_for_readers
 from support.secure import Site
@@ -22,7 +23,9 @@ from support.verification import advised_commands, follow_advice, verify
 @contextlib.contextmanager
 def site(directory, keys="", partitions=1, shards=1):
     with Broker(directory / "centre") as centre:
-        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n{keys}'
+        table = completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n{keys}'
+        )
         with Broker(directory / "gateway", {"shards": shards}, table) as gateway:
             gateway.cli("topic", "create", "events", "--partitions", partitions)
             yield gateway, centre
@@ -33,7 +36,9 @@ def hosted_site(directory):
     with HostedCentre() as service:
         centre = Broker(directory / "centre")
         centre.flags, service.broker_port = ["--advertise", service.address], centre.kafka_port
-        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{service.address}"\nlinger.ms = 0\n'
+        table = completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{service.address}"\nlinger.ms = 0\n'
+        )
         with centre, Broker(directory / "gateway", tables=table) as gateway:
             gateway.cli("topic", "create", "events", "--partitions=1")
             yield gateway, service
@@ -349,7 +354,7 @@ def test_each_node_verifies_while_one_runs_the_last_release(tmp_path):
         cluster = Cluster(tmp_path)
         cluster.nodes[0].program = old_binary()
         for node in cluster.nodes:
-            node.tables += f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n'
+            node.tables += completed(f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n')
         with cluster:
             cluster.create_topic("events", 3)
             for partition in range(3):

@@ -12,6 +12,7 @@ from support.cluster import Cluster
 from support.forwarding import LimitedBroker, bridge_table, wait_for_counts
 from support.kafka import EARLIEST, Connection
 from support.losses import entries
+from support.mirror_tables import completed
 from support.producers import publish
 from support.site_settings import apply
 from support.verification import advised_commands, follow_advice
@@ -22,7 +23,7 @@ LETTERS, LARGE = "t.dead-letter", "x" * 2000
 
 def table(centre):
     keys = f'bootstrap = "{centre.bootstrap}"\nkeep.after.mirrored.ms = 0\n'
-    return f'[[mirror]]\nname = "hq"\ntopics = ["t"]\ncompression = "none"\n{keys}'
+    return completed(f'[[mirror]]\nname = "hq"\ntopics = ["t"]\ncompression = "none"\n{keys}')
 
 
 def values(broker, topic="t"):

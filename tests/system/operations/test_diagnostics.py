@@ -14,6 +14,7 @@ import pytest
 
 from support import Broker, binary, environment, free_port, run_sluice, wait_until
 from support.loop_disk import UNSHARE_MOUNTS
+from support.mirror_tables import completed
 from support.mqtt_client import Client
 from support.sasl_proxy import SaslProxy
 
@@ -35,7 +36,7 @@ def secret(path, text):
 
 
 def plain_mirror(bootstrap, more=""):
-    return f'[[mirror]]\nname = "hq"\nbootstrap = "{bootstrap}"\nlinger.ms = 0\n{more}'
+    return completed(f'[[mirror]]\nname = "hq"\nbootstrap = "{bootstrap}"\nlinger.ms = 0\n{more}')
 
 
 def with_private_etc(etc, *arguments, stdin=""):

@@ -1,6 +1,5 @@
 """A mistake of the first day can be corrected, or gets a message that says what to do."""
 
-import os
 import socket
 
 import pytest
@@ -98,27 +97,6 @@ def test_only_an_acl_for_an_unknown_user_draws_a_warning(tmp_path):
             assert not site.cli(*create, user).stderr
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can set a host name")
-@pytest.mark.parametrize(
-    ("host", "flags", "is_stock"),
-    [
-        ("raspberrypi", [], True),
-        ("raspberrypi4-64", [], True),
-        ("localhost.localdomain", [], True),
-        ("nanopi-r4s", [], True),
-        ("raspberrypi-117", [], False),
-        ("raspberrypi-north", [], False),
-        ("raspberrypi", ["--site", "north"], False),
-    ],
-)
-def test_a_stock_host_name_draws_a_warning(tmp_path, host, flags, is_stock):
-    gateway = Broker(tmp_path)
-    gateway.prefix = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', host]
-    gateway.flags = ["--mirror-to", f"127.0.0.1:{free_port()}", *flags]
-    with gateway:
-        assert ("add --site NAME" in gateway.log()) == is_stock
-
-
 def test_the_name_of_the_site_can_be_given_and_corrected(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         settings = {"mirror.to": centre.bootstrap, "site.name": "nroth"}
@@ -186,10 +164,9 @@ def test_a_centre_that_requires_a_login_or_tls_is_named(tmp_path):
 
 def test_the_start_and_wrong_names_say_what_exists(tmp_path):
     tables = mirror(f"127.0.0.1:{free_port()}", {"target": "plant.{topic}"})
-    with Broker(tmp_path, {"site.name": "north"}, tables) as gateway:
+    with Broker(tmp_path, tables=tables) as gateway:
         assert "readings go to the topic plant.mqtt" in gateway.log()
         assert "only programs on this machine can connect" in gateway.log()
-        assert "site.name has no effect without mirror.to" in gateway.log()
         for command, words in [
             ("mirror pause wrong", "the mirrors are: hq"),
             ("transform pause wrong", "there are no transforms"),

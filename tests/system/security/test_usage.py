@@ -11,6 +11,7 @@ from support import Broker, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.metrics import Metrics
+from support.mirror_tables import completed
 from support.page import commit, request
 from support.secure import PASSWORD, SecureCluster, Site, set_quota
 
@@ -162,7 +163,7 @@ def test_the_commands_of_a_site_name_the_limit_and_the_missing_right(tmp_path):
         refused = centre.cli("produce", "ada.b", *options, stdin="x\n", check=False)
         assert "exceeds a limit" in refused.stderr
         assert "needs describe" in centre.cli("topic", "list", "--size", *options).stderr
-        mirror = (
+        mirror = completed(
             f'[[mirror]]\nname = "hq"\nbootstrap = "{address}"\ntarget = "ada.{{topic}}"\n'
             'security.protocol = "SASL_PLAINTEXT"\nsasl.mechanism = "SCRAM-SHA-256"\n'
             f'sasl.username = "ada"\nsasl.password.file = "{centre.password_file}"\n'

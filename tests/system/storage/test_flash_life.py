@@ -9,6 +9,7 @@ from confluent_kafka import Producer
 
 from support import PATIENCE_SECONDS, Broker, wait_until
 from support.loop_disk import UNSHARE_MOUNTS
+from support.mirror_tables import completed
 from support.producers import produce
 
 FAST_CLOCK = {"SLUICE_TEST_TIMEOUT_DIVISOR": "10"}
@@ -88,7 +89,9 @@ def test_emmc_is_recognised_and_its_registers_warn(tmp_path, value, effective):
 
 def test_the_estimate_reaches_the_page_the_metrics_and_the_fleet(tmp_path):
     with Broker(tmp_path / "centre") as centre:
-        mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nstatus.interval = 1\n'
+        mirror = completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nstatus.interval = 1\n'
+        )
         broker = Broker(tmp_path / "gateway", tables=mirror + "topics = []\n")
         put_on_encrypted_emmc(broker)
         with broker:

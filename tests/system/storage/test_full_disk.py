@@ -17,6 +17,7 @@ from support.mqtt_client import PUBACK, Client
 from wire import Wire, batch
 from support.workload import PARTITIONS, Workload, judge, read_all
 from support.full_disk import GATEWAY, fill
+from support.mirror_tables import completed
 
 
 def wait_until_refused(broker, workload):
@@ -257,7 +258,7 @@ def test_a_message_waits_for_room_in_each_shortage(start_broker, loop_disk):
 
 def test_status_reports_a_full_disk_for_as_long_as_a_large_publish_waits(tmp_path):
     """A large batch skips the journal, so only its own write meets storage.bytes.max."""
-    mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{support.free_port()}"\n'
+    mirror = completed(f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{support.free_port()}"\n')
     settings = {"storage.bytes.max": "64M", "storage.pack": "off",
                 "log.retention.check.interval.ms": 1000}
     with support.Broker(tmp_path, settings, mirror + 'when.full = "reject"\n') as broker:

@@ -10,6 +10,7 @@ from support import Broker, wait_until
 from support.cluster import Cluster
 from support.full_disk import exhaust
 from support.losses import entries
+from support.mirror_tables import completed
 from support.producers import deliver, produce, publish
 from support.transforms import deploy_builtin, read, texts
 
@@ -18,7 +19,9 @@ READINGS = [f"{number}.{'0' * 5000}" for number in range(1, 301)]
 
 
 def mirror_table(centre):
-    return f'[[mirror]]\nname = "hq"\nsite = "plant"\nbootstrap = ["{centre.bootstrap}"]\n'
+    return completed(
+        f'[[mirror]]\nname = "hq"\nsite = "plant"\nbootstrap = ["{centre.bootstrap}"]\n'
+    )
 
 
 def wait_for_count(broker, topic, count):

@@ -8,6 +8,7 @@ from support import Broker, wait_until
 from support.consumer_group import Member
 from support.damage import damage
 from support.kafka import Connection
+from support.mirror_tables import completed
 from support.mqtt_client import PUBACK, Client
 from support.producers import produce
 from support.transforms import deploy, read, read_until, texts
@@ -37,7 +38,7 @@ def centre(tmp_path, gateway):
     with Broker(tmp_path / "centre") as broker:
         keys = {"name": "hq", "bootstrap": broker.bootstrap, "topics": ["events"], "linger.ms": 10}
         lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
-        gateway.tables = "\n".join(["[[mirror]]", *lines, ""])
+        gateway.tables = completed("\n".join(["[[mirror]]", *lines, ""]))
         yield broker
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from support import Broker, losses, tiered, wait_until
 from support.kafka import EARLIEST
+from support.mirror_tables import completed
 from support.s3 import error
 from support.tier_steps import DENIED, end_of, produce_all, produce_until_refused, spoil, upload
 from support.tiered import EARLIEST_LOCAL
@@ -29,7 +30,9 @@ def test_a_closed_link_stops_intake_on_no_shard(tmp_path, bucket):
     hour = (time.gmtime().tm_hour + 6) % 24
     settings = bucket.settings | BUDGET | {"shards": 2, "memory": "400M", "tier.link": "hq"}
     with Broker(tmp_path / "centre") as centre:
-        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = ["alarms"]\n'
+        table = completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\ntopics = ["alarms"]\n'
+        )
         with Broker(tmp_path / "gateway", settings, table) as gateway:
             tiered.create(gateway, "t")
             upload(gateway, 0, 400)

@@ -2,7 +2,6 @@
 
 import json
 import re
-import struct
 
 import pytest
 from confluent_kafka import Producer
@@ -194,7 +193,7 @@ def test_the_downlink_finds_its_position_among_local_transactions(gateway, centr
         read_until(gateway, "commands", "b")
         # A program has copied a record with its headers, which name a later offset.
         copied = records_of(["copied"])[0]
-        headers = [("_o", origin[:-8] + struct.pack(">q", 2))]
+        headers = [("_o", origin.rpartition(b"/")[0] + b"/2")]
         assert local.send("commands", 0, [copied._replace(headers=headers)]) == 0
         for node in gateway.nodes:
             node.kill()

@@ -9,6 +9,7 @@ from change_capture import PASSWORD, Debezium, Postgres, StreamsJoin
 from exactly_once import Streams
 
 from support import Broker, wait_until
+from support.mirror_tables import completed
 from support.transactions import values
 
 DEVICES = 100
@@ -57,7 +58,9 @@ def test_captured_tables_join_at_the_centre_and_private_topics_stay(tmp_path):
             return program
 
         centre = stack.enter_context(Broker(tmp_path / "centre"))
-        mirror = f'[[mirror]]\nname = "hq"\nsite = "plant-1"\nbootstrap = "{centre.bootstrap}"\n'
+        mirror = completed(
+            f'[[mirror]]\nname = "hq"\nsite = "plant-1"\nbootstrap = "{centre.bootstrap}"\n'
+        )
         gateway = stack.enter_context(Broker(tmp_path / "gateway", tables=mirror))
         database = stack.enter_context(contextlib.closing(Postgres()))
         database.wait_until_ready()

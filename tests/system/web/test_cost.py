@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from support import Broker, free_port
+from support.mirror_tables import completed
 from support.page import SECTIONS, get
 from support.producers import produce
 
@@ -17,7 +18,7 @@ from support.producers import produce
 @pytest.mark.timed
 @pytest.mark.parametrize(("thousands", "is_mirrored"), [(10, False), (7, True)])
 def test_ten_pages_on_a_full_gateway(tmp_path, thousands, is_mirrored):
-    mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{free_port()}"\n'
+    mirror = completed(f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{free_port()}"\n')
     with Broker(tmp_path, tables=mirror if is_mirrored else "") as broker:
         for number in range(thousands):
             broker.cli("topic", "create", f"t{number}", "-p", 1000)

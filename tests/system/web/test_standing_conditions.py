@@ -7,11 +7,12 @@ import socket
 import pytest
 
 from support import Broker, free_port, wait_until
+from support.mirror_tables import completed
 from support.mqtt_client import Client
 
 
 def mirror(bootstrap, keys):
-    return f'[[mirror]]\nname = "hq"\nbootstrap = "{bootstrap}"\nlinger.ms = 0\n{keys}\n'
+    return completed(f'[[mirror]]\nname = "hq"\nbootstrap = "{bootstrap}"\nlinger.ms = 0\n{keys}\n')
 
 
 def warning(broker, name):

@@ -14,6 +14,7 @@ from support import Broker, free_port, wait_until
 from support.activity import sensor, values
 from support.fleet_status import TOPIC, exporter, simulate
 from support.kafka import Connection, Record, batch
+from support.mirror_tables import completed
 from support.mqtt_client import Client
 from support.producers import produce
 
@@ -46,7 +47,9 @@ def download(page):
 
 
 def mirror_to(port, keys=""):
-    return f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{port}"\nlinger.ms = 0\n{keys}'
+    return completed(
+        f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{port}"\nlinger.ms = 0\n{keys}'
+    )
 
 
 @pytest.mark.default

@@ -11,6 +11,7 @@ import pytest
 from support import Broker, free_port, network, run_sluice, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
+from support.mirror_tables import completed
 from support.mqtt_client import PUBACK, Client
 from support.page import get
 from support.producers import produce
@@ -22,7 +23,7 @@ HOST = socket.gethostname()
 
 def mirror(centre, keys=""):
     head = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
-    return f'{head}compression = "none"\n{keys}\n'
+    return completed(f'{head}compression = "none"\n{keys}\n')
 
 
 def warnings(broker, command="status", *flags):

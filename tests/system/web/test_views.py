@@ -6,6 +6,7 @@ import re
 from support import Broker, free_port, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
+from support.mirror_tables import completed
 from support.mqtt_client import PUBACK, Client
 from support.page import SECTIONS, commit, get, request
 from support.producers import produce, records_of
@@ -113,8 +114,10 @@ def test_long_lists_have_pages(broker):
 def test_a_mirror_is_watched_paused_and_its_dead_letters_are_retried(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         centre.cli("topic", "create", "raw", "-c", "max.message.bytes=2000")
-        mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
-        mirror += 'target = "{topic}"\nmonth.bytes.max = "50M"\ncompression = "none"\n'
+        mirror = completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
+        )
+        mirror += 'month.bytes.max = "50M"\ncompression = "none"\n'
         with Broker(tmp_path / "gateway", tables=mirror) as gateway:
             gateway.cli("topic", "create", "raw")
             produce(gateway, "raw", ["x" * 5000])
@@ -144,7 +147,9 @@ def test_a_mirror_is_watched_paused_and_its_dead_letters_are_retried(tmp_path):
 
 
 def test_an_unreachable_centre_is_described_without_the_marks_of_a_terminal(tmp_path):
-    mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{free_port()}"\nlinger.ms = 0\n'
+    mirror = completed(
+        f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{free_port()}"\nlinger.ms = 0\n'
+    )
     with Broker(tmp_path, tables=mirror) as gateway:
         gateway.cli("topic", "create", "raw")
         produce(gateway, "raw", ["x"])
@@ -159,7 +164,9 @@ def test_an_unreachable_centre_is_described_without_the_marks_of_a_terminal(tmp_
 
 def test_a_used_cap_and_lost_records_need_attention(tmp_path):
     with Broker(tmp_path / "centre") as centre:
-        mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
+        mirror = completed(
+            f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
+        )
         mirror += 'month.bytes.max = "1MiB"\ncompression = "none"\nbatch.bytes = 20000\n'
         with Broker(tmp_path / "gateway", tables=mirror) as gateway:
             gateway.cli("topic", "create", "raw")

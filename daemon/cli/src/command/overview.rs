@@ -31,7 +31,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
 
 const CLOSING: &str = "\
 `sluice help COMMAND` describes a command. To send MQTT readings to your Kafka cluster:
-  sluice start --mirror-to kafka.example.com:9092";
+  sluice start --mirror-to kafka.example.com:9092 --site plant-7";
 
 /// Gives the top command its help. The parser itself can list commands only under one heading.
 pub(super) fn group_commands(mut sluice: Command) -> Command {

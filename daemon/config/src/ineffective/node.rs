@@ -76,11 +76,6 @@ const REQUIREMENTS: &[Requirement] = &[
         is_met: |config| config.cluster.is_some(),
     },
     Requirement {
-        keys: &[crate::new_mirror::SITE_KEY],
-        needs: "mirror.to; a [[mirror]] has its own key `site`",
-        is_met: |config| config.mirror_to.is_some(),
-    },
-    Requirement {
         keys: &["tier."],
         needs: "a bucket; set tier.endpoint",
         is_met: |config| config.tier.is_configured(),

@@ -42,8 +42,9 @@ pub(super) static KEYS: &[Key] = &[
         |config, text| set(&mut config.mirror_to, Centre::parse(text)))
         .with_change(Change::Reload),
     Key::new(new_mirror::SITE_KEY, "auto", "NAME",
-        "The SITE of mirror.to, which no other gateway may have; auto is the host name",
-        |config, text| set(&mut config.mirror_to_site, new_mirror::parse_site(text)))
+        "The `site` of mirror.to and of each [[mirror]] without one, which no other site may \
+         have; with auto, each table needs its own",
+        |config, text| set(&mut config.site_name, new_mirror::parse_site(text)))
         .with_flag("site")
         .with_change(Change::Reload),
     Key::new("super.users", "none", "USERS|none",

@@ -17,6 +17,7 @@ use crate::mqtt_bridge::{BridgeConfig, check_bridges};
 use crate::mqtt_events::check_events_topic;
 use crate::new_mirror::{self, Centre, LISTEN_BESIDE_CENTRE};
 use crate::site::SiteText;
+use crate::site::recorded_keys::RecordedKeys;
 use crate::tables::{self, Origin, Source, Table as _};
 use crate::transform::{TransformConfig, check_declared};
 use crate::{Config, ConfigError, cluster, hint};
@@ -214,21 +215,23 @@ impl Values {
         config.files = self.files;
         config.mqtt_bridges = self.bridges;
         config.listeners = self.listeners;
+        config.mirrors = self.mirrors;
+        let site_name = config.site_name.clone();
+        config.complete_mirrors(site_name.as_deref(), RecordedKeys::default());
         let is_set = |key: &str| self.by_key.contains_key(key);
         let settled = cluster::settle(&mut config, is_set);
         let checked = settled
             .and_then(|()| check_together(&config))
-            .and_then(|()| config.tier.check(&self.mirrors))
+            .and_then(|()| config.tier.check(&config.mirrors))
             .and_then(|()| match config.is_witness {
                 true => Ok(()),
-                false => config.fleet.settle(&self.mirrors),
+                false => config.fleet.settle(&config.mirrors),
             });
         checked.map_err(|fault| {
             let given = self.by_key.get(fault.key);
             let place = given.map_or("its default", |(_, place)| place.as_str());
             ConfigError(format!("{} in {place}: {}", fault.key, fault.reason))
         })?;
-        config.mirrors = self.mirrors;
         if config.tier.is_configured() {
             let name = kafka_lite::topic_config::TIER_SYSTEM_CONFIG.to_owned();
             config.broker_configs.insert(name, "true".to_owned());

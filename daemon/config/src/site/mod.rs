@@ -8,7 +8,9 @@ pub mod changes;
 pub mod confine;
 pub mod edits;
 pub mod history;
+pub mod mirror_keys;
 pub mod ordered_file;
+pub mod recorded_keys;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -66,6 +68,7 @@ impl Config {
     pub fn with_site_of(&self, source: &Self) -> Self {
         Self {
             mirrors: source.mirrors.clone(),
+            unwritten_keys: source.unwritten_keys.clone(),
             mqtt_bridges: source.mqtt_bridges.clone(),
             mqtt_rules: source.mqtt_rules.clone(),
             mqtt_publish_rules: source.mqtt_publish_rules.clone(),
@@ -84,11 +87,10 @@ impl Config {
     /// A topic would be both forwarded and written by a downlink.
     pub fn resolve_site(&self, source: &Self, site: Option<&str>) -> Result<Self, String> {
         let mut next = self.with_site_of(source);
-        let settled = match site {
-            Some(site) => next.adopt_site(site),
-            None => settle_directions(&mut next.mirrors),
-        };
-        settled.map_err(|error| source.site_text.locate(error))?;
+        if let Some(site) = site {
+            next.adopt_site(site);
+        }
+        settle_directions(&mut next.mirrors).map_err(|error| source.site_text.locate(error))?;
         if next.is_witness {
             cluster::reduce_to_witness(&mut next);
         }

@@ -16,6 +16,8 @@ security.protocol = "SASL_SSL"
 sasl.mechanism = "SCRAM-SHA-256"
 sasl.username = "site"
 sasl.password.file = "/etc/hq.password"
+site = "plant"
+target = "{site}.{topic}"
 "#;
 
 const MODULE: &str = r#"[[transform]]
@@ -114,7 +116,7 @@ fn a_link_does_not_lead_out_of_the_directory() {
 #[test]
 fn only_a_changed_connection_is_tried() {
     let count = |new: &str| changes::changed_uplinks(&parse(MIRROR), &parse(new)).len();
-    assert_eq!(count(&format!("{MIRROR}topics = ['x']\nsite = 's'")), 0);
+    assert_eq!(count(&(MIRROR.replace("plant", "s") + "topics = ['x']")), 0);
     assert_eq!(count(&MIRROR.replace("\"site\"", "'other'")), 1);
     assert_eq!(count(&MIRROR.replace("\"hq\"", "'other'")), 1);
     assert_eq!(count(""), 0);

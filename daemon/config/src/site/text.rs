@@ -109,6 +109,19 @@ impl SiteText {
         }
     }
 
+    /// Adds a key that the table of a mirror lacks.
+    pub(super) fn add_mirror_key(&mut self, mirror: &str, key: &str, value: &str) {
+        let sections = self.sections.iter_mut();
+        for section in sections.filter(|table| table.table == MIRROR && table.name() == mirror) {
+            section.entries.push(Entry {
+                key: key.to_owned(),
+                values: vec![value.to_owned()],
+                is_array: false,
+                place: String::new(),
+            });
+        }
+    }
+
     /// Whether an export would shorten an address.
     pub fn has_secret_address(&self) -> bool {
         let mut entries = self.sections.iter().flat_map(|section| &section.entries);

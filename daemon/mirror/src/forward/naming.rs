@@ -4,7 +4,6 @@
 use std::rc::Rc;
 
 use config::mirror::MirrorConfig;
-use config::new_mirror;
 use kafka_lite::catalog::is_internal;
 use mirror::{SiteSpelling, TargetName, near_miss};
 use node::shard::Shard;
@@ -12,21 +11,12 @@ use tracing::{info, warn};
 
 use crate::forward::runner::Runner;
 
-/// Says how topic names spell the site, where that is not its name, and if the name can change.
+/// Says how topic names spell the site, where that is not its name.
 pub(crate) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: SiteSpelling) {
     let site = config.site_name();
     let label = spelling.label(&site);
     if shard.id() != 0 || !uses_site(config) {
         return;
-    }
-    // A start with `--mirror-to` says the same.
-    let is_of_flag = shard.config().mirror_to.is_some() && config.name == new_mirror::NAME;
-    if config.site.is_none() && !is_of_flag {
-        warn!(
-            mirror = %config.name, site,
-            "{{site}} is the host name: if that changes, all records are sent again to other \
-             topics; set `site` to keep the name"
-        );
     }
     if label != site {
         match spelling.warning(&site) {

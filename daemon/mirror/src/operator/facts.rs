@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
-use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, StatusTopic};
+use config::site::mirror_keys::MissingKeys;
+use health::forwarding::{
+    DeadLetters, Forwarding, HarmfulTopic, IncompleteMirror, Rejected, Rejecter, StatusTopic,
+};
 use health::keys::MisplacedKeys;
 use mirror::limits::KEY_LANES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
@@ -23,6 +26,12 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
     let forwarders = Forwarders::of(shard);
     for config in &shard.settings().mirrors {
         (facts.closed_seconds).insert(config.name.clone(), closed_seconds(config));
+        if shard.id() == 0 {
+            add_unwritten_keys(shard, config, facts);
+        }
+        if !config.is_complete() {
+            continue;
+        }
         if forwarders.runner(&config.name).is_none() {
             facts.not_started.push(config.name.clone());
         }
@@ -76,6 +85,20 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
             add_dead_letters(forwarders, &partition, facts);
         }
         add_orphaned_letters(shard, &partition, has_source, facts);
+    }
+}
+
+fn add_unwritten_keys(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
+    if let Some(MissingKeys { fault, advice }) = config.missing_keys() {
+        facts.incomplete.push(IncompleteMirror {
+            name: config.name.clone(),
+            fault,
+            advice,
+        });
+    }
+    let lines = shard.settings().unwritten_lines(&config.name);
+    if !lines.is_empty() {
+        facts.recorded_keys.push((config.name.clone(), lines));
     }
 }
 

@@ -52,6 +52,9 @@ fn of_uplink(shard: &Shard, config: &MirrorConfig, runner: Option<&Runner>) -> V
     };
     let mut flows = Vec::from_iter(config.topics.iter().map(new_flow));
     add_lags(shard, config, &mut flows);
+    for flow in &mut flows {
+        flow.delay = config.missing_keys().map(|missing| missing.fault);
+    }
     let Some(runner) = runner else {
         return flows;
     };

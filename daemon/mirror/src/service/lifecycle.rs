@@ -190,7 +190,7 @@ impl MirrorService {
         let configured_at = shard.clock().now();
         let mut mirrors = self.lifecycle.mirrors.borrow_mut();
         for config in &shard.settings().mirrors {
-            if mirrors.iter().any(|(known, _)| known == config) {
+            if !config.is_complete() || mirrors.iter().any(|(known, _)| known == config) {
                 continue;
             }
             let (shard, config, stop) =

@@ -202,6 +202,7 @@ fn register(catalog: &Catalog, registration: &NodeRegistration) -> Vec<Command> 
     // A catalog that was restored from a bucket has topics and no node.
     if catalog.view().nodes().is_empty() && catalog.view().topics().next().is_none() {
         commands.extend(config::Config::new_cluster_commands());
+        commands.push(config::site::recorded_keys::new_site_command());
     }
     commands
 }

@@ -189,7 +189,7 @@ impl ShardState {
             }
             crate::memory::start(shard);
             crate::readers::start(shard);
-            crate::site::routes::start(shard);
+            crate::site::start(shard);
             if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
                 task::spawn(shared_settings::register(Rc::clone(shard)));
             }

@@ -6,6 +6,7 @@
 pub mod edits;
 pub mod exit;
 pub mod order_gate;
+mod recorded_keys;
 pub mod routes;
 
 use std::cell::Cell;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use config::Config;
 use config::site::edits::SPACE as BASES_SPACE;
 use config::site::history::History;
+use config::site::recorded_keys::version as recorded_keys_version;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::StableSort;
 use runtime::lock::lock;
@@ -51,10 +53,21 @@ pub struct Source {
     pub applied: Option<u64>,
     /// The version of the catalog at the last change of the bases of [`edits`].
     pub bases_version: u64,
+    /// The [`recorded_keys_version`] of that catalog.
+    pub recorded_keys_version: u64,
     /// The edits of the node's files that have no effect, because applied settings override them.
     pub ignored_edits: Vec<String>,
     /// Why the node cannot use the applied settings.
     pub error: Option<String>,
+}
+
+impl Source {
+    /// Whether the catalog has other bases or recorded keys, with which the same text may give
+    /// other settings.
+    pub fn has_other_inputs(&self, catalog: &CatalogSnapshot) -> bool {
+        catalog.entries_changed_at(BASES_SPACE) > self.bases_version
+            || recorded_keys_version(catalog) != self.recorded_keys_version
+    }
 }
 
 /// Why nothing was changed, or why that is not known.
@@ -153,18 +166,20 @@ impl Process {
         let mut source = Source {
             bases_version: catalog.entries_changed_at(BASES_SPACE),
             catalog_version: catalog.entries_changed_at(SITE_SPACE),
+            recorded_keys_version: recorded_keys_version(catalog),
             ..Source::default()
         };
         let resolved = History::of(catalog).and_then(|history| {
             (source.revision, source.applied) = (history.revision, history.applied());
-            match history.text(catalog)? {
+            let written = match history.text(catalog)? {
                 Some(stored) => {
                     let (edited, ignored) = self.with_fitting_edits(catalog, stored, files)?;
                     source.ignored_edits = ignored;
-                    self.resolve_site(&edited)
+                    edited
                 }
-                None => self.resolve_site(files),
-            }
+                None => files.clone(),
+            };
+            self.resolve_site(&self.with_mirror_keys(written, catalog, files))
         });
         let settings = resolved.unwrap_or_else(|reason| {
             error!(
@@ -185,7 +200,7 @@ pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
     let (process, version) = (shard.process(), catalog.entries_changed_at(SITE_SPACE));
     shard.site.loaded_at.set(shard.clock().now());
     order_gate::load(process, catalog);
-    if version == 0 {
+    if version == 0 && recorded_keys_version(catalog) == 0 {
         return routes::load(shard, catalog, &shard.settings());
     }
     let (settings, source) = process.settings_of(catalog, &process.config);
@@ -201,13 +216,16 @@ pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
     }
 }
 
+/// Starts the tasks that store what follows from the settings.
+pub(crate) fn start(shard: &Rc<Shard>) {
+    routes::start(shard);
+    recorded_keys::start(shard);
+}
+
 pub(crate) fn handle_catalog_changed(shard: &Shard) {
     shard.site.routes.changed.notify();
-    let has_new_bases = || {
-        let known = lock(&shard.process().site.source).bases_version;
-        shard.catalog().entries_changed_at(BASES_SPACE) > known
-    };
-    if shard.id() == CONTROLLER_SHARD && (pending_version(shard).is_some() || has_new_bases()) {
+    let has_other_inputs = || lock(&shard.process().site.source).has_other_inputs(&shard.catalog());
+    if shard.id() == CONTROLLER_SHARD && (pending_version(shard).is_some() || has_other_inputs()) {
         shard.process().site.catalog_changed.notify_one();
     }
 }
@@ -280,9 +298,11 @@ pub fn wait_until_current(shard: &Shard) -> impl Future<Output = ()> {
             let wanted = shard.catalog().entries_changed_at(SITE_SPACE);
             let is_registered = !shard.is_clustered()
                 || shared_settings::is_registered(&shard.catalog(), shard.node_id());
+            let source = shard.process().site_source();
             if controller.has_caught_up()
                 && is_registered
-                && shard.process().site_source().catalog_version >= wanted
+                && source.catalog_version >= wanted
+                && source.recorded_keys_version == recorded_keys_version(&shard.catalog())
             {
                 return ends_at.set(Some(now));
             }

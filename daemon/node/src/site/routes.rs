@@ -236,7 +236,7 @@ pub fn check_command(
 }
 
 /// Whether the node runs without the destinations of its site, so that its routes say nothing.
-fn lacks_destinations(shard: &Shard) -> bool {
+pub(super) fn lacks_destinations(shard: &Shard) -> bool {
     let config = shard.config();
     config.is_witness
         || config.is_rehearsal

@@ -414,7 +414,7 @@ fn spawn_node(directory: &Path, id: i32, site: &Site) -> io::Result<Starting> {
     let config = format!(
         "mqtt.rules = \"{TOPIC}/# -> {TOPIC}\"\n\
          [[mirror]]\nname = \"centre\"\nsite = \"site\"\nbootstrap = [\"{centre}\"]\n\
-         headers = \"text\"\n\
+         target = \"{{topic}}\"\n\
          topics = [\"{TOPIC}\"]\nlinger.ms = 200\n"
     );
     Broker::spawn(

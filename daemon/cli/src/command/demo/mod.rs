@@ -191,7 +191,7 @@ impl Stage {
         relay.lead_to(centre.kafka);
         let mirror = format!(
             "[[mirror]]\nname = \"centre\"\nsite = \"gateway\"\nbootstrap = [\"{near}\"]\n\
-             headers = \"text\"\n\
+             target = \"{{topic}}\"\n\
              topics = [\"{TOPIC}\"]\nlinger.ms = 200\n"
         );
         let gateway = Broker::start(&directory.0, "gateway", &mirror, &["--num-partitions", "4"])?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use admin_api::site::Export;
 use config::load::{self, Flags, Setting};
+use config::site::recorded_keys::RecordedKeys;
 use config::site::{confine, is_site_key};
 use config::{Config, keys};
 use health::Finding;
@@ -82,7 +83,8 @@ impl Examined {
             config: loaded
                 .map(|(config, _)| match process.site_revision {
                     Some(_) => with_applied_settings(config, broker),
-                    None => config,
+                    None if config.mirrors.is_empty() => config,
+                    None => with_recorded_keys(config, broker),
                 })
                 .map_err(|error| error.to_string()),
         }
@@ -102,9 +104,19 @@ fn with_applied_settings(config: Config, broker: &Snapshot) -> Config {
         .ok()?;
         // An export lacks their variables, and the broker's verdict covers them.
         applied.transforms.clear();
+        applied.complete_mirrors(config.site_name.as_deref(), RecordedKeys::default());
         config.resolve_site(&applied, None).ok()
     });
     applied.unwrap_or_else(|| config.with_site_of(&Config::default()))
+}
+
+/// An export shows the keys that the mirrors of the files keep from before an upgrade.
+fn with_recorded_keys(mut config: Config, broker: &Snapshot) -> Config {
+    let export: Option<Export> = broker.get_json("/site").ok();
+    let recorded = export.and_then(|export| RecordedKeys::decode(export.text.as_bytes()));
+    let site_name = config.site_name.clone();
+    config.complete_mirrors(site_name.as_deref(), recorded.unwrap_or_default());
+    config
 }
 
 fn is_same_file(named: &Path, used: Option<&Path>) -> bool {

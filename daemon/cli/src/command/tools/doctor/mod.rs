@@ -3,6 +3,7 @@
 //! It works whether the broker runs or not, and changes nothing. Each module gathers its facts and
 //! passes them to functions that only judge.
 
+mod bridges;
 mod disk;
 mod flushes;
 mod joins;
@@ -232,6 +233,7 @@ pub(super) fn examine(
         // First, so that the checks of the uplinks use packets that pass.
         checks.extend(path_mtu::examine(config));
         checks.extend(remote::examine(config, broker));
+        checks.extend(bridges::examine(config));
         checks.extend(tier::examine(config));
     }
     checks
