@@ -5,13 +5,17 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use config::Config;
 use config::address::Address;
+use config::local_ports::KAFKA_KEY;
+use config::local_socket::{existing, is_bound};
 use config::security::random_bytes;
 use kafka_lite::api::{ApiTable, RequestMessage, ResponseMessage};
 use kafka_lite::sasl::nonce;
 pub use outbound::kafka_client::TLS_ALERT;
 use outbound::kafka_client::{Client, Frame, Sent};
 use outbound::kafka_problem::{Advice, Peer};
+use runtime::data_directory::keeps_local_ports;
 
 use super::error::{ClientError, note_missing_proof};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
@@ -71,8 +75,8 @@ impl Connection {
     /// Without a login, it takes the local socket of a broker that wants proof, if it can.
     pub(crate) fn open_as(address: &Address, login: &Login) -> Result<Self, ClientError> {
         let is_default = login.is_anonymous() && login.has_default_brokers;
-        if let Some(paths) = is_default.then(local_socket::of_configuration).flatten() {
-            return Self::open_first_local(&paths, address);
+        if is_default && let Some(config) = local_socket::config_without_kafka() {
+            return Self::open_without_port(config, address, login);
         }
         let socket = match dial(&address.host, address.port) {
             Ok(socket) => socket,
@@ -83,6 +87,45 @@ impl Connection {
                 };
             }
         };
+        Self::open_dialled(socket, address, login)
+    }
+
+    /// Connects to the configured broker, whose `kafka.listen` is off. Any user could listen on the
+    /// port then, so it is tried only if the broker may have kept it.
+    fn open_without_port(
+        config: &Config,
+        address: &Address,
+        login: &Login,
+    ) -> Result<Self, ClientError> {
+        let paths = existing(&config.data_dir);
+        let local = if paths.is_empty() && is_bound(&config.data_dir) {
+            // This user cannot even see the socket.
+            let denied = io::ErrorKind::PermissionDenied.into();
+            Err(peer(address).dial_problem(&denied, KAFKA_OFF_ADVICE).into())
+        } else {
+            Self::open_first_local(&paths, address)
+        };
+        if local.is_ok() || !config.local_ports.closed.contains(&KAFKA_KEY) {
+            return local;
+        }
+        if let Some(path) = local_socket::of_admin_port() {
+            return Self::open_first_local(&[path], address);
+        }
+        // Only the owner can read whether an upgrade has kept the port.
+        if keeps_local_ports(&config.data_dir).is_err()
+            && let Ok(socket) = dial(&address.host, address.port)
+        {
+            return Self::open_dialled(socket, address, login);
+        }
+        local
+    }
+
+    /// Greets the broker, and changes to its local socket if it wants proof.
+    fn open_dialled(
+        socket: TcpStream,
+        address: &Address,
+        login: &Login,
+    ) -> Result<Self, ClientError> {
         let is_local = login.is_anonymous() && local_socket::is_same_machine(&socket);
         let connection = match Self::greet(socket, address, login) {
             // A broker whose memory is full closes the connection, but has a reserve for its owner.

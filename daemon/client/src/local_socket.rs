@@ -14,7 +14,7 @@ use config::address::Address;
 use config::load::{self, Flags};
 use config::local_socket::{self, ACCEPTED, Announcement};
 use config::value::{ADMIN, url};
-use config::{Config, environment};
+use config::{Config, HostPort, environment};
 use outbound::http::Request;
 
 use super::connection::dial;
@@ -45,11 +45,16 @@ pub fn is_same_machine(socket: &TcpStream) -> bool {
         || socket.local_addr().is_ok_and(|own| own.ip() == peer.ip())
 }
 
-/// The sockets of the configured broker, if its `kafka.listen` is off. Any user could listen on the
-/// port then, so it is not tried.
-pub(crate) fn of_configuration() -> Option<Vec<PathBuf>> {
-    let config = local_config().filter(|config| config.kafka_listen.is_none())?;
-    Some(local_socket::existing(&config.data_dir))
+/// The configuration of this machine, if its `kafka.listen` is off.
+pub(crate) fn config_without_kafka() -> Option<&'static Config> {
+    local_config().filter(|config| config.kafka_listen.is_none())
+}
+
+/// The configuration of this machine, if its `admin.listen` is off and `server` is the default.
+pub fn config_without_admin(server: &HostPort) -> Option<&'static Config> {
+    let is_default = server.host == "127.0.0.1" && server.port == ADMIN.port;
+    let config = is_default.then(local_config).flatten();
+    config.filter(|config| config.admin_listen.is_none())
 }
 
 /// The sockets of the configured broker, if its `kafka.listen` has this port.

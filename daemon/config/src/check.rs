@@ -7,7 +7,6 @@ use kafka_lite::limits::PARTITIONS_PER_TOPIC_MAX;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 
 use super::{Config, HostPort};
-use crate::listener::ListenerProtocol;
 use crate::plan::ShardPlan;
 use crate::value::format_size;
 
@@ -77,12 +76,6 @@ fn check_schemas(config: &Config) -> Result<(), Fault> {
 
 /// Each listener has an address of its own; port 0 lets the system choose.
 fn check_listeners(config: &Config) -> Result<(), Fault> {
-    if config.kafka_listen.is_none() && !config.has_listener(ListenerProtocol::Kafka) {
-        return Err(Fault {
-            key: "kafka.listen",
-            reason: "off needs a [[listener]] with protocol = \"kafka\"".to_owned(),
-        });
-    }
     let listeners = [
         ("kafka.listen", config.kafka_listen.as_ref()),
         ("mqtt.listen", config.mqtt_listen.as_ref()),

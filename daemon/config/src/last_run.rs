@@ -108,10 +108,11 @@ pub fn load(flags: &Flags, variables: &[(String, String)]) -> Result<Loaded, Con
     }
 }
 
-/// Whether `config` lacks the password file or a transform of `earlier`, or has an MQTT listener
-/// that was off.
+/// Whether `config` lacks the password file or a transform of `earlier`, or has a listener that was
+/// off.
 fn lacks_protection(config: &Config, earlier: &Config) -> bool {
     earlier.mqtt_password_file.is_some() && config.mqtt_password_file.is_none()
+        || earlier.kafka_listen.is_none() && config.kafka_listen.is_some()
         || earlier.mqtt_listen.is_none() && config.mqtt_listen.is_some()
         || (earlier.transforms.iter()).any(|table| !config.transforms.contains(table))
 }

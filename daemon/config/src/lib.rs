@@ -25,6 +25,7 @@ pub mod last_run;
 pub mod limits;
 pub mod listener;
 pub mod load;
+pub mod local_ports;
 pub mod local_socket;
 pub mod memory;
 pub mod mirror;
@@ -141,6 +142,8 @@ pub struct Config {
     pub kafka_advertise: Option<HostPort>,
     /// `mqtt.listen`; `None` is off.
     pub mqtt_listen: Option<HostPort>,
+    /// What the logins have made of `kafka.listen` and `mqtt.listen`.
+    pub local_ports: local_ports::LocalPorts,
     /// `mqtt.websocket.listen`; `None` is off.
     pub mqtt_websocket_listen: Option<HostPort>,
     /// `mqtt.websocket.origins`; `None` is any.

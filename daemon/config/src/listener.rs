@@ -285,7 +285,7 @@ impl ListenerConfig {
 }
 
 /// The addresses of the listeners that have keys of their own, with those keys.
-fn keyed_listeners(config: &Config) -> impl Iterator<Item = (&'static str, &HostPort)> {
+pub(crate) fn keyed_listeners(config: &Config) -> impl Iterator<Item = (&'static str, &HostPort)> {
     let all = [
         ("kafka.listen", config.kafka_listen.as_ref()),
         ("mqtt.listen", config.mqtt_listen.as_ref()),
@@ -405,7 +405,7 @@ mod tests {
                 "tls.key",
             ),
             (
-                "listen = ':9092'\nauthentication = 'sasl'",
+                "listen = ':9092'\nauthentication = 'none'",
                 "already used by kafka.listen",
             ),
             ("certfile = 'c'", "tls.certificate"),

@@ -54,6 +54,17 @@ pub fn existing(data_directory: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// Whether a process has bound one of the [`paths`]. The kernel tells that to every user, and
+/// leaves out the file that a crash has left.
+pub fn is_bound(data_directory: &Path) -> bool {
+    let Ok(table) = std::fs::read("/proc/net/unix") else {
+        return !existing(data_directory).is_empty();
+    };
+    let table = String::from_utf8_lossy(&table);
+    let is_listed = |path: &PathBuf| table.contains(&format!(" {}\n", path.display()));
+    paths(data_directory, true).iter().any(is_listed)
+}
+
 /// What a listener says about the socket: `PATH; id=ID`, and `; kafka=off` if that applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {

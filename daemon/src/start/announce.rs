@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use cli::command::show;
+use config::local_ports::open_ports;
 use config::mirror::MirrorConfig;
 use config::value::KAFKA;
 use config::{Config, HostPort};
@@ -102,6 +103,16 @@ fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
         .filter(|(key, _)| key.as_str() != "rpc.listen");
     if for_clients.all(|(_, address)| address.is_loopback()) {
         text.push_str(LOOPBACK_NOTE);
+    }
+    if let Some(note) = config.local_ports.closed_note() {
+        info!("{note}");
+        text.push_str(&format!("NOTE: {note}.\n"));
+    }
+    for port in open_ports(config).into_iter().filter(|port| port.is_kept) {
+        let (name, line) = (port.name, port.closing_line);
+        let note = format!("{name} has no login, and is kept from before the upgrade");
+        warn!("{note}");
+        text.push_str(&format!("NOTE: {note}; `{line}` closes it.\n"));
     }
     if config.mirror_to.is_some() && config.kafka_listen.is_some() && kafka.port() != KAFKA.port {
         text.push_str(&format!(

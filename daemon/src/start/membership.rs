@@ -325,6 +325,7 @@ impl Visitor<'_> {
                         site: Some(site),
                         configured_id: self.cluster.node_id.filter(|named| *named != node_id),
                         required_features: Vec::new(),
+                        keeps_local_ports: Some(false),
                     }));
                 }
             }

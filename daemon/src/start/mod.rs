@@ -120,6 +120,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         files: ConfigFiles::new(flags.clone(), prepared.loaded.clone(), root),
         serving: match prepared.config.is_witness {
             true => "Serving as a witness".to_owned(),
+            false if prepared.kafka_address.port() == 0 => "Serving without Kafka".to_owned(),
             false => format!("Serving Kafka on {}", prepared.kafka_address),
         },
     };

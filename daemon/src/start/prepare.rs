@@ -4,7 +4,7 @@
 //! Invariants        1. nothing is made on disk before configuration and sockets are fine.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -60,7 +60,8 @@ pub(super) struct Prepared {
     pub(super) sizes: Sizes,
     /// By shard.
     pub(super) places: Vec<Place>,
-    /// The address of `kafka.listen`, or if that is off, of the first Kafka `[[listener]]`.
+    /// The address of `kafka.listen`, or if that is off, of the first Kafka `[[listener]]`. Without
+    /// one either, it has port 0.
     pub(super) kafka_address: SocketAddr,
     pub(super) listeners: Listeners,
     pub(super) endpoint: Option<Arc<Endpoint>>,
@@ -128,6 +129,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     tell_last_stop(&data);
     data.begin_use().map_err(failure("data directory"))?;
     runtime::io::copy_on_write::disable(data.root());
+    record_local_ports(&config, &data);
     data.separate_copies();
     resolver.store_in(data.root());
     Ok(Prepared {
@@ -152,6 +154,19 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
 fn act_for_owner(config: &Config) {
     if let Err(error) = create_files_as_owner(&config.data_dir) {
         warn!("{error}");
+    }
+}
+
+/// The first start on the data of an older release decides whether the ports without a login stay.
+/// A member that has just rebuilt its directory carries that over.
+fn record_local_ports(config: &Config, data: &DataDirectory) {
+    let recorded = data.identity().keeps_local_ports;
+    let are_kept = recorded.unwrap_or_else(|| config.has_authentication())
+        || !config.local_ports.kept.is_empty();
+    if recorded != Some(are_kept)
+        && let Err(error) = data.record_local_ports(are_kept)
+    {
+        warn!(%error, "failed to record the local ports in sluice.meta; the next start retries");
     }
 }
 
@@ -287,8 +302,11 @@ impl Listeners {
             return keyed.local_addr().map_err(failure("kafka.listen"));
         }
         let is_kafka = |bound: &&Bound| bound.listener.config.protocol == ListenerProtocol::Kafka;
-        let first = self.tables.iter().find(is_kafka);
-        let first = first.ok_or_else(|| usage("kafka.listen: off needs a Kafka [[listener]]"))?;
+        let Some(first) = self.tables.iter().find(is_kafka) else {
+            // A node registers an address, but the owner's commands reach it by its id.
+            config.kafka_advertise = None;
+            return Ok((Ipv4Addr::LOCALHOST, 0).into());
+        };
         config
             .kafka_advertise
             .clone_from(&first.listener.advertised);

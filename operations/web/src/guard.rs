@@ -10,10 +10,11 @@ pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'
     style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
     frame-ancestors 'none'";
 
-/// Why [`Exposure::Network`] gets no records and no actions.
-pub const OPEN_LISTENER: &str = "Other machines reach this listener without a login, so it shows \
-    no record contents and the page takes no actions. Use the command line on the gateway (with \
-    sudo if it has logins), an admin listener on loopback, or one with authentication.";
+/// Why [`Exposure::Network`] gets no records and no actions, nor [`Exposure::Loopback`] on a node
+/// that has logins and no `kafka.listen`.
+pub const OPEN_LISTENER: &str = "This listener is reached without a login, so it shows no record \
+    contents and the page takes no actions. Use the command line on the gateway (with sudo if it \
+    has logins), or an admin listener with authentication.";
 
 /// Domains that the public DNS does not delegate, so that no web site can own a name in them.
 const PRIVATE_DOMAINS: [&str; 5] = [".local", ".lan", ".internal", ".home", ".home.arpa"];

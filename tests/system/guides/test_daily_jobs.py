@@ -14,6 +14,7 @@ from support.guide_site import (
     renew_by_orders,
     replay_and_retire_the_key,
 )
+from support.installed import TESTS, require
 
 
 @pytest.mark.default
@@ -91,8 +92,24 @@ def test_a_sensor_is_added_read_and_locked_out(site, centre):
 def test_a_collector_writes_lines(site, centre):
     site.follow("modbus-and-opc-ua")
     arrives(centre, "modbus,name=press-1 bar=2.4", topic="plant-7.machines")
+    write = "curl -s -o /dev/null -w '%{http_code}' -d 'a b=1' 127.0.0.1:8082/write?db=machines"
+    assert site.run(write) == "401"
     site.follow("modbus-and-opc-ua", "Undo it")
     assert "8082" not in site.run("sluice config show --changed")
+
+
+def test_kafka_streams_logs_in_on_the_gateway(site):
+    require("java", "kafka")
+    guide = "connect-a-local-program"
+    site.follow("connect-a-local-program")
+    [properties] = blocks(guides()[guide], "properties")
+    (site.home / "counter.properties").write_text(properties.text)
+    java = f"java -cp '{TESTS}/.cache/kafka/libs/*' {TESTS}/system/guides/Counter.java"
+    site.run(f"{java} counter.properties > counter.log 2>&1 <&- &")
+    publish(site, "22")
+    site.wait_for("sluice consume counts -e -f '%k %v\\n'; cat counter.log", "boiler 2\n")
+    site.follow("connect-a-local-program", "Undo it")
+    assert "counter" not in site.run("sluice user list; sluice acl list")
 
 
 def test_a_shared_topic_gets_old_and_new_records(site, centre):
@@ -207,7 +224,7 @@ def test_a_field_stays_at_the_site_until_that_is_undone(site, centre):
     assert "Ada" not in centre.run("sluice consume plant-7.mqtt -e")
     assert "operator" in site.attempt("sluice site rollback").stderr
     site.follow("keep-a-field-from-the-centre", "Undo it")
-    site.run("""mosquitto_pub -q 1 -t plant/pump/shift -m '{"operator":"Ada"}' """)
+    publish(site, """'{"operator":"Ada"}'""", kind="shift")
     centre.wait_for("sluice consume plant-7.mqtt -e", "Ada")
 
 
@@ -222,7 +239,11 @@ def test_a_microcontroller_can_check_the_gateway_by_its_address(site, centre):
 
 def test_technicians_see_the_page_and_change_nothing(site):
     site.follow("give-technicians-the-page")
-    curl = "curl -s --cacert plant-7/ca.pem -u technician:PASSWORD https://gw1:9645"
+    curl = "curl -s --cacert /etc/sluice/page/ca.pem -u technician:PASSWORD https://gw1:9645"
+    # The laptop trusts an authority that has no key, and that is not the site's.
+    assert site.run("ls /etc/sluice/page").split() == ["ca.pem", "gateway.key", "gateway.pem"]
+    assert "CA:TRUE" not in site.run("openssl x509 -in /etc/sluice/page/gateway.pem -noout -text")
+    assert site.attempt("curl -s --cacert plant-7/ca.pem https://gw1:9645").returncode == 60
     assert "21.5" in site.run(f"{curl}/ui/mqtt/topics?filter=plant/boiler/temperature")
     assert site.run(f"{curl}/mirrors/headquarters/pause -X POST -w '%{{http_code}}'")[-3:] == "403"
     site.follow("give-technicians-the-page", "Undo it")

@@ -22,7 +22,7 @@ READINGS_OF_THE_PAGES = [
     ("plant/boiler/temperature", "21.5"),
     ("plant/pump/pressure", '{"bar":2.4}'),
     ("plant/pump/pressure", '{"bar":2.5}'),
-    ("plant/north/temperature", "21.5"),
+    ("plant/boiler/pressure", "1.8"),
 ]
 
 

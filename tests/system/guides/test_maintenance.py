@@ -98,7 +98,8 @@ def test_a_site_moves_to_a_new_centre_and_back(site, centre, new_centre):
 def test_a_reading_takes_the_space_that_the_card_guide_says(site):
     site.run("""
         for number in $(seq 20); do
-          mosquitto_pub -i sensor-17 -q 1 -t plant/boiler7/temperature -m "$(printf %0100d $number)"
+          mosquitto_pub -h gw1 -p 8883 --cafile plant-7/ca.pem -u boiler -P PASSWORD \
+            -i sensor-17 -q 1 -t plant/boiler/temperature -m "$(printf %0100d $number)"
         done
         systemctl stop sluice
     """)

@@ -41,6 +41,7 @@ def connect_things(site, centre):
     site.follow("add-a-sensor")
     site.follow("connect-a-microcontroller")
     site.follow("modbus-and-opc-ua")
+    site.follow("connect-a-local-program")
     site.follow("give-technicians-the-page")
     give_bridge_files(site, centre)
     site.follow("forward-to-mqtt")

@@ -93,8 +93,10 @@ def test_only_an_acl_for_an_unknown_user_draws_a_warning(tmp_path):
         assert not site.cli("user", "create", "pump", stdin="secret\n").stderr
         create = ("acl", "create", "--allow=read", "--topic=t", "--user")
         assert 'no user "pmup"' in site.cli(*create, "pmup").stderr
-        for user in ("pump", "User:pump", "*", "ANONYMOUS"):
+        for user in ("pump", "User:pump", "*"):
             assert not site.cli(*create, user).stderr
+        [note] = site.cli(*create, "ANONYMOUS").stderr.splitlines()
+        assert "do not bind ports without a login" in note
 
 
 def test_the_name_of_the_site_can_be_given_and_corrected(tmp_path):

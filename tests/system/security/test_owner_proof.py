@@ -78,6 +78,7 @@ def change_quota(bootstrap):
 
 @pytest.mark.default
 def test_only_root_and_the_brokers_user_and_group_administer_a_site(machine):
+    machine.path("/etc/sluice/conf.d/open.toml").write_text('kafka.listen = "127.0.0.1:9092"\n')
     machine.run(JOIN)
     machine.run("sluice user create first")
     for command in ADMINISTRATION:
@@ -110,7 +111,6 @@ def test_without_logins_every_local_user_administers_also_beside_an_open_admin_p
 def test_the_owners_commands_work_without_kafka_listen(machine, admin):
     text = f'kafka.listen = "off"\nadmin.listen = "{admin}"\n'
     machine.path("/etc/sluice/conf.d/off.toml").write_text(text)
-    assert "off needs a [[listener]]" in error_of(machine, "", "config check")
     machine.run(f"{JOIN}; sluice doctor --ready --wait 1m")
     assert ":9092" not in machine.run("ss -ltn")
     machine.run("sluice user create ada; sluice topic create t; echo reading | sluice produce t")
@@ -127,7 +127,9 @@ def test_a_join_closes_the_kafka_port_of_the_image_and_names_the_others(machine)
     machine.path("/etc/sluice/conf.d/http.toml").write_text('http.listen = "0.0.0.0:8082"\n')
     join = "sluice site join --root / plant-7/gw1.tar 2>&1"
     printed = machine.run(f"sluice site init plant-7 --nodes gw1; {join}")
-    assert "now has it on 127.0.0.1:9092" in printed and "kafka.listen 0.0.0.0" not in printed
+    assert "kafka.listen and mqtt.listen are off" in printed
+    assert "kafka.listen 0.0.0.0" not in printed
+    assert "kafka.listen" not in machine.path("/etc/sluice/sluice.toml").read_text()
     assert "http.listen 0.0.0.0:8082" in printed and "admin.listen 0.0.0.0:9644" in printed
     # As in a container, the broker has no /run/sluice.
     machine.run(f"""
@@ -137,7 +139,7 @@ def test_a_join_closes_the_kafka_port_of_the_image_and_names_the_others(machine)
         {SERVICE} sluice user create ada
         sluice {APPLY}
     """)
-    assert "127.0.0.1:9092" in machine.run("ss -ltn")
+    assert ":9092" not in machine.run("ss -ltn")
     assert "with sudo" in error_of(machine, NOBODY, "user create eve")
     own = 'kafka.listen = "0.0.0.0:9092"\n'
     machine.path("/etc/sluice/sluice.toml").write_text(own)

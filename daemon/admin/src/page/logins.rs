@@ -69,10 +69,10 @@ pub(super) async fn find_refused(
     Ok(logins)
 }
 
-/// The search of the page, unless other machines reach the listener without a login.
+/// The search of the page, unless the listener hides the users.
 fn allowed_search(visit: &Visit) -> Result<TextSearch, Refusal> {
-    let reason = "Other machines reach this listener without a login, so it shows no users. Use an \
-        admin listener on loopback or one with authentication.";
+    let reason = "This listener has no login, so it shows no users. Use the command line on the \
+        gateway, or an admin listener with authentication.";
     match visit.context.is_open {
         true => Err((StatusCode::FORBIDDEN, reason.to_owned())),
         false => Ok(TextSearch::new(visit.context.query.text("filter"))),

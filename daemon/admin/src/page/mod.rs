@@ -64,6 +64,8 @@ pub(super) struct Site {
     exposure: Exposure,
     /// The host names that are known to mean this machine.
     own_names: Vec<String>,
+    /// The node serves `kafka.listen`, where every local user can read the records anyway.
+    has_open_kafka_port: bool,
 }
 
 /// One request for a page.
@@ -136,12 +138,23 @@ impl Site {
         Arc::new(Self {
             exposure,
             own_names,
+            has_open_kafka_port: config.kafka_listen.is_some() && !config.is_witness,
         })
     }
 
     /// Whether other machines reach it without a login.
     pub(super) fn is_open(&self) -> bool {
         self.exposure == Exposure::Network
+    }
+
+    /// Whether this caller gets no contents of records, no users and no actions.
+    fn hides_contents(&self, caller: &Caller) -> bool {
+        match self.exposure {
+            _ if caller.is_on_local_socket => false,
+            Exposure::Authenticated => false,
+            Exposure::Loopback => access::proof::has_logins() && !self.has_open_kafka_port,
+            Exposure::Network => true,
+        }
     }
 
     /// Refuses DNS rebinding on the JSON routes. Only browsers are checked, so that other clients
@@ -176,7 +189,7 @@ impl Site {
         if caller.is_on_local_socket {
             return Ok(());
         }
-        let checked = match self.is_open() {
+        let checked = match self.hides_contents(caller) {
             true => Err(OPEN_LISTENER.to_owned()),
             false => source(headers).check_host(self.exposure, &self.own_names),
         };
@@ -292,7 +305,7 @@ async fn handle(
 impl Visit {
     fn new(admin: Arc<Admin>, site: &Site, caller: Caller, uri: &Uri) -> Self {
         let config = &admin.process.config;
-        let is_open = site.is_open();
+        let is_open = site.hides_contents(&caller);
         let may_alter = caller.access().allows(Operation::Alter, Resource::CLUSTER);
         let context = Context {
             host: config::machine_name(),

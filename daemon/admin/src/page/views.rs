@@ -447,8 +447,8 @@ async fn find_kafka_addresses(asker: Rc<Asker>) -> Vec<KafkaAddress> {
             port: node.kafka_port,
         };
         let mut listeners = access::listener::kafka_addresses(&asker.shard, *node_id);
-        // A node whose `kafka.listen` is off registers the address of a `[[listener]]`.
-        if listeners.iter().all(|(_, address)| *address != keyed) {
+        // A node whose `kafka.listen` is off registers the address of a `[[listener]]`, or port 0.
+        if keyed.port != 0 && listeners.iter().all(|(_, address)| *address != keyed) {
             listeners.push(("kafka.listen".to_owned(), keyed));
         }
         all.extend(

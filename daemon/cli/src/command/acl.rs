@@ -141,6 +141,9 @@ impl AclCommand {
                 create(&mut cluster, &rules)?;
                 warn_of_unknown_users(&mut cluster, &arguments.users());
                 warn_of_ineffective_rules(&rules);
+                if arguments.users().contains(&ANONYMOUS) {
+                    complain(ANONYMOUS_NOTE);
+                }
                 (&arguments.options, rules)
             }
             Self::List(arguments) => (
@@ -182,6 +185,10 @@ impl AclCommand {
         Ok(options.output().table(&table)?)
     }
 }
+
+const ANONYMOUS_NOTE: &str = "rules for ANONYMOUS apply at listeners with sasl-or-anonymous; they \
+    do not bind ports without a login, such as kafka.listen and mqtt.listen, which `sluice doctor` \
+    names";
 
 /// Such rules are stored all the same, as Kafka and earlier releases do.
 fn warn_of_ineffective_rules(rules: &[Acl]) {

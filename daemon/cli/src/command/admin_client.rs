@@ -2,12 +2,14 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
 use config::HostPort;
+use config::local_socket::existing;
 use config::value::{ADMIN, printable, remote_address, url};
 use outbound::blocking::BlockingStream;
 use outbound::http::{HttpError, Request, Response};
@@ -19,13 +21,13 @@ use crate::client::ClientError;
 use crate::client::connection::{TLS_ALERT, dial};
 use crate::client::error::system_words;
 use crate::client::limits::ADMIN_RESPONSE_BYTES_MAX;
-use crate::client::local_socket::{announced, is_same_machine};
+use crate::client::local_socket::{announced, config_without_admin, is_same_machine};
 use crate::client::login::{Login, explain, is_tls_failure, secure};
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Set once the listener has refused a request that its Unix socket then served.
+/// Set once the Unix socket has served a request that the listener refuses, or is off for.
 static HAS_USED_SOCKET: AtomicBool = AtomicBool::new(false);
 
 /// Where the broker's admin listener is.
@@ -166,6 +168,13 @@ fn response_to(
         body,
     };
     let tls = Login::current().admin_tls.clone();
+    if login.is_empty()
+        && let Some(config) = config_without_admin(&remote)
+        && let Some(local) = existing(&config.data_dir).iter().find_map(|at| open(at))
+    {
+        HAS_USED_SOCKET.store(true, Ordering::Relaxed);
+        return Ok(request.send(local, ADMIN_RESPONSE_BYTES_MAX));
+    }
     Ok(send_locally_if_needed(&request, tls, &remote))
 }
 
@@ -208,8 +217,11 @@ fn send_locally_if_needed(
 
 /// Connects to the Unix socket that a response names; `None` if this user cannot.
 fn connect_locally(response: &Response) -> Option<UnixStream> {
-    let socket = announced(response.local_socket.as_deref()?, true)?;
-    let stream = UnixStream::connect(socket.path).ok()?;
+    open(&announced(response.local_socket.as_deref()?, true)?.path)
+}
+
+fn open(socket: &Path) -> Option<UnixStream> {
+    let stream = UnixStream::connect(socket).ok()?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
     Some(stream)
 }
@@ -230,6 +242,8 @@ pub(super) fn exchange(
 ) -> Result<Response, HttpError> {
     request.send(connect(tls, server)?, ADMIN_RESPONSE_BYTES_MAX)
 }
+
+const ADMIN_OFF: &str = "admin.listen is off, so this needs sudo and a running broker with logins";
 
 const NOT_ADMIN: &str =
     "is this the Kafka or MQTT port? --admin takes the address of admin.listen (port 9644)";
@@ -253,8 +267,11 @@ fn body_of(address: &str, response: Result<Response, HttpError>) -> Result<Strin
 fn describe(address: &str, error: HttpError) -> String {
     match error {
         HttpError::Io(error) => {
+            let server = remote_address(address, ADMIN);
+            let is_off = server.is_ok_and(|server| config_without_admin(&server).is_some());
             let hint = match error.kind() == io::ErrorKind::ConnectionReset {
                 true => NOT_ADMIN,
+                false if is_off => ADMIN_OFF,
                 false => "is the broker running?",
             };
             let error = explain(error, None);

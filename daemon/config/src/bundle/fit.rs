@@ -61,16 +61,6 @@ pub fn adapt(bundle: &mut Bundle, directory: &Path) -> Vec<String> {
     keep_listeners(bundle, directory)
 }
 
-/// The text of a `sluice.toml` with `kafka.listen` on loopback, if it begins as that of the
-/// container image (`cross/oci.py`). `None` for any other, whose listeners are the owner's choice.
-pub fn with_image_listener_closed(text: &str) -> Option<String> {
-    const OPEN: &str = "kafka.listen = \"0.0.0.0:9092\"\n";
-    let (first, rest) = text.split_once('\n')?;
-    let rest = rest.strip_prefix(OPEN)?;
-    (first.starts_with("data.dir = ") && rest.starts_with("admin.listen = \"0.0.0.0:9644\"\n"))
-        .then(|| format!("{first}\nkafka.listen = \"127.0.0.1:9092\"\n{rest}"))
-}
-
 /// The bundle's default must not override a limit in the machine's own files.
 fn keep_disk_limit(bundle: &mut Bundle, directory: &Path) {
     let mut without = bundle.clone();

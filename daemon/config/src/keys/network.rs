@@ -11,8 +11,8 @@ use crate::value::{ADMIN, KAFKA, listen_address, users};
 #[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
     Key::new("kafka.listen", "127.0.0.1:9092", "HOST:PORT|off",
-        "Address of the Kafka listener; 0.0.0.0:9092 accepts other machines, and off needs a Kafka \
-         [[listener]]",
+        "Address of the Kafka listener; 0.0.0.0:9092 accepts other machines. Unless it is set, it \
+         is off if a [[listener]] has a login",
         |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, KAFKA));
             set(&mut config.kafka_listen, parsed)

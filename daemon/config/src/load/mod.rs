@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kafka_lite::order::StableSort;
+use runtime::data_directory::keeps_local_ports;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -175,12 +176,17 @@ pub(crate) fn parse_contents(
     settings.append(&mut values.table_settings);
     let config = Config {
         test_timeout_divisor,
-        ..values.into_config()?
+        ..values.into_config(|directory| keeps_local_ports(directory).unwrap_or(false))?
     };
+    for setting in &mut settings {
+        if config.local_ports.closed.contains(&setting.key.as_str()) {
+            setting.effective = Some("off".to_owned());
+        }
+    }
     Ok((config, settings))
 }
 
-/// Loads one file alone, over the defaults, to check it.
+/// Loads one file alone, over the defaults and for an empty data directory, to check it.
 ///
 /// # Errors
 /// As [`load`].
@@ -188,10 +194,11 @@ pub fn check_file(file: &Path) -> Result<Config, ConfigError> {
     let mut values = Values::default();
     values.add_file(file)?;
     values.expand_mirror_to()?;
-    values.into_config()
+    values.into_config(|_| false)
 }
 
-/// Loads these files with these contents, in this order, to check them before they are written.
+/// Loads these files with these contents, in this order and for an empty data directory, to check
+/// them before they are written.
 ///
 /// # Errors
 /// As [`load`].
@@ -201,7 +208,7 @@ pub fn check_contents(files: &[(PathBuf, Vec<u8>)]) -> Result<Config, ConfigErro
         values.add_text(file, &text_of(file, bytes)?)?;
     }
     values.expand_mirror_to()?;
-    values.into_config()
+    values.into_config(|_| false)
 }
 
 /// The keys of the files `some` that have another value with `all` files, each with the place of

@@ -12,6 +12,7 @@ use crate::downlink::settle_directions;
 use crate::environment::key_of;
 use crate::keys::{self, Key, find};
 use crate::listener::{ListenerConfig, check_listeners};
+use crate::local_ports::{self, KAFKA_KEY, without_image_listener};
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::{BridgeConfig, check_bridges};
 use crate::mqtt_events::check_events_topic;
@@ -31,6 +32,8 @@ pub(super) struct Values {
     /// Where an empty list has removed each key.
     removed: BTreeMap<&'static str, String>,
     files: Vec<PathBuf>,
+    /// The place of a `kafka.listen` that the owner has not written: the image or `mirror.to` has.
+    preset_kafka_place: Option<String>,
     pub(super) mirrors: Vec<MirrorConfig>,
     pub(super) bridges: Vec<BridgeConfig>,
     listeners: Vec<ListenerConfig>,
@@ -102,7 +105,11 @@ impl Values {
             ]
             .contains(&key.as_str())
         });
-        self.add_keys(&name.to_string(), text, found)
+        self.add_keys(&name.to_string(), text, found)?;
+        if file.ends_with("sluice.toml") && without_image_listener(text).is_some() {
+            self.preset_kafka_place = self.by_key.get(KAFKA_KEY).map(|(_, place)| place.clone());
+        }
+        Ok(())
     }
 
     /// The keys of a file. For TOML a name with dots and one in a table are two keys; here they may
@@ -178,9 +185,11 @@ impl Values {
         };
         source.add_tables(table.get_ref(), &mut self.mirrors, &mut self.table_settings)?;
         self.site_text.add_tables(&source, table.get_ref());
-        if centre.has_default_listener() && !self.by_key.contains_key("cluster.seeds") {
+        let is_set = |key: &str| self.by_key.contains_key(key);
+        if centre.has_default_listener() && !is_set("cluster.seeds") && !is_set(KAFKA_KEY) {
+            self.preset_kafka_place = Some(place.clone());
             let listen = (LISTEN_BESIDE_CENTRE.to_owned(), place);
-            self.by_key.entry("kafka.listen").or_insert(listen);
+            self.by_key.insert(KAFKA_KEY, listen);
         }
         Ok(())
     }
@@ -208,7 +217,8 @@ impl Values {
         Ok(())
     }
 
-    pub(super) fn into_config(self) -> Result<Config, ConfigError> {
+    /// `keeps_ports` is that of [`local_ports::settle`].
+    pub(super) fn into_config(self, keeps_ports: fn(&Path) -> bool) -> Result<Config, ConfigError> {
         let mut config = Config::default();
         self.apply_keys(keys::all(), &mut config)?;
         let locate = |error| ConfigError(self.site_text.locate(error));
@@ -218,6 +228,11 @@ impl Values {
         config.mirrors = self.mirrors;
         let site_name = config.site_name.clone();
         config.complete_mirrors(site_name.as_deref(), RecordedKeys::default());
+        let is_set_by_owner = |key: &str| {
+            let place = self.by_key.get(key).map(|(_, place)| place);
+            place.is_some() && place != self.preset_kafka_place.as_ref()
+        };
+        local_ports::settle(&mut config, is_set_by_owner, keeps_ports);
         let is_set = |key: &str| self.by_key.contains_key(key);
         let settled = cluster::settle(&mut config, is_set);
         let checked = settled

@@ -270,7 +270,10 @@ fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
         let member = Member {
             node_id: *id,
             host: crate::shared_settings::host(shard, catalog, *id),
-            kafka: kafka.to_string(),
+            kafka: match kafka.port == 0 && !catalog.is_witness(*id) {
+                true => "off".to_owned(),
+                false => kafka.to_string(),
+            },
             rpc: session::registered_address(catalog, *id).map(|rpc| rpc.to_string()),
             rack: node.rack.clone(),
             up: is_up(shard, *id),

@@ -43,7 +43,7 @@ pub fn set_required_features(root: &Path, names: &[String]) -> io::Result<()> {
     Ok(())
 }
 
-fn change_marker(root: &Path, edit: &dyn Fn(&mut Identity)) -> io::Result<()> {
+pub(super) fn change_marker(root: &Path, edit: &dyn Fn(&mut Identity)) -> io::Result<()> {
     let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
     let old = read_marker(root)?.ok_or_else(|| io::Error::other("it is missing"))?;
     let mut identity =

@@ -48,6 +48,9 @@ pub struct Identity {
     pub configured_id: Option<u32>,
     /// The names of the features that a release must have to open the directory.
     pub required_features: Vec<String>,
+    /// Whether a node with logins keeps its default ports, which have none. `None` in a directory
+    /// that a release up to 0.8.0 has run last.
+    pub keeps_local_ports: Option<bool>,
 }
 
 impl Identity {
@@ -61,6 +64,7 @@ impl Identity {
             site: None,
             configured_id: None,
             required_features: Vec::new(),
+            keeps_local_ports: Some(false),
         }
     }
 
@@ -94,6 +98,7 @@ impl Identity {
             site,
             configured_id,
             required_features,
+            keeps_local_ports,
         } = self;
         let site = site.as_deref().unwrap_or_default();
         let format = founder.map_or(FORMAT_SINGLE, |_| FORMAT_MEMBER);
@@ -105,9 +110,14 @@ impl Identity {
         let member = founder.map_or_else(String::new, |id| format!("founder={id}\nsite={site}\n"));
         let configured =
             configured_id.map_or_else(String::new, |id| format!("configured.id={id}\n"));
+        let ports = match keeps_local_ports {
+            Some(true) => "local.ports=kept\n",
+            Some(false) => "local.ports=closed\n",
+            None => "",
+        };
         with_checksum(&format!(
             "{TITLE}\nformat={format}\ncluster.id={cluster_id}\nnode.id={node_id}\n\
-             incarnation={incarnation}\n{member}{configured}"
+             incarnation={incarnation}\n{member}{configured}{ports}"
         ))
     }
 
@@ -147,6 +157,7 @@ impl Identity {
             _ => None,
         };
         let site = founder.map(|_| field("site=")).transpose()?;
+        let ports = (lines.clone()).find_map(|line| line.strip_prefix("local.ports="));
         Ok(Self {
             cluster_id,
             node_id,
@@ -155,6 +166,7 @@ impl Identity {
             site: site.map(str::to_owned),
             configured_id: lines.find_map(|line| line.strip_prefix("configured.id=")?.parse().ok()),
             required_features,
+            keeps_local_ports: ports.map(|value| value == "kept"),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! Checks a data directory without writing to it or taking its lock.
 
+use std::io;
 use std::path::Path;
 
 use super::{
@@ -30,6 +31,18 @@ pub fn inspect(path: &Path, owner: Owner) -> Result<bool, DataDirectoryError> {
 pub fn stored_cluster_id(path: &Path) -> Option<String> {
     let marker = read_marker(path).ok()??;
     Some(Identity::decode(&marker).ok()?.cluster_id)
+}
+
+/// Whether a node with logins that starts on this directory keeps its ports without a login. An
+/// empty directory does not, nor one whose marker is lost with its copy.
+///
+/// # Errors
+/// The marker cannot be read, as by another user than the owner.
+pub fn keeps_local_ports(path: &Path) -> io::Result<bool> {
+    // Opening a FIFO would wait for ever.
+    refuse_other_kinds(path).map_err(io::Error::other)?;
+    let identity = read_marker(path)?.and_then(|marker| Identity::decode(&marker).ok());
+    Ok(identity.is_some_and(|identity| identity.keeps_local_ports.unwrap_or(true)))
 }
 
 /// The topics that have a log in the directory, once per partition.

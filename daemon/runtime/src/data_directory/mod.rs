@@ -39,7 +39,7 @@ pub use self::file_owner::create_files_as_owner;
 pub use self::files::{OwnPages, STATE_FILES, StateFile};
 pub use self::first_orders::{is_marked_awaiting_orders, mark_awaiting_orders};
 pub use self::identity::Identity;
-pub use self::inspect::{inspect, stored_cluster_id, stored_topics};
+pub use self::inspect::{inspect, keeps_local_ports, stored_cluster_id, stored_topics};
 pub use self::marker_copy::require_intact_marker;
 pub use self::member::{OLD_RELEASE_REFUSAL, clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
@@ -435,6 +435,16 @@ impl DataDirectory {
     /// shard runs yet.
     pub fn separate_copies(&self) {
         own_pages::separate_copies(&self.root);
+    }
+
+    /// Stores [`Identity::keeps_local_ports`] in the marker. Blocks.
+    ///
+    /// # Errors
+    /// The file system's; the marker is then the old one or the new one.
+    pub fn record_local_ports(&self, are_kept: bool) -> io::Result<()> {
+        barrier::change_marker(&self.root, &|identity| {
+            identity.keeps_local_ports = Some(are_kept);
+        })
     }
 
     /// Takes the mark of a clean stop away, before the first change.

@@ -84,7 +84,7 @@ pub struct Context {
     pub query: Query,
     /// Whether the listener and the user's rights allow actions.
     pub may_act: bool,
-    /// Whether other machines reach the listener without a login.
+    /// Whether the listener has no login, and so shows no contents of records and no users.
     pub is_open: bool,
     /// Who can use the listener; `None` for pages that have no actions.
     pub exposure: Option<Exposure>,

@@ -11,13 +11,12 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::bundle::fit::{
-    adapt, awaits_former_name, files_with, load_with, overridden, with_image_listener_closed,
-};
+use config::bundle::fit::{adapt, awaits_former_name, files_with, load_with, overridden};
 use config::bundle::plan::Node;
 use config::bundle::{INSTALLATION, new_installation};
 use config::listener::exposures;
 use config::load::check_contents;
+use config::local_ports::without_image_listener;
 use config::value::printable;
 use config::{Config, machine_name, text_file};
 use fleet::bundle::{
@@ -26,7 +25,7 @@ use fleet::bundle::{
 };
 use fleet::bundle_modules::BundleModules;
 use fleet::renewal::Renewals;
-use runtime::data_directory::{DataDirectoryError, inspect, read_renewal};
+use runtime::data_directory::{DataDirectoryError, inspect, keeps_local_ports, read_renewal};
 
 use super::init::remove_if_present;
 use super::used_image::Machine;
@@ -123,12 +122,17 @@ impl JoinArguments {
         }))
     }
 
-    /// A line for each listener that other machines reach without a login or without TLS. In a
-    /// container, this command has the broker's variables, which override the files.
+    /// A line for each listener that other machines reach without a login or without TLS, and one
+    /// for the ports that close. In a container, this command has the broker's variables, which
+    /// override the files.
     fn open_listeners(&self, of_files: &Config) -> Vec<String> {
         let is_this_system = self.path(Path::new("/")) == Path::new("/");
         let with_variables = is_this_system.then(local_config).flatten();
-        exposures(with_variables.unwrap_or(of_files))
+        let config = with_variables.unwrap_or(of_files);
+        let are_kept = keeps_local_ports(&self.path(&config.data_dir)).unwrap_or(false);
+        let mut lines = exposures(config);
+        lines.extend(config.local_ports.closed_note().filter(|_| !are_kept));
+        lines
     }
 
     fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<(), String> {
@@ -231,18 +235,18 @@ impl JoinArguments {
     }
 }
 
-/// Moves `kafka.listen` to loopback if the main file is the container image's. Returns a line for
-/// the operator.
+/// Deletes `kafka.listen` if the main file is the container image's. Returns a line for the
+/// operator.
 fn close_image_listener(directory: &Path) -> Result<Option<String>, String> {
     let file = directory.join("sluice.toml");
     let text = fs::read_to_string(&file).unwrap_or_default();
-    let Some(closed) = with_image_listener_closed(&text) else {
+    let Some(closed) = without_image_listener(&text) else {
         return Ok(None);
     };
     tls::write(&file, &closed, 0o644)?;
     let file = file.display();
     Ok(Some(format!(
-        "the image's default kafka.listen has no login, so {file} now has it on 127.0.0.1:9092"
+        "the image's default kafka.listen has no login, so it was deleted from {file}"
     )))
 }
 

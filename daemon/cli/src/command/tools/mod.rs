@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use config::load::Setting;
 use config::load::{self, Flags};
+use config::local_socket::is_bound;
 use config::value::{ADMIN, remote_address};
 use config::{Config, HostPort, environment, keys};
 
@@ -103,17 +104,19 @@ impl Target {
         if let Some(address) = &self.admin {
             return Ok(address.clone());
         }
+        let default = keys::find("admin.listen").map_or("", |key| key.default);
         match self.load(Vec::new()) {
-            Ok((config, _)) => config
-                .admin_listen
-                .map(dialable)
-                .ok_or_else(|| "admin.listen is off, so the broker cannot be asked".to_owned()),
+            Ok((config, _)) => match config.admin_listen {
+                Some(address) => Ok(dialable(address)),
+                // Requests for the default address then take the local socket.
+                None if self.config.is_none() && is_bound(&config.data_dir) => {
+                    remote_address(default, ADMIN)
+                }
+                None => Err("admin.listen is off, so the broker cannot be asked".to_owned()),
+            },
             Err(error) if self.config.is_some() => Err(error),
             // The default file may be unreadable for this user, or broken since the broker started.
-            Err(_) => {
-                let default = keys::find("admin.listen").map_or("", |key| key.default);
-                remote_address(default, ADMIN)
-            }
+            Err(_) => remote_address(default, ADMIN),
         }
     }
 }

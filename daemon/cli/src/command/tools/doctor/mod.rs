@@ -170,7 +170,7 @@ fn listener_of(broker: &Snapshot, key: &str) -> Option<HostPort> {
 fn kafka_without_admin(config: &Config) -> Finding {
     match &config.kafka_listen {
         Some(address) => kafka(dialable(address.clone())),
-        None if config::local_socket::existing(&config.data_dir).is_empty() => {
+        None if !config::local_socket::is_bound(&config.data_dir) => {
             Finding::failed("kafka", "there is no local socket; is the broker running?")
         }
         None => Finding::ok("kafka", "the local socket exists"),
@@ -229,6 +229,7 @@ pub(super) fn examine(
         checks.extend(disk::examine(config));
         checks.push(permissions(config, target.config.is_none()));
         checks.extend(ports::examine(config, broker));
+        checks.extend(ports::without_login(config, broker));
         checks.extend(listeners::examine(config));
         // First, so that the checks of the uplinks use packets that pass.
         checks.extend(path_mtu::examine(config));

@@ -1,9 +1,11 @@
-//! Whether the broker can listen on its ports, and which program holds one if not.
+//! Whether the broker can listen on its ports, which program holds one if not, and which of them
+//! have no login.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 
+use config::local_ports::{KAFKA_KEY, OpenPort, open_ports};
 use config::{Config, HostPort};
 use health::Finding;
 
@@ -28,6 +30,31 @@ pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding
         }
     };
     config.listen_addresses().map(check).collect()
+}
+
+/// The ports without a login on a node that has logins. Those that the owner has set are no fault.
+pub(super) fn without_login(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding> {
+    const NAME: &str = "open port";
+    // Only the owner can read in the data directory that it keeps them, but the broker tells.
+    let mut config = config.clone();
+    for key in std::mem::take(&mut config.local_ports.closed) {
+        let served = broker.and_then(|broker| listener_of(broker, key));
+        match key {
+            KAFKA_KEY => config.kafka_listen = served,
+            _ => config.mqtt_listen = served,
+        }
+        config.local_ports.kept.push(key);
+    }
+    let check = |port: OpenPort| {
+        let (name, line) = (port.name, port.closing_line);
+        if !port.is_kept {
+            return Finding::ok(NAME, format!("{name} has no login; `{line}` closes it"));
+        }
+        let detail = format!("{name} has no login, and is kept from before the upgrade");
+        let advice = format!("once the local programs log in, close it with `{line}`");
+        Finding::warning(NAME, detail).advise(advice)
+    };
+    open_ports(&config).into_iter().map(check).collect()
 }
 
 fn probe(key: &str, address: &HostPort) -> Finding {
