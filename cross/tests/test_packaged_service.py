@@ -106,7 +106,7 @@ END
                 systemctl start --no-block sluice
             """)
         first.wait_for("[ $(sluice cluster members | grep -c :33145) = 3 ]; sluice cluster health")
-        assert "0.7.0" in first.run("sluice --version")
+        assert "0.8.0" in first.run("sluice --version")
         shutil.copy(module("redact"), first.root / "srv")
         first.run("""
             echo secret | sluice user create boiler

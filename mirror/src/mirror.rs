@@ -33,9 +33,7 @@ use std::time::Duration;
 use kafka_lite::random::Random;
 use mirror_client::indexed::{ByLeader, Indexed, Queues};
 use mirror_client::{CloseCause, ConnectionId, Link};
-use mirror_policy::limits::{
-    KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WIDE_KEY_LANES_MAX, WRITE_PAUSE,
-};
+use mirror_policy::limits::{WATCHDOG_DOUBLINGS_MAX, WIDE_KEY_LANES_MAX, WRITE_PAUSE};
 use mirror_policy::pace::Pace;
 use mirror_policy::planted;
 use mirror_policy::time::Now;
@@ -164,8 +162,6 @@ pub struct Mirror {
     futile_resets: u32,
     /// A source partition goes on as an earlier setting said.
     keeps_mappings: bool,
-    /// See [`Mirror::poll_wide_topic`].
-    wide_topics: BTreeSet<String>,
     /// Counts sends, for the turn of the lowest priority.
     turns: u32,
     /// The lane that sent last, for fairness between equals.
@@ -235,7 +231,6 @@ impl Mirror {
             was_shut: false,
             futile_resets: 0,
             keeps_mappings: false,
-            wide_topics: BTreeSet::new(),
             turns: 0,
             last_sent: None,
             clocks: centre_clock::Clocks::default(),
@@ -330,9 +325,6 @@ impl Mirror {
 
     fn add_lanes(&mut self, now: &Now, source: SourceKey, start: &SourceStart, lanes: i32) {
         let target = self.options.target_of(&start.topic);
-        if lanes > KEY_LANES_MAX {
-            self.wide_topics.insert(start.topic.clone());
-        }
         for number in 0..lanes.clamp(1, WIDE_KEY_LANES_MAX) {
             let key = LaneKey {
                 source,

@@ -118,7 +118,7 @@ TABLES = {
         "sasl.oauthbearer.client.id": ["plant-7"],
         "sasl.oauthbearer.client.secret.file": ["{secret}"],
         "sasl.oauthbearer.scope": ["kafka"],
-        "sasl.oauthbearer.ca.location": ["{certificate}"],
+        "sasl.oauthbearer.ssl.ca.location": ["{certificate}"],
     },
     "listener": {
         "name": ["plant"],

@@ -26,6 +26,8 @@ LISTS = list({(HERE / name).read_bytes(): name for name in LISTS}.values())
 EXIT_USAGE = 2
 # Flags after which nothing is parsed.
 FINAL = {"--help", "-h", "--version", "-V"}
+# The changelog has the upgrade step for each of these.
+RENAMED_KEYS = {"sasl.oauthbearer.ca.location": "sasl.oauthbearer.ssl.ca.location"}
 
 
 @pytest.fixture(params=LISTS)
@@ -143,7 +145,7 @@ def table_text(name, keys, files):
     protocol = keys.get("security.protocol", "SASL_SSL")
     unused = tuple(f"{layer.lower()}." for layer in ("SASL", "SSL") if layer not in protocol)
     lines = [
-        f"{key} = {json.dumps(files.get(str(value), value))}\n"
+        f"{RENAMED_KEYS.get(key, key)} = {json.dumps(files.get(str(value), value))}\n"
         for key, value in keys.items()
         if not key.startswith(unused)
     ]

@@ -11,8 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from support import Broker, free_port, run_sluice, stored, wait_until
-from support.mirror_tables import completed
+from support import Broker, free_port, run_sluice, stored
 from support.producers import publish
 from support.rebuilds import last_line, set_features
 from support.site_settings import apply
@@ -93,22 +92,14 @@ def test_a_member_is_neither_repaired_nor_rebuilt(make_cluster):
 
 
 @pytest.mark.parametrize("damaged", MARKERS)
-def test_a_known_feature_opens_despite_damage_and_ends_with_its_use(gateway, damaged):
-    set_features(gateway, "held-topics")
+def test_an_earlier_feature_opens_despite_damage_and_gives_way_to_one_name(gateway, damaged):
+    set_features(gateway, "held-topics+module-hashes")
     flip_bit_in_list(gateway.data_dir / damaged)
     gateway.start()
     assert texts(read(gateway, "invented")) == ["21.5"]
-    wait_until(lambda: formats(gateway) == {"format=3"}, "the end of the requirement")
+    assert formats(gateway) == {"format=3+extended-rules"}
 
 
-def test_a_failed_write_of_the_requirements_is_repeated(tmp_path):
+def test_a_new_directory_names_the_feature_that_releases_before_0_8_0_refuse(tmp_path):
     with Broker(tmp_path) as broker:
-        obstacle = broker.data_dir / "sluice.meta.new"
-        obstacle.mkdir()
-        mirror = completed(
-            '[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:1"\nunredacted = ["mqtt"]\n'
-        )
-        apply(broker, mirror, "--force")
-        wait_until(lambda: "failed to store which releases" in broker.log(), "the warning")
-        obstacle.rmdir()
-        wait_until(lambda: formats(broker) == {"format=3+site-keys-0.4"}, "the name")
+        assert formats(broker) == {"format=3+extended-rules"}

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from support import Broker, free_port, stored, wait_until
+from support import Broker, free_port, stored
 from support.forwarding import bridge_table
-from support.site_settings import apply
+from support.site_settings import apply, export
 
 ARCHIVE = Path(__file__).parent / "rollback-guard.tar.xz"
 
@@ -35,10 +35,8 @@ def test_later_releases_open_a_guarded_directory_and_remove_the_guard(tmp_path, 
         refused.write_bytes(bytes(refused.stat().st_size))
     with Broker(tmp_path, stored.KEEP_FOREVER) as gateway:
         assert not refused.exists() and not refused.with_suffix(".no-rollback").exists()
-        marker = gateway.data_dir / "sluice.meta"
-        wait_until(lambda: "format=3+site-keys-0.4\n" in marker.read_text(), "the name")
-        gateway.cli("site", "rollback")
+        assert "format=3+extended-rules\n" in (gateway.data_dir / "sluice.meta").read_text()
+        assert 'unredacted = ["mqtt"]' in export(gateway)
         gateway.stop()
-        assert "format=3\n" in marker.read_text()
         refused.write_text("refused for every release\n")
         assert gateway.try_start() == 2

@@ -44,7 +44,7 @@ def test_a_directory_of_format_1_grows_to_three_replicas(name, tmp_path):
     first.settings["shards"] = expected["shards"]
     shutil.move(tmp_path / "gateway/data", first.data_dir)
     with cluster:
-        assert "format=4\n" in (first.data_dir / "sluice.meta").read_text()
+        assert "format=4+extended-rules\n" in (first.data_dir / "sluice.meta").read_text()
         assert "__consumer_offsets" in [topic.name for topic in topics_of(cluster)]
         assert_survives_the_first_node(cluster, expected, expected["gateway"])
 

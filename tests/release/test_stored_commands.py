@@ -53,7 +53,6 @@ def test_a_held_command_can_be_delivered_and_an_expired_one_is_not(tmp_path):
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
     with Broker(tmp_path, stored.KEEP_FOREVER | {"mqtt.publish.rules": RULE}) as gateway:
-        assert "command-options" in (gateway.data_dir / "sluice.meta").read_text()
         valve = session(gateway, "valve")
         assert held_count(gateway, "--deliver") == 1
         assert commands_until(valve, "open") == ["open"]

@@ -24,8 +24,6 @@ def record(directory):
         boiler = Client(gateway.mqtt_port, "boiler", user="ada")
         wait_until(partial(records, gateway, "__mqtt_sessions"), "the checkpoint")
         gateway.cli("topic", "trim", TOPIC, "--offset", 1)
-        marker = gateway.data_dir / "sluice.meta"
-        wait_until(lambda: "connection-events" in marker.read_text(), "the required feature")
         gateway.kill()
         boiler.close()
     with tarfile.open(ARCHIVE, "w:xz") as archive:

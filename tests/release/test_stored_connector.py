@@ -56,8 +56,3 @@ def test_the_rules_and_all_lanes_continue(tmp_path, gateway):
         apply(gateway, centre)
         gateway.cli("mirror", "resume", "hq")
         assert placed(centre, 2) == placed(centre, 3) == as_by_java(PARTITION_COUNT)
-
-
-@pytest.mark.parametrize("feature", ["payload-fields", "rekey", "rule-options", "wide-mapping"])
-def test_the_marker_stops_a_release_without_the_feature(gateway, feature):
-    assert feature in (gateway.data_dir / "sluice.meta").read_text()

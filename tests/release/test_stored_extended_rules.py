@@ -39,7 +39,3 @@ def test_the_rule_still_gives_the_key_and_the_time(gateway):
         publish(gateway.mqtt_port, [("m/a", READING)])
         shown = gateway.cli("consume", "meters", "-e", "-f", "%k %T\n").stdout
         assert shown.splitlines() == ["m-17 1700000000000"] * 2
-
-
-def test_the_marker_stops_a_release_without_the_feature(gateway):
-    assert "extended-rules" in (gateway.data_dir / "sluice.meta").read_text()

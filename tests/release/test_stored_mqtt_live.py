@@ -1,9 +1,8 @@
-"""Live delivery is on where a cluster was created with it (format 1.47), and only there.
+"""Live delivery is on unless the settings say otherwise, with or without the entry of format 1.47.
 
 `record` made the archive. It is not run again: the point is that the bytes are old.
 """
 
-import json
 import tarfile
 from pathlib import Path
 
@@ -34,22 +33,18 @@ def is_live(gateway):
     return gateway.admin_json("/mqtt")["live_delivery"]
 
 
-def is_suggested(gateway):
-    report = json.loads(gateway.cli("doctor", "--output=json", check=False).stdout)
-    return any(check["name"] == "live delivery" for check in report["checks"])
-
-
-def test_the_applied_key_overrides_the_default_of_a_new_cluster(tmp_path):
+def test_the_applied_key_overrides_the_default(tmp_path):
     with unpacked(ARCHIVE, tmp_path) as gateway:
-        assert not is_live(gateway) and not is_suggested(gateway)
+        assert not is_live(gateway)
         gateway.cli("site", "rollback", "--to-files")
-        assert is_live(gateway) and not is_suggested(gateway)
+        assert is_live(gateway)
 
 
 @pytest.mark.default
-def test_an_upgrade_leaves_it_off_and_the_doctor_suggests_it(tmp_path):
+def test_a_directory_without_the_entry_has_the_same_default(tmp_path):
     with site_settings.reloadable(unpacked(EARLIER_RELEASE, tmp_path)) as gateway:
-        assert not is_live(gateway) and is_suggested(gateway)
-        gateway.settings["mqtt.live.delivery"] = True
-        assert site_settings.reload(gateway) is None
         assert is_live(gateway)
+        for value, expected in [(False, False), ("auto", True)]:
+            gateway.settings["mqtt.live.delivery"] = value
+            assert site_settings.reload(gateway) is None
+            assert is_live(gateway) == expected

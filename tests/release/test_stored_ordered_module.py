@@ -35,7 +35,6 @@ def test_the_stored_module_runs(tmp_path):
     with tarfile.open(ARCHIVE) as archive:
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
-    assert "+module-hashes" in (tmp_path / "data/sluice.meta").read_text()
     with Broker(tmp_path, stored.KEEP_FOREVER | {"memory": MEMORY}) as gateway:
         assert wait_until(lambda: running_hash(gateway), "the module") in export(gateway)
         gateway.cli("produce", "raw", stdin='{"ssn":1}\n')

@@ -60,7 +60,3 @@ def test_the_option_holds_and_the_note_knows_its_directory(tmp_path, gateway):
             assert commands_until(valve, "waiting") == ["waiting"]
             apply(gateway, mirror_table(centre.bootstrap, topics=[]))
             wait_until(lambda: held_count(gateway) == 1, "a copy to hold the first command")
-
-
-def test_the_marker_stops_a_release_without_the_option(gateway):
-    assert "rule-options" in (gateway.data_dir / "sluice.meta").read_text()

@@ -12,13 +12,9 @@ import pytest
 
 from support import Broker, run_sluice, stored, wait_until
 from support.bundled_site import BundledSite, Gateway
-from support.old_releases import old_binary
 from support.orders import Operator
 
 ARCHIVE = Path(__file__).parent / "renewed-secret.tar.xz"
-RELEASE_0_5_0 = "beb1c876"
-# An old release takes minutes to build, so the short suites leave it out.
-RELEASES = [None] if os.environ.get("TEST_SUITE") == "default" else [None, RELEASE_0_5_0]
 
 
 def record(directory):
@@ -49,8 +45,7 @@ def record(directory):
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_renewed_secret_is_in_force(tmp_path, request, release):
+def test_the_renewed_secret_is_in_force(tmp_path, request):
     with tarfile.open(ARCHIVE) as archive:
         hosts = sorted({name.split("/")[0] for name in archive.getnames()})
         gateways = [Gateway(tmp_path / host, host) for host in hosts]
@@ -58,12 +53,10 @@ def test_the_renewed_secret_is_in_force(tmp_path, request, release):
         archive.extractall(tmp_path)
     assert len({(gateway.etc / "site/cluster.secret").read_text() for gateway in gateways}) == 2
     for gateway in gateways:
-        gateway.program = release and old_binary(release)
         gateway.settings |= stored.KEEP_FOREVER
         request.addfinalizer(gateway.kill)
         gateway.spawn("--rpc-listen", f"{gateway.host}:33145")
     for gateway in gateways:
         assert gateway.wait_until_serving() is None, gateway.log()
     gateways[0].cli("cluster", "health", "--wait")
-    if not release:
-        assert b"former-centre" in (gateways[0].data_dir / "sluice.renewal").read_bytes()
+    assert b"former-centre" in (gateways[0].data_dir / "sluice.renewal").read_bytes()

@@ -52,8 +52,3 @@ def test_only_the_waiting_reading_leaves_with_its_time(tmp_path, gateway):
         times = wait_until(lambda: centre.cli(*consume, check=False).stdout, "the reading")
         assert times.split() == ["1700000000000"]
         assert wait_until(cloud.first_copies, "the message") == [b'{"ts":1700000000}']
-
-
-@pytest.mark.parametrize("feature", ["payload-times", "start-latest"])
-def test_the_marker_stops_a_release_without_the_feature(gateway, feature):
-    assert feature in (gateway.data_dir / "sluice.meta").read_text()

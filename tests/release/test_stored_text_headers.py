@@ -1,4 +1,4 @@
-"""Text headers (format 1.49) are read by later releases, and their key prevents a rollback.
+"""Text headers (format 1.49) are read by later releases.
 
 `record` made the archive. It is not run again: the point is that the bytes are old.
 """
@@ -14,10 +14,6 @@ from support.stored_cluster import unpack
 
 ARCHIVE = Path(__file__).parent / "text-headers.tar.xz"
 MIRROR = '[[mirror]]\nname = "hq"\nsite = "plant"\nbootstrap = "{}"\n'
-
-
-def requires_the_feature(gateway):
-    return "+mirror-headers" in (gateway.data_dir / "sluice.meta").read_text()
 
 
 def record(directory):
@@ -44,8 +40,6 @@ def test_a_mirror_with_binary_headers_recognises_its_text_headers(tmp_path):
         stored.central_broker(tmp_path) as central,
         Broker(tmp_path, stored.KEEP_FOREVER) as gateway,
     ):
-        assert requires_the_feature(gateway)
         apply(gateway, MIRROR.format(central.bootstrap) + 'headers = "binary"\n')
-        wait_until(lambda: not requires_the_feature(gateway), "the end of the requirement")
         gateway.cli("mirror", "resume", "hq")
         assert '"present":1' in gateway.cli("mirror", "verify", "hq", "--output=json").stdout

@@ -12,8 +12,9 @@ from collections.abc import Iterable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "2d2c451a"
-RELEASES = ["e69becd", "42fb9c4d", "809d1856", "a9a7af3b", "beb1c876", "9b2d9cf6", LAST_RELEASE]
+LAST_RELEASE = "44e6a251"
+RELEASES = ["e69becd", "42fb9c4d", "809d1856", "a9a7af3b", "beb1c876", "9b2d9cf6", "2d2c451a"]
+RELEASES.append(LAST_RELEASE)
 
 
 def clone(commit: str, directory: Path) -> None:

@@ -195,8 +195,6 @@ async fn update(
                 endpoint.revoke_links(&rotation.offer.stolen);
             }
             info!(stage = ?rotation.stage(), "the cluster secret is from a renewal");
-            // The guard against a rollback waits for this.
-            admin.process.site.routes_changed.notify_one();
         }
         *lock(&admin.cluster_secret.in_force) = Some(rotation.clone());
         Ok(rotation)

@@ -126,9 +126,13 @@ async fn apply(
         return refuse(Refusal::Invalid(reason.to_owned()));
     }
     let name = printable(request.file.as_deref().unwrap_or("site.toml"));
+    let text = match order {
+        Some(_) => config::former_keys::with_current_names(&request.text),
+        None => request.text,
+    };
     let action = Action::Apply {
         name: name.chars().take(NAME_CHARACTERS_MAX).collect(),
-        text: request.text,
+        text,
         is_forced: request.force,
     };
     let order = order.map(|Extension(ticket)| ticket);

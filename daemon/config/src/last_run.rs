@@ -17,6 +17,7 @@ use runtime::data_directory::{
 };
 
 use crate::environment::key_of;
+use crate::former_keys::contents_with_current_names;
 use crate::load::{self, Flags, Setting};
 use crate::{Config, ConfigError, keys, text_file, value};
 
@@ -207,7 +208,8 @@ fn restore(
             Err(_) => has_read_error(file),
         };
         if is_damaged {
-            (*bytes, *stamp) = (Ok(text.clone()), stored_stamp.cloned());
+            *bytes = Ok(contents_with_current_names(text));
+            *stamp = stored_stamp.cloned();
             damaged.push(file.clone());
         }
     }

@@ -16,6 +16,7 @@ pub mod downlink;
 pub mod engine_plan;
 pub mod environment;
 pub mod fleet;
+pub mod former_keys;
 pub mod hint;
 mod in_force;
 pub mod ineffective;
@@ -154,8 +155,8 @@ pub struct Config {
     pub mqtt_anonymous: Option<bool>,
     /// `mqtt.rules`
     pub mqtt_rules: mqtt::mapping::Mapping,
-    /// `mqtt.live.delivery`; `None` is what the cluster was created with.
-    pub mqtt_live_delivery: Option<bool>,
+    /// `mqtt.live.delivery`
+    pub mqtt_live_delivery: bool,
     /// `mqtt.events.topic`; `None` is off.
     pub mqtt_events_topic: Option<String>,
     /// `mqtt.publish.rules`

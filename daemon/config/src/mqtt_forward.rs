@@ -76,8 +76,7 @@ pub(super) const KEYS: &[Key] = &[
         |bridge, text| set(&mut bridge.forward.rejects_when_full, Ok(!drops_oldest(text)?))),
 ];
 
-/// What a bridge forwards, and how. The nodes of a cluster compare its `Debug` form, so a new field
-/// would make two releases differ.
+/// What a bridge forwards, and how.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardConfig {
     /// `forward`, and the keys that decide what is sent of each message.

@@ -23,9 +23,8 @@ use crate::value::{self, clean, list, path, printable};
 /// Starts the keys of this module.
 const PREFIX: &str = "sasl.oauthbearer.";
 
-/// Messages and metrics name `ssl.ca.location` by its older alias.
 const TLS_KEYS: TlsKeys = [
-    "sasl.oauthbearer.ca.location",
+    "sasl.oauthbearer.ssl.ca.location",
     "sasl.oauthbearer.ssl.certificate.location",
     "sasl.oauthbearer.ssl.key.location",
 ];
@@ -51,9 +50,6 @@ pub(crate) const KEYS: &[Key] = &[
     Key::array("sasl.oauthbearer.extensions", UNSET, "PAIRS",
         "NAME=VALUE pairs, such as Confluent's logicalCluster",
         |mirror, values| set(&mut mirror.oauth.extensions, extensions(values))),
-    Key::new("sasl.oauthbearer.ca.location", UNSET, "FILE",
-        "Older name of sasl.oauthbearer.ssl.ca.location",
-        |mirror, text| set_some(&mut mirror.oauth.tls_files.authorities, path(text))),
 ];
 
 /// `sasl.oauthbearer.*` of a mirror.

@@ -40,7 +40,7 @@ fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
 }
 
 impl Config {
-    /// The commands that give a new cluster the defaults which an upgrade must not switch on.
+    /// The commands with which a new cluster keeps live delivery if it returns to release 0.8.0.
     pub fn new_cluster_commands() -> Vec<Command> {
         vec![Command::SetEntry {
             space: mqtt::live::SPACE.to_owned(),

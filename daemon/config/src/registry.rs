@@ -14,9 +14,8 @@ use crate::security::required_password;
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, path};
 
-/// Messages and metrics name `ssl.ca.location` by its older alias.
 const TLS_KEYS: TlsKeys = [
-    "schemas.ca.location",
+    "schemas.ssl.ca.location",
     "schemas.ssl.certificate.location",
     "schemas.ssl.key.location",
 ];
@@ -37,9 +36,6 @@ pub(crate) const KEYS: &[Key] = &[
     Key::array("schemas.topics", UNSET, "PATTERNS",
         "Local topics, in both directions, whose records may carry schema ids; if unset, all",
         |mirror, values| set_some(&mut mirror.schemas.topics, each(values, pattern))),
-    Key::new("schemas.ca.location", UNSET, "FILE",
-        "Older name of schemas.ssl.ca.location",
-        |mirror, text| set_some(&mut mirror.schemas.tls_files.authorities, path(text))),
 ];
 
 /// The keys as the operator has set them.

@@ -193,6 +193,10 @@ fn unknown<T: Table>(name: &str, value: Option<&str>, place: &str) -> String {
         .and_then(|rest| rest.strip_prefix('.'));
     let advice = advice.map(|short| format!("inside [[{table}]] write `{short}`"));
     let advice = advice
+        .or_else(|| {
+            let current = crate::former_keys::current_name(name);
+            current.map(|current| format!("in a mirror, its name is now `{current}`"))
+        })
         .or_else(|| hint::for_misplaced_key(name))
         .or_else(|| {
             T::suggest(name, value).map(|hint| hint.ask(&format!("`{table}.{}`", hint.key)))

@@ -90,7 +90,7 @@ impl Uplink {
                 &[
                     ("sasl.password.file", &mirror.sasl_password_file),
                     (
-                        "sasl.oauthbearer.ca.location",
+                        "sasl.oauthbearer.ssl.ca.location",
                         &mirror.oauth.tls_files.authorities,
                     ),
                     (
@@ -115,7 +115,10 @@ impl Uplink {
             Self::Registry(mirror) => FileSet::new(
                 format!("schema translation of mirror {}", mirror.name),
                 &[
-                    ("schemas.ca.location", &mirror.schemas.tls_files.authorities),
+                    (
+                        "schemas.ssl.ca.location",
+                        &mirror.schemas.tls_files.authorities,
+                    ),
                     (
                         "schemas.ssl.certificate.location",
                         &mirror.schemas.tls_files.certificate,

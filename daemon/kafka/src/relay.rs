@@ -33,7 +33,7 @@ use runtime::net::{TcpListener, TcpStream};
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
 use runtime::task;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use crate::KafkaService;
@@ -58,14 +58,7 @@ struct RelayedClient {
     address: String,
     nodes: Addresses,
     /// It has opened the owner's socket.
-    #[serde(deserialize_with = "true_if_absent")]
     is_owner: bool,
-}
-
-/// Releases up to 0.7.0 end before this field. All their local clients may administer the cluster,
-/// and their owner's commands must work during an upgrade.
-fn true_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    Ok(bool::deserialize(deserializer).unwrap_or(true))
 }
 
 /// The relay's state on one shard.

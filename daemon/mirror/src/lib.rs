@@ -22,6 +22,6 @@ mod operator;
 mod service;
 
 pub use downlink::commands;
-pub use forward::{key_mapping, retry, selection};
+pub use forward::{retry, selection};
 pub use operator::{control, replay, report, verify};
 pub use service::{MirrorService, forward_last_events, reconnect_to_centre, store_progress};

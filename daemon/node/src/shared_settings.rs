@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use cluster::control::{HOSTS_SPACE, LOGINS_SPACE};
 use config::client_listeners::{self, Registered};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::StableSort;
@@ -15,23 +16,19 @@ use crate::controller;
 use crate::shard::Shard;
 
 /// The catalog's entries: the key is a node id in decimal, the value big-endian CRC-32C.
-/// Earlier releases lack the last ones, and the [`site_version`] that follows them.
-/// The value of a witness is empty.
+/// The [`site_version`] follows them. The value of a witness is empty.
 /// Raise the number when one covers something else: during a rolling upgrade, each build
 /// then compares only its own kind.
-const SPACE: &str = "settings-2";
+const SPACE: &str = "settings-3";
 
-/// The host name of each node, under the same key.
-const HOSTS_SPACE: &str = "hosts";
+/// The same of release 0.8.0. A node removes its entry, so it has one only while it runs that.
+const FORMER_SPACE: &str = "settings-2";
 
 /// The [`config::Config::client_listeners`] of each node, under the same key.
 const LISTENERS_SPACE: &str = "client-listeners";
 
 /// One byte under the same key: 1 if the node has a flush budget, else 0.
 const FLASH_SPACE: &str = "flash";
-
-/// One byte under the same key: 1 if a listener of the node authenticates, else 0.
-const LOGINS_SPACE: &str = "logins";
 
 /// What the checksums are of, in their order.
 const PARTS: [&str; 5] = [
@@ -61,11 +58,12 @@ pub(crate) async fn register(shard: Rc<Shard>) {
         }
         while changed.seen() == seen {
             let entries = [
-                (HOSTS_SPACE, &host),
-                (LISTENERS_SPACE, &listeners),
-                (FLASH_SPACE, &flash),
-                (LOGINS_SPACE, &logins),
-                (SPACE, &value),
+                (HOSTS_SPACE, Some(&host)),
+                (LISTENERS_SPACE, Some(&listeners)),
+                (FLASH_SPACE, Some(&flash)),
+                (LOGINS_SPACE, Some(&logins)),
+                (SPACE, Some(&value)),
+                (FORMER_SPACE, None),
             ];
             let is_stored = store(&shard, entries).await;
             if changed.seen() == seen {
@@ -82,6 +80,12 @@ fn site_version(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*bytes))
 }
 
+/// The checksums by node, without those that a node has left behind on its return to 0.8.0.
+fn checksums(catalog: &CatalogSnapshot) -> impl Iterator<Item = (&str, &[u8])> {
+    let entries = catalog.entries(SPACE);
+    entries.filter(|(node, _)| catalog.entry(FORMER_SPACE, node).is_none())
+}
+
 /// Whether the catalog has the checksums of a node's settings.
 pub(crate) fn is_registered(catalog: &CatalogSnapshot, node: i32) -> bool {
     let value = catalog.entry(SPACE, &node.to_string());
@@ -96,7 +100,7 @@ pub(crate) fn are_routes_shared(shard: &Shard) -> bool {
     }
     let [mirrors, mqtt, transforms, ..] = shard.settings().shared_checksums();
     let own = [mirrors, mqtt, transforms].map(u32::to_be_bytes).concat();
-    shard.catalog().entries(SPACE).all(|(node, value)| {
+    checksums(&shard.catalog()).all(|(node, value)| {
         let is_up = node
             .parse()
             .is_ok_and(|node| crate::peers::is_up(shard, node));
@@ -121,11 +125,11 @@ pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Optio
     Some(String::from_utf8_lossy(host).into_owned())
 }
 
-/// Sets this node's entries in these spaces; returns whether the catalog had them already.
-async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 5]) -> bool {
+/// Sets or removes this node's entries in these spaces; returns whether nothing had to change.
+async fn store(shard: &Rc<Shard>, entries: [(&'static str, Option<&Vec<u8>>); 6]) -> bool {
     let (key, catalog) = (shard.node_id().to_string(), shard.catalog());
-    let mut missing = Vec::from(entries.map(|(space, value)| (space, value.clone())));
-    missing.retain(|(space, value)| catalog.entry(space, &key) != Some(value));
+    let mut missing = Vec::from(entries.map(|(space, value)| (space, value.cloned())));
+    missing.retain(|(space, value)| catalog.entry(space, &key) != value.as_deref());
     if missing.is_empty() {
         return true;
     }
@@ -133,7 +137,7 @@ async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 5]) -> boo
         let view = catalog.view();
         let layers = view.layers(context.node_id, &context.static_configs);
         let mut planner = context.planner(catalog, layers);
-        let set = |(space, value)| planner.set_entry(space, &key, Some(value)).ok();
+        let set = |(space, value)| planner.set_entry(space, &key, value).ok();
         (missing.iter().cloned().filter_map(set).collect(), ())
     });
     // The catalog shows whether it worked.
@@ -145,7 +149,7 @@ async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 5]) -> boo
 pub(crate) fn differences(catalog: &CatalogSnapshot) -> impl Iterator<Item = String> {
     PARTS.into_iter().enumerate().filter_map(|(index, part)| {
         let mut by_checksum: BTreeMap<&[u8], Vec<String>> = BTreeMap::new();
-        for (node, value) in catalog.entries(SPACE) {
+        for (node, value) in checksums(catalog) {
             let is_member = node.parse().is_ok_and(|node| !catalog.is_removed(node));
             let checksum = value.chunks(size_of::<u32>()).nth(index);
             // A node that has yet to take the applied settings does so by itself.
@@ -171,11 +175,6 @@ pub fn has_member_with_login(shard: &Shard) -> bool {
     let is_member = |node| node != shard.node_id() && !catalog.is_removed(node);
     let mut entries = catalog.entries(LOGINS_SPACE);
     entries.any(|(key, value)| key.parse().is_ok_and(is_member) && value == [1])
-}
-
-/// Whether a node has never run a release after 0.7.0, all of which register their logins.
-pub fn awaits_upgrade(catalog: &CatalogSnapshot, node: i32) -> bool {
-    catalog.entry(LOGINS_SPACE, &node.to_string()).is_none()
 }
 
 /// The listeners for clients that this node lacks, each with a member that has it.

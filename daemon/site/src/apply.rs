@@ -9,12 +9,10 @@ use std::time::{Duration, Instant};
 
 use admin_api::site::{ChangeReport, Outcome};
 use config::site::history::{FILES_KEY, History, Step};
-use config::site::parse_stored;
 use config::transform::MODULE_NOT_STORED;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::CollectByInsert;
 use node::shard::Shard;
-use node::shared_settings::awaits_upgrade;
 use node::site::{Refusal, members};
 use node::{controller, peers};
 use runtime::task;
@@ -132,7 +130,6 @@ pub fn change(
             .collect_by_insert();
         let files = Vec::from_iter(files.into_iter().flatten());
         let (mut outcome, text) = merge(shard, responses, order.is_some());
-        check_absent_nodes(&catalog, &nodes_away, &text)?;
         let mut warnings = outcome.warnings.iter();
         if let Some(line) = warnings.find(|line| !is_dry && line.contains(MODULE_NOT_STORED)) {
             return Err(Refusal::Unavailable(line.clone()));
@@ -168,29 +165,6 @@ pub fn change(
         }
         outcome.nodes_in_force.sort_unstable();
         Ok(outcome)
-    })
-}
-
-/// A node of release 0.7.0 that cannot read the settings would run without their transforms when it
-/// returns. One that is up refuses them itself.
-fn check_absent_nodes(
-    catalog: &CatalogSnapshot,
-    absent: &[i32],
-    text: &str,
-) -> Result<(), Refusal> {
-    let is_old = |node: &&i32| !catalog.is_witness(**node) && awaits_upgrade(catalog, **node);
-    let (Some(node), Ok(settings)) = (absent.iter().find(is_old), parse_stored(text, 0)) else {
-        return Ok(());
-    };
-    let mut unknown = (settings.site_text).uses_of_keys(&["sha256", "unchecked.topics"]);
-    if settings.mqtt_rules.has_extended_syntax() {
-        unknown.push("zone= or an unusual path in an MQTT rule".to_owned());
-    }
-    unknown.first().map_or(Ok(()), |setting| {
-        Err(Refusal::Unavailable(format!(
-            "node {node} is down, and its release does not know {setting}; upgrade or remove that \
-             node first; nothing was changed"
-        )))
     })
 }
 

@@ -26,12 +26,12 @@ use runtime::data_directory::{
     discard_if_unused, require_intact_marker, require_known_features,
 };
 use runtime::sys::process::StopSignals;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 use uuid::Uuid;
 
 use self::rebuild::store_rejection;
 pub(super) use self::rebuild::{record_rejection, restart_for_rebuild, restart_if_outdated};
-use self::visitor::{JOIN_TIMEOUT, Round, Visitor};
+use self::visitor::{JOIN_TIMEOUT, Round, STATUS_TIMEOUT, Visitor};
 use super::advertised;
 use super::not_started::{NotStarted, refused, usage};
 use super::prepare::Sizes;
@@ -197,8 +197,8 @@ impl Visitor<'_> {
         }
     }
 
-    /// Ends the first start after an upgrade if a running member is older than 0.7.0. One that does
-    /// not respond now is checked when it gets its links.
+    /// Ends the first start after a release before 0.8.0 unless the running members were upgraded
+    /// together with this one. One that does not respond now is checked when it asks for links.
     fn refuse_old_members(&mut self, identity: &Identity, round: &Round) -> Result<(), NotStarted> {
         let responses = round.seeds.iter().chain(&round.callers);
         for (address, seed) in round.addresses.iter().zip(responses) {
@@ -206,16 +206,14 @@ impl Visitor<'_> {
                 continue;
             }
             self.stay_responsive();
-            match self.endpoint.runs_old_release(identity, address) {
-                Ok(true) => {
-                    return Err(self.refusal(&format!(
-                        "the member at {address} runs a release before 0.7.0; upgrade the cluster \
-                         through 0.7 first, or stop all its nodes and upgrade them together. \
-                         Nothing was changed"
-                    )));
-                }
-                Ok(false) => {}
-                Err(error) => debug!(%address, %error, "failed to learn the release of a member"),
+            let request = Visit::Status(None).encode_from(None);
+            let response = self.endpoint.visit(address, &request, STATUS_TIMEOUT);
+            if response.is_ok_and(|bytes| VisitResponse::is_member_up_to_0_8(&bytes)) {
+                return Err(self.refusal(&format!(
+                    "this node last ran a release before 0.8.0, and the member at {address} is \
+                     not upgraded; upgrade the cluster through 0.8 first, or stop all its nodes \
+                     and upgrade them together. Nothing was changed"
+                )));
             }
         }
         Ok(())

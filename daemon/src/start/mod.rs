@@ -23,13 +23,11 @@ mod opening;
 mod prepare;
 mod read_only;
 mod reload;
-mod rollback_guard;
 mod served;
 mod site_checks;
 mod site_settings;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
@@ -66,7 +64,6 @@ use self::opening::OpeningReport;
 pub(crate) use self::prepare::choose_memory_and_shards;
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
 use self::reload::{ConfigFiles, Reloader};
-use self::rollback_guard::RollbackGuard;
 use self::site_settings::SiteSettings;
 use crate::acceptor;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_LAST_EVENTS_TIMEOUT, STOP_TIMEOUT};
@@ -235,13 +232,7 @@ fn serve_all(
         &sizes,
         process,
     );
-    runtime.block_on(serve(
-        admin,
-        supervision,
-        listeners,
-        &signals,
-        (process, data.root()),
-    ))?;
+    runtime.block_on(serve(admin, supervision, listeners, &signals, process))?;
     runtime
         .block_on(async { data.mark_clean() })
         .map_err(failure("failed to record the clean shutdown"))
@@ -394,7 +385,7 @@ async fn serve(
     supervision: Supervision,
     mut listeners: Listeners,
     signals: &AsyncFd<StopSignals>,
-    (process, root): (&Arc<Process>, &Path),
+    process: &Arc<Process>,
 ) -> Result<(), NotStarted> {
     let admin_listener = listeners.admin.take();
     let tables = std::mem::take(&mut listeners.tables);
@@ -403,8 +394,6 @@ async fn serve(
     let watch = FileWatch::start(&admin, &secured).await?;
     let site = SiteSettings::new(Arc::clone(&admin), supervision.files, watch);
     let mut tasks = site.start();
-    let guard = RollbackGuard::new(Arc::clone(&admin), root);
-    tasks.spawn(Arc::clone(&guard).run());
     let current = control.run(0, |shard| async move {
         node::site::wait_until_current(&shard).await;
         node::readers::start::store(Rc::clone(&shard), &shard.settings()).await;
@@ -452,10 +441,10 @@ async fn serve(
     membership::record_rejection(process);
     let Some(line) = reason else {
         service_manager::stopping();
-        return stop(&control, &guard, wait_for_another_signal(signals)).await;
+        return stop(&control, wait_for_another_signal(signals)).await;
     };
     // Not reported as stopping: the process may go on as a degraded broker.
-    stop(&control, &guard, wait_for_signal(signals)).await?;
+    stop(&control, wait_for_signal(signals)).await?;
     membership::restart_if_outdated(process);
     read_only::degrade_if_read_only(&process.config.data_dir);
     Err(NotStarted { line, code: 1 })
@@ -487,11 +476,7 @@ async fn accept(control: &Control, listeners: Listeners) -> Result<(), NotStarte
 }
 
 /// Stops all shards. If `signal` completes first, the process ends at once.
-async fn stop(
-    control: &Control,
-    guard: &RollbackGuard,
-    signal: impl Future,
-) -> Result<(), NotStarted> {
+async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> {
     let events_deadline = tokio::time::Instant::now() + STOP_LAST_EVENTS_TIMEOUT;
     let stopping = tokio::time::timeout(STOP_TIMEOUT, async {
         control
@@ -507,8 +492,6 @@ async fn stop(
             .await?;
         // Other clients are served until no shard leads what another node can take.
         control.run_on_all(node::peers::hand_over).await?;
-        // A rollback may follow the last change at once.
-        guard.update().await;
         control.run_on_all(shard_thread::drain).await?;
         control.run_on_all(shard_thread::stop).await
     });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runtime::data_directory::features::REQUIREMENTS;
+use runtime::data_directory::features::{EARLIER_FEATURES, LATER_FEATURES};
 use runtime::data_directory::{OwnPages, STATE_FILES};
 
 use crate::{header, keep_current, root, row};
@@ -23,8 +23,8 @@ fn the_table_of_format_versions_has_existing_fixtures_and_every_required_name() 
             assert!(path.exists(), "{fixture}");
         }
     }
-    for requirement in REQUIREMENTS {
-        let kind = format!("| Required: `{}` |", requirement.name);
+    for name in EARLIER_FEATURES.iter().chain(LATER_FEATURES) {
+        let kind = format!("| Required: `{name}` |");
         assert!(table.contains(&kind), "{kind}");
     }
 }
@@ -33,7 +33,7 @@ fn the_table_of_format_versions_has_existing_fixtures_and_every_required_name() 
 fn required_names_are_unique_and_fit_the_marker() {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
     let mut names = BTreeSet::new();
-    for name in REQUIREMENTS.iter().map(|requirement| requirement.name) {
+    for name in EARLIER_FEATURES.iter().chain(LATER_FEATURES) {
         assert!(!name.is_empty() && name.bytes().all(is_allowed), "{name}");
         assert!(names.insert(name), "{name}");
     }

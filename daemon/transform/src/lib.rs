@@ -106,7 +106,6 @@ impl Service for TransformService {
         calls::serve(shard);
         status::serve(shard);
         takeover::serve(shard);
-        progress::serve(shard);
         metrics::register(shard);
         if shard.id() == 0 {
             task::spawn(copies::record(Rc::clone(shard)));

@@ -10,10 +10,8 @@ use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::losses::{self, Cause};
 use node::partition::Partition;
-use node::peers::{self, Call};
 use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
-use serde::{Deserialize, Serialize};
 use transform::progress::{Host, Positions, Start};
 use transform::state::{Checkpoint, StateKey};
 use transform::{Definition, StartOffset};
@@ -22,20 +20,6 @@ use super::calls::{self, Request, Response, UNEXPECTED};
 use super::manage::{Refusal, change_registry, patiently};
 use super::running::{Backoff, Running};
 use super::{TransformService, metrics, registry, store};
-
-/// Release 0.7.0 takes a node that does not serve this call for one that lacks chains.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct ProbeCall;
-
-impl Call for ProbeCall {
-    const ID: u16 = 83;
-    type Response = ();
-}
-
-/// Serves the calls of other nodes.
-pub(super) fn serve(shard: &Shard) {
-    peers::serve(shard, |_, _, ProbeCall, _| async { ((), Bytes::new()) });
-}
 
 /// Decides where a deployment starts, and stores that.
 pub(super) async fn prepare(

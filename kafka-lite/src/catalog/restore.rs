@@ -10,7 +10,7 @@ use crate::topic_config::ConfigEdit;
 const SKIPPED_ID_BLOCKS: i64 = 1_000;
 
 /// The entries that describe the old nodes, or count versions of the old catalog.
-const SPACES_LEFT_OUT: [&str; 8] = [
+const SPACES_LEFT_OUT: [&str; 9] = [
     "client-listeners",
     "cluster",
     "disconnects",
@@ -18,6 +18,7 @@ const SPACES_LEFT_OUT: [&str; 8] = [
     "listeners",
     "roles",
     "settings-2",
+    "settings-3",
     "witness.overflow",
 ];
 

@@ -21,7 +21,7 @@ const ROLES_SPACE: &str = "roles";
 /// The version of a cluster that has agreed on no other.
 const FIRST_PROTOCOL_VERSION: u16 = 1;
 
-/// The protocol version of release 0.7.0. No member is older, whatever the catalog has stored.
+/// The protocol version of release 0.8.0. No member is older, whatever the catalog has stored.
 pub const OLDEST_MEMBER_VERSION: u16 = 3;
 
 /// How a node differs from an ordinary member.

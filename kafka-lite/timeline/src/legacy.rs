@@ -16,11 +16,6 @@ const AGREED_TAGS: RangeInclusive<u8> = 1..=158;
 /// The tags of the other periods.
 const PROVISIONAL_TAGS: RangeInclusive<u8> = 159..=254;
 
-/// Whether the release forwards a record unmarked if it does not know a period with this tag.
-pub(crate) fn is_trusted(tag: ClockTag) -> bool {
-    AGREED_TAGS.contains(&tag.0)
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Standing {
     Agreed,

@@ -223,8 +223,7 @@ impl Timeline {
         period.origin_ms = Some(self.origin_ms);
         period.is_own = true;
         self.next_id = self.next_id.wrapping_add(1);
-        let is_right = self.present_correction() == Correction::None;
-        let tag = self.table.begin(period, is_right);
+        let tag = self.table.begin(period);
         self.review();
         tag
     }

@@ -9,7 +9,6 @@ use kafka_lite::order::StableSort;
 use kafka_lite::wall_clock::{ClockTag, PeriodCorrection};
 use serde::{Deserialize, Serialize};
 
-use crate::legacy;
 use crate::limits::{PERIODS_MAX, UNDELIVERED_PERIODS_MAX};
 use crate::period::Period;
 
@@ -40,18 +39,16 @@ impl Table {
     }
 
     /// Adds a period of this node, and returns the tag that it gets.
-    pub(crate) fn begin(&mut self, mut period: Period, is_right: bool) -> ClockTag {
+    pub(crate) fn begin(&mut self, mut period: Period) -> ClockTag {
         let [rotation, ..] = period.id.to_le_bytes();
         let cheapest = (1..u8::MAX).map(ClockTag).min_by_key(|tag| {
             // A period of this boot grows again if the clock returns to it.
             let may_grow = self
                 .all()
                 .any(|known| known.tag == *tag && known.origin_ms.is_some());
-            let misleads_old_nodes = legacy::is_trusted(*tag) != is_right;
             (
                 self.cost(*tag, &period),
                 may_grow,
-                misleads_old_nodes,
                 tag.0.wrapping_mul(101).wrapping_add(rotation),
             )
         });

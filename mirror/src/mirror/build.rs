@@ -275,10 +275,7 @@ impl Mirror {
             end_offset: built.end_offset,
             records: built.records,
             first_sequence: lane.progress.next_sequence,
-            built_ms: batching
-                .timestamps
-                .applied_to(built.max_timestamp)
-                .built_ms(),
+            built_ms: batching.timestamps.built_ms(),
             shift_ms: batching.shift_ms,
             gap_start,
             max_timestamp: built.max_timestamp,

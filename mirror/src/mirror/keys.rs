@@ -47,11 +47,6 @@ impl Mirror {
         }
     }
 
-    /// A source topic that has got more lanes than release 0.5.0 would forward.
-    pub fn poll_wide_topic(&mut self) -> Option<String> {
-        self.wide_topics.pop_first()
-    }
-
     /// By target topic.
     #[must_use]
     pub fn misplaced_keys(&self) -> BTreeMap<String, Misplaced> {

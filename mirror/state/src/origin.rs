@@ -33,7 +33,7 @@ pub const GAP_HEADER: &[u8] = b"_gap";
 /// The header of a record that is stored, but not published to MQTT subscribers.
 pub const REPEAT_HEADER: &[u8] = b"mqtt.repeat";
 
-/// The header that says whether a record has inherited its `mqtt.topic` from a reading.
+/// Releases up to 0.8.0 added this header: whether `mqtt.topic` is inherited from a reading.
 pub const INHERITED_HEADER: &[u8] = b"mqtt.inherited";
 
 /// Length of a cluster id that is 16 random bytes in base64.

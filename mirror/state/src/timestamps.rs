@@ -1,6 +1,5 @@
 //! The rule for timestamps that an intent stores, so that its batch is rebuilt as it was.
 
-use mirror_policy::limits::FUTURE_MAX_MS;
 use mirror_policy::time::Now;
 
 /// Stands for the wall clock in the intent of a batch without timestamps.
@@ -11,8 +10,8 @@ const OMITTED_MS: i64 = -2;
 pub enum Timestamps {
     /// They stay: the wall clock is not set, nothing is known.
     Keep,
-    /// Those of a clock that was never set are corrected, those ahead of this wall clock, ms, are
-    /// set to it.
+    /// Only from releases up to 0.8.0: those of a clock that was never set are corrected, those
+    /// ahead of this wall clock, ms, are set to it.
     Clamp(i64),
     /// Like `Clamp`, but this wall clock may be slow: those ahead of it stay if they are plausible.
     KeepAhead(i64),
@@ -63,17 +62,6 @@ impl Timestamps {
             Self::Clamp(built_ms) | Self::KeepAhead(built_ms) => Some(built_ms),
             Self::Keep | Self::Shift(_) | Self::Omit => None,
         }
-    }
-
-    /// The rule to store for a batch with this largest timestamp: `Clamp` if that builds the same
-    /// batch, because every release knows it.
-    pub const fn applied_to(self, max_timestamp: i64) -> Self {
-        if let Self::KeepAhead(built_ms) = self
-            && max_timestamp <= built_ms.saturating_add(FUTURE_MAX_MS)
-        {
-            return Self::Clamp(built_ms);
-        }
-        self
     }
 }
 

@@ -202,27 +202,6 @@ impl Routes {
         applied.any(|rule| rule.expiry_seconds().is_some())
     }
 
-    /// Whether the stored rules or routes have `{json:…}`, which release 0.5.0 cannot read.
-    #[must_use]
-    pub fn has_payload_fields(&self) -> bool {
-        let mut protections = self.baseline.protections.iter();
-        self.site.settings.rules.reads_payloads()
-            || self.site.history.reads_payloads()
-            || protections.any(|protection| protection.redacted.is_in_key())
-    }
-
-    /// Whether the stored rules have `time=`, which release 0.6.0 cannot read.
-    #[must_use]
-    pub fn has_payload_times(&self) -> bool {
-        self.site.settings.rules.reads_times() || self.site.history.reads_times()
-    }
-
-    /// Whether the stored rules have a zone or a path that release 0.7.0 cannot read.
-    #[must_use]
-    pub fn has_extended_rules(&self) -> bool {
-        self.site.settings.rules.has_extended_syntax() || self.site.history.has_extended_syntax()
-    }
-
     /// See [`mqtt_mapping::history::History::desired_rule_end`].
     #[must_use]
     pub fn desired_rule_end(&self, topic: &str, partition: i32) -> Option<i64> {
@@ -308,14 +287,6 @@ impl Routes {
         }
         let held = self.held(destination, topic);
         held.map_or(Ok(()), |exposure| Err(exposure.detail(&self.site)))
-    }
-
-    /// Why one of the topics that [`Self::admit`] refuses is held back; `None` if there is none.
-    #[must_use]
-    pub fn first_held(&self) -> Option<String> {
-        let mut exposures = self.exposures().into_iter();
-        let held = exposures.find(|exposure| exposure.treatment == Treatment::Held)?;
-        Some(held.detail(&self.site))
     }
 
     /// Whether the retained message of an MQTT topic may be saved in the bucket.

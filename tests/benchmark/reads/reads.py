@@ -76,7 +76,6 @@ READERS = {
 UNMEASURED = {
     "http/src/idempotent.rs": "one batch for a repeated request",
     "mirror/src/downlink/commands/held.rs": "the commands that an operator releases",
-    "mirror/src/downlink/commands/readings.rs": "the original of a command",
     "mirror/src/downlink/replies.rs": "the original of a record that has returned",
     "mirror/src/downlink/runner.rs": "the end of a copy, at a start",
     "mirror/src/forward/letter_writers.rs": "dead letters, for the status",

@@ -65,7 +65,7 @@ def test_of_three_copies_of_a_single_node_only_one_founds_the_cluster(make_clust
     for node in cluster.others(*cluster.live()):
         assert exit_code(node) == REFUSED
         assert "empty directory" in last_line(node)
-        assert marker(node)["format"] == "3"
+        assert marker(node)["format"] == "3+extended-rules"
         shutil.rmtree(node.data_dir)
         node.spawn()
     wait_until_whole(cluster)

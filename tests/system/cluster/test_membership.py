@@ -42,7 +42,7 @@ def found_in_order(cluster, order):
         node.node_id = node.index + 1
     markers = [marker(node) for node in cluster.nodes]
     assert [one["node.id"] for one in markers] == ["1", "2", "3"]
-    assert {(one["format"], one["founder"]) for one in markers} == {("4", "1")}
+    assert {(one["format"], one["founder"]) for one in markers} == {("4+extended-rules", "1")}
     assert len({one["cluster.id"] for one in markers}) == 1
 
 

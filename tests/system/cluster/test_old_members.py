@@ -1,20 +1,20 @@
-"""A cluster has no members of a release before 0.7.0."""
+"""A cluster has no members of a release before 0.8.0, and takes those of 0.8.0."""
 
-import pytest
-
-from support import wait_until
+from support import stored, wait_until
+from support.cluster import Cluster
 from support.kafka import Record, batch
 from support.old_releases import old_binary
-from support.rebuilds import last_line
-from support.two_gateways import wait_for_health
+from support.rebuilds import last_line, write_checked
+from support.stored_cluster import HERE, unpack
+from support.two_gateways import health, roles, wait_for_health
 
-RELEASE_0_6_0 = "9b2d9cf6"
+RELEASE_0_7_0 = "2d2c451a"
 REFUSED = 2
-TOO_OLD = "this release is too old for its cluster"
+TOO_OLD = "a node is older than 0.8.0"
 
 
-def start_with(make_cluster, programs, shards=1):
-    cluster = make_cluster(settings={"shards": shards}, start=False)
+def start_with(make_cluster, programs):
+    cluster = make_cluster(start=False)
     for node, program in zip(cluster.nodes, programs, strict=True):
         node.program = program
     cluster.start()
@@ -38,79 +38,72 @@ def snapshot(node):
     return {path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in paths}
 
 
+def restart(cluster, node, program):
+    node.stop()
+    node.program = program
+    cluster.start(node)
+
+
 def assert_upgrade_is_refused(node):
     before, node.program = snapshot(node), None
     assert node.try_start() == REFUSED
-    assert "upgrade the cluster through 0.7 first" in last_line(node)
+    assert "upgrade the cluster through 0.8 first" in last_line(node)
     assert snapshot(node) == before
 
 
-@pytest.mark.parametrize("shards", [1, 2])
-def test_a_first_start_beside_old_members_exits_and_the_advice_works(make_cluster, shards):
-    old = old_binary(RELEASE_0_6_0)
-    cluster = start_with(make_cluster, [old] * 3, shards)
+def leave_as_release_0_7_0_does(node):
+    """That release rewrites the progress without the line `upgraded`, also after a rollback."""
+    for file in node.data_dir.glob("sluice.progress*"):
+        write_checked(file, file.read_text().partition("upgraded=")[0])
+
+
+def test_a_first_start_beside_members_of_0_7_0_exits_and_the_advice_works(make_cluster):
+    old = old_binary(RELEASE_0_7_0)
+    cluster = start_with(make_cluster, [old] * 3)
     cluster.nodes[0].stop()
     assert_upgrade_is_refused(cluster.nodes[0])
     cluster.nodes[0].program = old
     cluster.start()
     for program in (old_binary(), None):
         for node in cluster.nodes:
-            node.stop()
-            node.program = program
-            cluster.start(node)
+            restart(cluster, node, program)
             wait_for_health(node, healthy=True)
     assert_stores_more(cluster)
 
 
-def test_an_old_member_is_found_although_it_is_no_seed(make_cluster):
-    cluster = start_with(make_cluster, [old_binary(), old_binary(), old_binary(RELEASE_0_6_0)])
-    first, second, _ = cluster.nodes
+def test_a_node_skips_0_8_0_only_once_all_running_members_are_upgraded(make_cluster):
+    cluster = start_with(make_cluster, [None, None, old_binary()])
+    first, second, third = cluster.nodes
     first.stop()
+    leave_as_release_0_7_0_does(first)
+    # The third node is found although it is no seed.
     first.seeds = [first.rpc_address, second.rpc_address]
     assert_upgrade_is_refused(first)
-
-
-def test_nodes_are_upgraded_together_and_a_forgotten_one_stops_nothing(make_cluster):
-    cluster = start_with(make_cluster, [old_binary(RELEASE_0_6_0)] * 3)
-    first, second, forgotten = cluster.nodes
-    for node in cluster.nodes:
-        node.stop()
-    first.program = second.program = None
-    cluster.start(first, second)
-    wait_for_health(first, nodes_down=[3])
-    forgotten.spawn()
-    wait_until(lambda: not forgotten.is_running(), "the old node to exit")
-    assert TOO_OLD in last_line(forgotten)
-    assert_stores_more(cluster)
-    forgotten.program = None
-    cluster.start(forgotten)
-    wait_for_health(forgotten, healthy=True)
-
-
-def test_an_old_spare_with_an_empty_card_is_refused_and_then_upgraded(make_cluster):
-    cluster = start_with(make_cluster, [None] * 3)
-    spare = cluster.nodes[2]
-    cluster.wipe(spare)
-    spare.program = old_binary(RELEASE_0_6_0)
-    spare.spawn()
-    wait_until(lambda: not spare.is_running(), "the old node to exit")
-    assert TOO_OLD in last_line(spare)
-    assert_stores_more(cluster)
-    spare.program = None
-    cluster.start(spare)
-    wait_for_health(spare, healthy=True)
-
-
-def test_an_old_card_gets_no_vote_as_the_second_of_two_voters(make_cluster):
-    cluster = make_cluster(2, settings={"cluster.two.voters": True}, start=False)
-    first, second = cluster.nodes
-    first.seeds = [first.rpc_address]
+    restart(cluster, third, None)
     cluster.start(first)
-    cluster.create_topic("t", replicas=[1])
-    produce(cluster, b"first")
-    second.program = old_binary(RELEASE_0_6_0)
+    wait_for_health(first, healthy=True)
+    assert_stores_more(cluster)
+
+
+def test_a_member_that_has_never_registered_logins_gets_no_links_until_its_upgrade(tmp_path):
+    """Release 0.8.0 stands in for 0.7.0: it greets alike, and cannot register without links."""
+    unpack(HERE / "clusters-0.7.0/standby.tar.xz", tmp_path)
+    cluster = Cluster(tmp_path, 2, stored.KEEP_FOREVER)
+    primary, standby = cluster.nodes
+    standby.program = old_binary()
+    with primary, standby:
+        wait_until(lambda: TOO_OLD in primary.log(), "the refusal")
+        wait_until(lambda: "no protocol version in common" in standby.log(), "its log")
+        assert health(primary)["nodes_down"] == [2]
+        restart(cluster, standby, None)
+        wait_for_health(primary, healthy=True)
+
+
+def test_an_empty_card_of_0_7_0_gets_no_vote_as_the_second_of_two_voters(make_cluster):
+    cluster, first, second = first_of_two_voters(make_cluster)
+    second.program = old_binary(RELEASE_0_7_0)
     second.spawn()
-    wait_until(lambda: "a release before 0.7.0" in first.log(), "the refusal")
+    wait_until(lambda: TOO_OLD in first.log(), "the refusal")
     second.kill()
     assert_stores_more(cluster)
     cluster.create_topic("u", replicas=[1])
@@ -119,29 +112,42 @@ def test_an_old_card_gets_no_vote_as_the_second_of_two_voters(make_cluster):
     wait_for_health(first, healthy=True, critical_nodes=[1, 2])
 
 
-def test_one_upgraded_node_does_not_stop_an_old_majority(make_cluster):
-    cluster = start_with(make_cluster, [old_binary(RELEASE_0_6_0)] * 3)
-    *old_nodes, upgraded = cluster.nodes
-    for node in cluster.nodes:
-        node.stop()
-    upgraded.program = None
-    upgraded.start()
-    cluster.start(*old_nodes)
-    wait_until(lambda: upgraded.log().count("a release before 0.7.0") == 2, "both refusals")
-    for node in old_nodes:
-        wait_until(lambda old=node: "no protocol version in common" in old.log(), "the refusal")
-    upgraded.stop()
+def test_an_empty_card_of_0_8_0_becomes_the_second_of_two_voters(make_cluster):
+    cluster, first, second = first_of_two_voters(make_cluster)
+    second.program = old_binary()
+    cluster.start(second)
+    wait_for_health(first, healthy=True, critical_nodes=[1, 2])
+    assert roles(first) == {1: "data", 2: "partner"} and TOO_OLD not in first.log()
     assert_stores_more(cluster)
-    assert all(node.is_running() for node in old_nodes)
 
 
-def test_a_later_start_beside_an_old_node_goes_on(make_cluster):
-    cluster = start_with(make_cluster, [None] * 3)
-    first, second, old = cluster.nodes
+def first_of_two_voters(make_cluster):
+    cluster = make_cluster(2, settings={"cluster.two.voters": True}, start=False)
+    first, second = cluster.nodes
+    first.seeds = [first.rpc_address]
+    cluster.start(first)
+    cluster.create_topic("t", replicas=[1])
+    produce(cluster, b"first")
+    return cluster, first, second
+
+
+def test_checksums_are_compared_only_between_nodes_of_one_release(make_cluster):
+    def wait_for_differences(node, are_expected):
+        def has_differences():
+            return any("settings differ" in text for text in health(node)["problems"])
+
+        wait_until(lambda: has_differences() == are_expected, f"differences: {are_expected}")
+
+    cluster = start_with(make_cluster, [old_binary()] * 3)
+    changed = cluster.nodes[0]
+    changed.settings["mqtt.rules"] = "door/# -> doors"
+    # Neither release goes on comparing what the node had registered under the other.
+    for program, is_compared in [(old_binary(), True), (None, False), (old_binary(), True)]:
+        restart(cluster, changed, program)
+        wait_for_differences(cluster.nodes[1], is_compared)
     for node in cluster.nodes:
-        node.stop()
-    old.program = old_binary(RELEASE_0_6_0)
-    old.start()
-    cluster.start(first, second)
-    wait_until(lambda: not old.is_running(), "the old node to exit")
-    assert_stores_more(cluster)
+        restart(cluster, node, None)
+    wait_for_differences(changed, True)
+    restart(cluster, changed, old_binary())
+    for node in cluster.nodes:
+        wait_for_health(node, healthy=True)

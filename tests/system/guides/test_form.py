@@ -12,14 +12,8 @@ from support.guide_output import matches
 SHOWN = "NAME  AGE\n...\npump  <3 h>  lag 0 ...\n"
 PAGES_MAX, WORDS_MAX = 22, 19_000
 COMPLETE_LISTS = {f"docs/reference/{name}.md" for name in ("keys", "commands", "metrics", "limits")}
-# The binaries and packaged files of releases 0.3.0 to 0.5.0 name these paths, without anchors.
-MOVED = {
-    "docs/reference/schemas.md",
-    "docs/reference/fleet.md",
-    "docs/guides/run-in-a-container.md",
-}
+# The binaries and packaged files of earlier releases name these paths, without anchors.
 RELEASED = {
-    *MOVED,
     "docs/features/fleet/fleet.md",
     "docs/features/schemas/schemas.md",
     "docs/guides/back-up.md",
@@ -44,7 +38,7 @@ def test_one_gateway_needs_few_pages_and_words():
 @pytest.mark.default
 def test_the_first_page_lists_just_the_pages_for_one_gateway():
     pages = pages_in("start", "guides", "reference") - pages_in("reference/commands")
-    assert set(basic_pages()) == pages - COMPLETE_LISTS - MOVED
+    assert set(basic_pages()) == pages - COMPLETE_LISTS
     links = re.findall(r"\]\((.*?)\)", (ROOT / "docs/README.md").read_text())
     others = {f"docs/{link}" for link in links} - set(basic_pages())
     assert others == {*COMPLETE_LISTS, "docs/features/README.md", "docs/internals/README.md"}

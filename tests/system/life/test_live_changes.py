@@ -16,7 +16,6 @@ from support.timeline import DAY
 
 SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
 NAMES = [name for name in os.environ.get("LIFE_VARIANTS", "").split(",") if name]
-SECOND_NAMES = {"sasl.oauthbearer.ca.location", "schemas.ca.location"}
 
 
 @pytest.mark.default
@@ -27,7 +26,7 @@ def test_every_key_has_a_variant(table):
     keys = re.findall(r"(?m)^\| `(.+?)`", section.replace("var.NAME", "var.FIELDS"))
     of_table = [one for one in variants("").values() if one.table and one.table[0] == table]
     assert "name" in keys
-    assert not set(keys) - {key for one in of_table for key in one.keys} - SECOND_NAMES
+    assert not set(keys) - {key for one in of_table for key in one.keys}
 
 
 @pytest.mark.timeout(2 * 3600)

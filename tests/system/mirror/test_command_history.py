@@ -215,20 +215,18 @@ def test_a_failover_before_the_first_contact_holds_only_history(make_cluster, ce
     assert marks == [b"possible", None]
 
 
-def test_an_upgrade_from_0_6_0_holds_nothing_new_and_can_be_rolled_back(centre, gateway):
-    programs = [gateway.program, old_binary(RELEASE_0_6_0)]
-    gateway.program = programs[1]
+def test_an_upgrade_from_0_6_0_holds_nothing_new(centre, gateway):
+    program, gateway.program = gateway.program, old_binary(RELEASE_0_6_0)
     with gateway:
         session(gateway, "valve", "cmd/valve").disconnect()
         send(centre, "first")
         assert received(gateway, "first") == ["first"]
         wait_for_position(centre, 1)
-        for partition, program in enumerate(programs, 1):
-            gateway.stop()
-            centre.cli("topic", "alter", TOPIC, "--partitions", partition + 1)
-            send_old(centre, TOPIC, "new", HOUR, partition)
-            gateway.program = program
-            gateway.start()
-            wait_until_copied(gateway, partition + 1)
-            assert received(gateway, "new") == ["new"]
-            assert held_count(gateway) == 0
+        gateway.stop()
+        centre.cli("topic", "alter", TOPIC, "--partitions", 2)
+        send_old(centre, TOPIC, "new", HOUR, 1)
+        gateway.program = program
+        gateway.start()
+        wait_until_copied(gateway, 2)
+        assert received(gateway, "new") == ["new"]
+        assert held_count(gateway) == 0

@@ -163,7 +163,7 @@ def test_bearer_tokens_are_fetched_and_renewed_for_apache_kafka(tmp_path):
             "sasl.oauthbearer.client.secret.file": secret,
             "sasl.oauthbearer.scope": "kafka write",
             "sasl.oauthbearer.extensions": ["pool=7"],
-            "sasl.oauthbearer.ca.location": centre.files / "authority.pem",
+            "sasl.oauthbearer.ssl.ca.location": centre.files / "authority.pem",
         }
         with gateway(tmp_path / "client", keys | client | proxy_keys(proxy, tmp_path)) as broker:
             broker.cli("produce", "t", stdin="zero\n")

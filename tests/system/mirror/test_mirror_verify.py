@@ -404,7 +404,7 @@ def test_a_replay_of_lost_records_counts_and_sends_only_what_it_must(tmp_path, p
             assert len(kafka.read("events")) == 10 + 7 + count + 1
 
 
-def test_the_last_release_completes_a_replay_of_lost_records_and_skips_nothing(tmp_path):
+def test_the_last_release_completes_a_replay_of_lost_records(tmp_path):
     with site(tmp_path) as (gateway, centre):
         forward(gateway, 10)
         copy(centre, centre.data_dir, tmp_path / "backup")
@@ -423,4 +423,4 @@ def test_the_last_release_completes_a_replay_of_lost_records_and_skips_nothing(t
         gateway.stop()
         gateway.program = present
         gateway.start()
-        assert verify(gateway) == {"present": 16, "duplicated": 3}
+        assert verify(gateway) == {"present": 16}

@@ -8,11 +8,10 @@ import time
 
 import pytest
 
-from support import Broker, site_settings, wait_until
+from support import Broker, wait_until
 from support.cluster import Cluster
 from support.command import run_sluice
 from support.kafka_cluster import KafkaCluster
-from support.old_releases import old_binary
 from support.ordered_modules import (
     NAME,
     declaration,
@@ -320,43 +319,6 @@ def test_a_new_card_restores_the_variables_that_a_newer_order_hides(operator):
         store(gateway)
         assert read_until(operator.centre, TARGET, REDACTED) == [REDACTED]
         assert running_hash(gateway) == wanted
-
-
-def test_the_last_release_refuses_the_order_until_it_is_upgraded(operator):
-    wanted = provide(operator.directory, variant(1))
-    text = operator.mirror(SITE) + declaration()
-    gateway = operator.gateway(SITE)
-    gateway.program = old_binary()
-    with gateway:
-        state, details = operator.apply(SITE, text)
-        assert state == "refused" and "upgrade the site's gateways" in details
-        gateway.stop()
-        gateway.program = None
-        gateway.start()
-        assert operator.apply(SITE, text)[0] == "applied"
-        wait_until(lambda: running_hash(gateway) == wanted, "the module")
-
-
-def test_new_keys_wait_for_an_absent_node_of_the_last_release(tmp_path, operator):
-    cluster = Cluster(tmp_path / "site")
-    *_, old = cluster.nodes
-    old.program = old_binary()
-    text = operator.mirror(SITE)
-    with cluster:
-        first = cluster.nodes[0]
-
-        def up_count():
-            return len(cluster.ask("Metadata", 9, via=first, topics=[]).brokers)
-
-        old.stop()
-        wait_until(lambda: up_count() == 2, "the absence")
-        site_settings.apply(first, text)
-        text += 'unchecked.topics = ["raw"]\n'
-        assert "upgrade or remove that node" in site_settings.refusal(first, text)
-        old.program = None
-        old.start()
-        wait_until(lambda: up_count() == 3 and old.is_ready(), "the return")
-        site_settings.apply(first, text)
 
 
 def test_a_module_with_a_variable_reaches_three_gateways_through_apache_kafka(tmp_path):

@@ -296,15 +296,6 @@ def test_release_0_4_goes_on_and_is_listed(operator):
         restart(gateway)
         site.wait_until_listed("proven")
         change_password(site)
-        gateway.stop()
-        gateway.program = old_binary("a9a7af3b")
-        assert gateway.try_start() == 2
-        gateway.program = None
-        gateway.join(site.bundle(gateway))
-        gateway.start()
-        gateway.stop()
-        gateway.program = old_binary("a9a7af3b")
-        gateway.start()
         site.forwards()
 
 

@@ -6,7 +6,6 @@ import pytest
 
 from support import Broker, desired_state, free_port, losses, site_settings, wait_until
 from support.forwarding import LimitedBroker, bridge_table
-from support.old_releases import old_binary
 from support.producers import produce, publish
 from support.readers import FAST_RETENTION, count, run_retention, wait_for_readers
 from support.secure import table
@@ -180,25 +179,6 @@ def test_a_bridge_that_returns_to_its_destination_gets_no_history(stack, gateway
     wait_for_readers(gateway, "lag_records", bridge=1)
     apply(gateway, bridge_table(cloud.port, **LATEST))
     assert payloads_until(cloud, "new") == ["new"]
-
-
-def test_the_last_release_refuses_the_keys_and_runs_without_them(gateway, centre):
-    current = gateway.program
-    apply(gateway, 'mqtt.rules = "plant/# -> mqtt time={json:ts}"\n' + mirror(centre))
-    send(gateway, "first")
-    values_until(centre, "mqtt", "first")
-    gateway.stop()
-    gateway.program = old_binary("9b2d9cf6")
-    assert gateway.try_start() == 2
-    assert "payload-times" in gateway.log() and "start-latest" in gateway.log()
-    gateway.program = current
-    gateway.start()
-    apply(gateway, mirror(centre).replace('start = "latest"', ""))
-    gateway.stop()
-    gateway.program = old_binary("9b2d9cf6")
-    gateway.start()
-    send(gateway, "second")
-    assert values_until(centre, "mqtt", "second") == ["first", "second"]
 
 
 @pytest.mark.default

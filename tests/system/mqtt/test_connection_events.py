@@ -12,7 +12,6 @@ from support.connection_events import SETTINGS, TOPIC, expect, histories, online
 from support.flows import flow, wait_for_flow, warnings
 from support.live import stalled
 from support.mqtt_client import Client, packet
-from support.old_releases import old_binary
 from support.producers import publish
 from support.secure import PASSWORD, SecureMqtt, Site, table
 from support.transforms import deploy_builtin
@@ -342,24 +341,6 @@ def test_a_mirror_that_starts_from_now_gets_the_connected_clients(tmp_path):
         site_settings.apply(gateway, settings, "--force")
         wait_until(lambda: online(records(centre)) == {"stable"}, "the client at the centre")
         assert len(records(centre)) == 1 and stable.is_quiet()
-
-
-def test_the_last_release_starts_only_without_the_applied_key(tmp_path):
-    release = old_binary("9b2d9cf6")
-    with Broker(tmp_path) as gateway:
-        site_settings.apply(gateway, f'mqtt.events.topic = "{TOPIC}"')
-        Client(gateway.mqtt_port, "boiler").disconnect()
-        expect(partial(records, gateway), {"boiler": ["connected", "client"]})
-        gateway.stop()
-        gateway.program = release
-        assert gateway.try_start() == 2 and "connection-events" in gateway.log()
-        gateway.program = None
-        gateway.start()
-        gateway.cli("site", "rollback", "--to-files")
-        gateway.stop()
-        gateway.program = release
-        gateway.start()
-        assert Client(gateway.mqtt_port, "boiler", clean=False).code == 0
 
 
 @pytest.mark.default

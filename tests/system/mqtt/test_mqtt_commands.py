@@ -70,17 +70,19 @@ def test_a_command_expires_in_an_offline_session(tmp_path, centre, prefix):
 
 
 @pytest.mark.parametrize("headers", ["binary", "text"])
-def test_only_a_topic_that_differs_from_the_readings_overrides_the_rule(tmp_path, centre, headers):
+def test_only_a_topic_without_a_client_overrides_the_rule(tmp_path, centre, headers):
     with gateway_of(tmp_path, centre, f"{TOPIC} -> plant/{{key}}", headers=headers) as gateway:
         panel = session(gateway, "panel", "#")
         Client(gateway.mqtt_port, "boiler").publish("plant/temperature", b"91")
         assert receive(panel, 1) == [("plant/temperature", b"91")]
         [reading] = wait_until(lambda: read_messages(centre.bootstrap, "plant.mqtt"), "the reading")
         inherited = dict(reading.headers())
-        for copied in (inherited, sorted(inherited.items())):
+        changed = inherited | {"mqtt.topic": b"horn"}
+        for copied in (inherited, sorted(inherited.items()), changed):
             deliver(centre, TOPIC, [b"65"], key=b"set", headers=copied)
             assert panel.message()[:3] == ("plant/set", b"65", 1)
-        deliver(centre, TOPIC, [b"on"], key=b"set", headers=inherited | {"mqtt.topic": b"horn"})
+        del changed["mqtt.client"]
+        deliver(centre, TOPIC, [b"on"], key=b"set", headers=changed)
         assert receive(panel, 1) == [("horn", b"on")]
 
 
@@ -93,14 +95,22 @@ def test_a_local_program_may_inherit_the_topic_or_replace_it(tmp_path, prefix):
         publish(gateway.mqtt_port, [("plant/temperature", b"91")])
         panel = session(gateway, "panel", "#")
         [reading] = read_messages(gateway.bootstrap, "mqtt")
-        inherited = dict(reading.headers())
-        deliver(gateway, "out", [b"65"], key=b"set", headers=inherited)
-        deliver(gateway, "out", [b"on"], key=b"set", headers=inherited | {"mqtt.topic": b"horn"})
-        assert receive(panel, 2) == [(f"{prefix}set", b"65"), ("horn", b"on")]
+        own_topic = {"mqtt.topic": b"horn"}
+        for headers, topic in [
+            (reading.headers(), f"{prefix}set"),
+            (dict(reading.headers()) | own_topic, f"{prefix}set"),
+            ([*reading.headers(), *own_topic.items()], "horn"),
+            (own_topic, "horn"),
+        ]:
+            deliver(gateway, "out", [b"on"], key=b"set", headers=headers)
+            assert receive(panel, 1) == [(topic, b"on")], headers
 
 
-@pytest.mark.parametrize(("target", "expiry"), [("north.meters", "expiry=1h"), ("exchange", "")])
-def test_the_messages_of_another_site_keep_their_topics(tmp_path, centre, target, expiry):
+@pytest.mark.parametrize(("option", "topic"), [("topic=header", "meters/gas"), ("", "remote/gas")])
+def test_the_messages_of_another_site_keep_their_topics_only_with_the_option(
+    tmp_path, centre, option, topic
+):
+    target = "north.meters"
     centre.cli("topic", "create", target)
     north = Broker(
         tmp_path / "north",
@@ -108,11 +118,11 @@ def test_the_messages_of_another_site_keep_their_topics(tmp_path, centre, target
         mirror_table(centre.bootstrap, site="north", target=target, topics=["meters"]),
     )
     keys = {"downlink.topics": [target]}
-    rule = f"{target} -> remote/{{key}} {expiry}"
+    rule = f"{target} -> remote/{{key}} {option}"
     with gateway_of(tmp_path, centre, rule, **keys) as gateway, north:
         panel = session(gateway, "panel", "#")
         publish(north.mqtt_port, [("meters/gas", b"7")])
-        assert receive(panel, 1) == [("meters/gas", b"7")]
+        assert receive(panel, 1) == [(topic, b"7")]
 
 
 @pytest.mark.parametrize("version", [pytest.param("5", marks=pytest.mark.default), "3.1.1"])

@@ -199,7 +199,7 @@ def test_a_session_sleeps_through_a_thousand_changes(tmp_path):
         assert receive(session(broker, "panel"), 1000) == numbered(0, 1000)
 
 
-def test_rules_change_together_with_an_upgrade_and_a_rollback(tmp_path):
+def test_rules_change_together_with_an_upgrade(tmp_path):
     broker = Gateway(tmp_path, {"mqtt.rules": RULES[0]})
     broker.program = old_binary("42fb9c4d")
     with broker:
@@ -209,9 +209,4 @@ def test_rules_change_together_with_an_upgrade_and_a_rollback(tmp_path):
         broker.program = None
         change(broker, {"mqtt.rules": RULES[1]}, "restart")
         publish(broker.mqtt_port, numbered(100, 110))
-        for number, program in enumerate([old_binary("42fb9c4d"), None], 110):
-            broker.stop()
-            broker.program = program
-            broker.start()
-            publish(broker.mqtt_port, numbered(number, number + 1))
-        assert receive(session(broker, "panel"), 112) == numbered(0, 112)
+        assert receive(session(broker, "panel"), 110) == numbered(0, 110)

@@ -92,7 +92,7 @@ def test_edits_that_do_not_fit_are_refused_and_stop_no_start(tmp_path):
         assert "applied settings are in force" in gateway.status_text()
 
 
-def test_settings_that_the_last_release_applied_take_later_edits(tmp_path):
+def test_settings_that_release_0_3_0_applied_take_later_edits(tmp_path):
     gateway = reloadable(Broker(tmp_path, tables=mirror()))
     gateway.program = old_binary("809d1856")
     with gateway:
@@ -103,10 +103,6 @@ def test_settings_that_the_last_release_applied_take_later_edits(tmp_path):
         gateway.tables = mirror("127.0.0.1:2")
         wait_until(lambda: reload(gateway) is None, "the edit to be taken")
         assert "127.0.0.1:2" in export(gateway) and "-> readings" in export(gateway)
-        gateway.stop()
-        gateway.program = old_binary("809d1856")
-        gateway.start()
-        assert "127.0.0.1:1" in export(gateway)
 
 
 def test_a_replaced_gateway_takes_the_edits_and_its_missing_listener_is_named(tmp_path):

@@ -23,7 +23,7 @@ def descriptor():
     return {"schemaType": "PROTOBUF", "schema": base64.b64encode(file.SerializeToString()).decode()}
 
 
-def test_a_stored_guess_is_not_used_and_the_last_release_opens_the_result(centre, tmp_path):
+def test_a_stored_guess_is_not_used(centre, tmp_path):
     centre.registry.adopt("plant.t-value", avro("celsius"), 41)
     gateway = gateway_of(centre, tmp_path)
     gateway.program, registry = old_binary("42fb9c4d"), gateway.registry
@@ -48,9 +48,6 @@ def test_a_stored_guess_is_not_used_and_the_last_release_opens_the_result(centre
         assert forward() == 41
         kept = registry.register("events", descriptor())
         assert kept != moved
-        text = registry.ask("GET", f"/schemas/ids/{kept}")
-        restart(old_binary("42fb9c4d"))
-        assert registry.ask("GET", f"/schemas/ids/{kept}") == text
         restart(None)
         assert registry.ask("GET", f"/schemas/ids/{kept}?format=serialized") == descriptor()
 

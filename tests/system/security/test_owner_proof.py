@@ -20,7 +20,6 @@ from support.page import get, request
 from support.secure import AUDIT, PASSWORD, SecureConnection, Site, secret_file, table
 
 TOPIC_DENIED, CLUSTER_DENIED = 29, 31
-RELEASE_0_7_0 = "2d2c451a"
 RULES = 'mqtt.rules = "a/# -> a"'
 NOBODY = "setpriv --reuid 65534 --regid 65534 --clear-groups"
 MEMBER = "setpriv --reuid 65534 --regid 65534 --groups sluice"
@@ -321,7 +320,7 @@ def test_the_owners_commands_work_at_each_step_of_an_upgrade(make_cluster):
     cluster = make_cluster(start=False, namespaces=True)
     for node in cluster.nodes:
         secured(node)
-        node.program = old_binary(RELEASE_0_7_0)
+        node.program = old_binary()
         node.settings |= {"kafka.listen": "127.0.0.1:9092", "admin.listen": "127.0.0.1:9644"}
         node.spawn()
 

@@ -132,7 +132,7 @@ def test_the_scrub_repairs_a_file_before_a_start_needs_it(tmp_path, name):
         assert (read(broker), broker.metrics().total(REPAIRS)) == (VALUES, 0)
 
 
-def test_a_log_that_release_0_2_left_halted_comes_back_and_a_rollback_reads_it(tmp_path):
+def test_a_log_that_release_0_2_left_halted_comes_back(tmp_path):
     broker = Broker(tmp_path)
     broker.program = old_binary("42fb9c4d")
     with broker:
@@ -144,16 +144,11 @@ def test_a_log_that_release_0_2_left_halted_comes_back_and_a_rollback_reads_it(t
         broker.start()
         assert broker.metrics().total("sluice_partitions_stopped") == 1
         broker.stop()
-        expected = LARGE_VALUES[::2]
-        for program in (None, broker.program, None):
-            broker.program = program
-            broker.start()
-            expected.append(b"new")
-            assert produce(broker, "t", [b"new"]) == len(expected)
-            assert read(broker) == expected
-            broker.stop()
-            # That release leaves no stale copy.
-            assert (broker.data_dir / f"{CHECKPOINT}.tmp").exists() == (program is None)
+        broker.program = None
+        broker.start()
+        expected = [*LARGE_VALUES[::2], b"new"]
+        assert produce(broker, "t", [b"new"]) == len(expected)
+        assert read(broker) == expected
 
 
 def test_a_transaction_that_spans_a_lost_commit_cannot_commit(tmp_path):

@@ -164,7 +164,6 @@ def test_an_upgrade_with_a_clock_that_is_ahead_deletes_only_what_has_expired(gat
         gateway.cli("topic", "alter", "old", "-c", "retention.ms=86400000")
         wait_until(lambda: gateway.log_start("old") == 1, "retention")
         gateway.stop()
-        gateway.program = old_binary("42fb9c4d")
         gateway.reboot(0)
         assert gateway.log_start("readings") == 0
 

@@ -104,7 +104,7 @@ def test_a_later_start_lists_what_it_skips(broker, is_deleted):
     assert broker.admin_json("/losses")["losses"][0]["records"] == 2
 
 
-def test_a_table_that_the_last_release_ran_keeps_its_own_position(broker):
+def test_a_table_that_release_0_3_0_ran_keeps_its_own_position(broker):
     broker.program = old_binary("809d1856")
     restart(broker, "")
     deploy(broker)

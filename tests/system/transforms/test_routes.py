@@ -194,7 +194,7 @@ def test_readings_that_a_rule_leaves_behind_are_a_warning_until_settled(tmp_path
         assert not findings(gateway, "routes")
 
 
-def test_what_the_last_release_sends_goes_on_with_a_warning(tmp_path, centre):
+def test_what_release_0_3_0_sends_goes_on_with_a_warning(tmp_path, centre):
     tables = mirror(centre) + mirror(centre, "old") + redaction()
     with Bucket(tmp_path) as bucket:
         gateway = Broker(tmp_path / "gateway", bucket.settings, tables)

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use admin_api::site::ApplyRequest;
 use config::fleet::order_topic;
-use config::load::parse_site;
 use config::mirror::MirrorConfig;
+use config::site::parse_ordered;
 use fleet::{Claim, InForce, Inbox, Ledger, LocalChanges, Order, Slot};
 use outbound::kafka::Problem;
 use outbound::order_topic::OrderTopic;
@@ -89,7 +89,7 @@ impl Task {
     /// which the apply then reports.
     fn with_own_connection(&self, body: &str) -> Option<String> {
         let mut request: ApplyRequest = serde_json::from_str(body).ok()?;
-        let ordered = parse_site("order", request.text.as_bytes()).ok()?.site_text;
+        let ordered = parse_ordered(&request.text).ok()?.site_text;
         let mirror = self.files.fleet.mirror.as_deref()?;
         let adapted = ordered.with_connection_of(&self.files.site_text, mirror);
         if !adapted.has_same_values(&ordered) {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use admin_api::site::ApplyRequest;
-use config::load::parse_site;
+use config::site::parse_ordered;
 use config::transform::{MODULE_NOT_STORED, TransformConfig};
 use fleet::{Order, OrderHold, Slot};
 use health::Finding;
@@ -64,7 +64,7 @@ pub(super) fn finding(state: &State, is_holding: bool) -> Option<Finding> {
 /// The transforms of an order that name their module by its hash.
 fn pinned_transforms(order: &Order) -> Vec<TransformConfig> {
     let request = serde_json::from_str::<ApplyRequest>(&order.body).ok();
-    let settings = request.and_then(|request| parse_site("order", request.text.as_bytes()).ok());
+    let settings = request.and_then(|request| parse_ordered(&request.text).ok());
     let mut tables = settings
         .map(|settings| settings.transforms)
         .unwrap_or_default();

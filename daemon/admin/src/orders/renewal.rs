@@ -237,8 +237,6 @@ impl Renewer {
         } else {
             overlay::set(&self.state);
         }
-        // The guard against a rollback waits for this.
-        self.admin.process.site.routes_changed.notify_one();
         reloaded.map_err(|reason| {
             let place = cut_after_position(&reason);
             format!("the gateway cannot reload its configuration: {place}")

@@ -12,6 +12,7 @@ use fleet::bundle::{
 use super::plan::Node;
 use super::text_in_force;
 use crate::Config;
+use crate::former_keys::contents_with_current_names;
 use crate::load::{Flags, Setting, parse_contents};
 use crate::mirror::MirrorConfig;
 use crate::mirror_text::{MirrorText, written_value};
@@ -102,7 +103,10 @@ pub(super) fn omitted(taken: &Bundle, offered: &Bundle, running: &Config) -> BTr
 
 fn omitted_keys(taken: &Bundle, offered: &Bundle, running: &Config) -> Option<BTreeSet<String>> {
     let load = |bundle: &Bundle| {
-        let files = bundle.configuration(Path::new(DIRECTORY));
+        let mut files = bundle.configuration(Path::new(DIRECTORY));
+        for (_, bytes) in &mut files {
+            *bytes = contents_with_current_names(bytes);
+        }
         parse_contents(&Flags::default(), &files, &[]).ok()
     };
     let (old, old_settings) = load(taken)?;

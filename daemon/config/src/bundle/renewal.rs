@@ -20,6 +20,7 @@ use security::kafka::management::bundle::Import;
 use super::renewable::{self, find_mirror, only_in};
 use super::{fit, overlay};
 use crate::Config;
+use crate::former_keys::contents_with_current_names;
 use crate::limits::CLUSTER_SECRET_CHARS_MIN;
 use crate::load::{Flags, Setting, parse_contents};
 use crate::mirror::MirrorConfig;
@@ -125,7 +126,10 @@ pub fn is_login_file(path: &Path) -> bool {
 }
 
 fn load(bundle: &Bundle) -> Result<(Config, Vec<Setting>), String> {
-    let files = fit::files_with(bundle, Path::new(DIRECTORY))?;
+    let mut files = fit::files_with(bundle, Path::new(DIRECTORY))?;
+    for (_, bytes) in &mut files {
+        *bytes = contents_with_current_names(bytes);
+    }
     let loaded = parse_contents(&Flags::default(), &files, &[]);
     loaded.map_err(|error| {
         let place = cut_after_position(&error.0);

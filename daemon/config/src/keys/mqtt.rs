@@ -104,10 +104,13 @@ pub(super) static KEYS: &[Key] = &[
             set(&mut config.mqtt_publish_rules, parsed)
         })
         .with_change(Change::Site),
-    Key::new("mqtt.live.delivery", "auto", "auto|true|false",
-        "Whether connected subscribers get QoS 0 and 1 messages before they are flushed; auto is \
-         yes in a new cluster, and no upgrade changes it",
-        |config, text| set(&mut config.mqtt_live_delivery, unless("auto", text, boolean)))
+    Key::new("mqtt.live.delivery", "true", "true|false",
+        "Whether connected subscribers get QoS 0 and 1 messages before they are flushed",
+        |config, text| {
+            // Settings that releases up to 0.8.0 have stored may say `auto`.
+            let is_on = unless("auto", text, boolean).map(|is_on| is_on.unwrap_or(true));
+            set(&mut config.mqtt_live_delivery, is_on)
+        })
         .with_change(Change::Site),
     Key::new("mqtt.events.topic", "off", "TOPIC|off",
         "Kafka topic that gets a JSON record when an MQTT client connects or disconnects",

@@ -144,7 +144,7 @@ pub(crate) fn load_contents(
     }
     for (file, bytes) in &mut files {
         if let Some(renewed) = text_file::renewed(file) {
-            *bytes = renewed;
+            *bytes = crate::former_keys::contents_with_current_names(&renewed);
         }
     }
     parse_contents(flags, &files, &variables)

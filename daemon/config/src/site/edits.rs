@@ -19,6 +19,7 @@ use super::changes::is_connection_key;
 use super::history::{EntryChange, FILES_KEY, History};
 use super::text::{Entry, MIRROR, Section, SiteText, TRANSFORM};
 use crate::bundle::overlay;
+use crate::former_keys::former_name;
 
 /// The space of the catalog that holds the bases, under `REVISION/NODE`.
 pub const SPACE: &str = "site-bases";
@@ -143,6 +144,24 @@ impl Fingerprint {
         Self(parts)
     }
 
+    /// Takes the parts that differ from `text` only in the former names of keys for those of
+    /// `text`. So renaming a key in a file is no edit.
+    fn adopt_current_names(&mut self, text: &SiteText) {
+        let mut former = text.clone();
+        let sections = former.sections.iter_mut();
+        for entry in sections.flat_map(|section| &mut section.entries) {
+            if let Some(name) = former_name(&entry.key) {
+                name.clone_into(&mut entry.key);
+            }
+        }
+        let former = Self::of(&former);
+        for (id, current) in Self::of(text).0 {
+            if self.0.get(&id) == former.0.get(&id) {
+                self.0.insert(id, current);
+            }
+        }
+    }
+
     fn get(&self, part: Part<'_>) -> Option<u32> {
         self.0.get(&part.id()).copied()
     }
@@ -198,7 +217,12 @@ impl Base {
     /// login of `fleet_mirror` are never reported as ignored, because they always fetch the orders.
     pub fn merge(&self, applied: &SiteText, own: &SiteText, fleet_mirror: Option<&str>) -> Merged {
         let (of_applied, of_files) = (Fingerprint::of(applied), Fingerprint::of(own));
-        let bases = || self.fingerprints.iter();
+        let mut fingerprints = self.fingerprints.clone();
+        for base in &mut fingerprints {
+            base.adopt_current_names(applied);
+            base.adopt_current_names(own);
+        }
+        let bases = || fingerprints.iter();
         let is_edited = |part: Part<'_>| bases().all(|base| base.get(part) != of_files.get(part));
         let is_left_by_apply = |part: Part<'_>| {
             let state = |side: &Fingerprint| (side.get(part), side.has_owner(part));

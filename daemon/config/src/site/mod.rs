@@ -21,6 +21,7 @@ pub(crate) use self::text::quoted;
 use self::text::{BRIDGE, MIRROR, Section};
 pub use self::text::{SiteText, is_site_key};
 use crate::downlink::settle_directions;
+use crate::former_keys::with_current_names;
 use crate::mqtt_bridge::check_bridges;
 use crate::mqtt_events::check_events_topic;
 use crate::tables::Table;
@@ -40,9 +41,18 @@ pub const APPLIED_ORIGIN: &str = "site apply";
 /// This node cannot read it, for example because a newer release has written it.
 pub fn parse_stored(text: &str, revision: u64) -> Result<Config, String> {
     let origin = format!("{APPLIED_ORIGIN}, revision {revision}");
+    let text = with_current_names(text);
     let mut parsed = load::parse_site(&format!("`{origin}`"), text.as_bytes())?;
     parsed.site_text.set_origin(&origin);
     Ok(parsed)
+}
+
+/// Reads the text of an order, which an earlier release may have written.
+///
+/// # Errors
+/// As [`load::parse_site`].
+pub fn parse_ordered(text: &str) -> Result<Config, String> {
+    load::parse_site("order", with_current_names(text).as_bytes())
 }
 
 /// Gives the table of a section that section's addresses.

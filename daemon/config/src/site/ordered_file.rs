@@ -124,7 +124,7 @@ impl SiteFile {
             .is_none()
             .then_some(&inventory.newest_text);
         let texts = waiting.into_iter().chain([&inventory.text_in_force]);
-        let earlier = texts.filter_map(|text| parse_site("order", text.as_bytes()).ok());
+        let earlier = texts.filter_map(|text| super::parse_ordered(text).ok());
         let mut tables = earlier.flat_map(|settings| settings.transforms);
         let dropped = tables.find(|table| {
             table.sha256.is_some() && self.unsent_transforms.contains(&table.definition.name)

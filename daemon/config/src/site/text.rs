@@ -168,17 +168,6 @@ impl SiteText {
         all.find(|one| one.table == table && one.name() == name)
     }
 
-    /// Where the tables set these keys, as in `unredacted of mirror hq`.
-    pub fn uses_of_keys(&self, wanted: &[&str]) -> Vec<String> {
-        let outside_tables = self.rules.iter().map(|entry| entry.key.clone());
-        let mut found = Vec::from_iter(outside_tables.filter(|key| wanted.contains(&key.as_str())));
-        for section in &self.sections {
-            let keys = wanted.iter().filter(|key| section.entry(key).is_some());
-            found.extend(keys.map(|key| format!("{key} of {} {}", section.noun(), section.name())));
-        }
-        found
-    }
-
     /// As TOML, for the catalog.
     pub fn to_stored(&self) -> String {
         self.render(|_, entry| entry.value_text())

@@ -3,7 +3,6 @@
 pub(crate) mod centre_loss;
 mod clock;
 pub(crate) mod held_back;
-pub mod key_mapping;
 pub(crate) mod letter_writers;
 mod losses;
 pub(crate) mod naming;

@@ -292,12 +292,6 @@ impl Runner {
         while let Some(warning) = self.mirror.borrow_mut().poll_warning() {
             warn!(mirror = %self.config.name, "{warning}");
         }
-        while let Some(topic) = self.mirror.borrow_mut().poll_wide_topic() {
-            task::spawn(crate::forward::key_mapping::note_wide_topic(
-                Rc::clone(&self.shard),
-                topic,
-            ));
-        }
         let found = self.mirror.borrow_mut().poll_brokers();
         self.store_brokers(found);
         self.list_unrecoverable();

@@ -175,7 +175,6 @@ impl Service for MqttService {
             // Without a listener of its own a node may still lead partitions, or be the home.
             leader_reads::register(shard);
             relay::register(shard);
-            router::membership::register(shard);
             activity::register(shard);
         } else if !shard.settings().serves_mqtt() {
             return self.is_dormant.set(true);

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::control::{GreetingAppendix, MemberRelease};
 use cluster::link::{Beat, FrameLimits, Lane, NodeCard};
 use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
 use config::HostPort;
@@ -31,7 +32,7 @@ use super::limits::{
 use super::link::Link;
 use super::resolver::needs_name_server;
 use super::time::Clocks;
-use super::{Endpoint, leaders, release, session, until, within};
+use super::{Endpoint, leaders, raft_id, session, until, within};
 use crate::health;
 use crate::shard::{Shard, ShardId};
 
@@ -316,12 +317,21 @@ async fn send(shard: &Shard, mut link: Link, contact: &Contact) -> io::Error {
     }
 }
 
+/// Keeps a node from becoming a voter, or allows it.
+fn withhold_vote(shard: &Rc<Shard>, node: i32, is_withheld: bool) {
+    tell_all(shard, move |there| {
+        let groups = there.state().groups();
+        groups.set_peer_unverified(raft_id(node), is_withheld);
+    });
+}
+
 /// Receives the beats of a node whose greeting was accepted.
 pub(super) async fn receive(
     shard: &Rc<Shard>,
     endpoint: &Arc<Endpoint>,
     mut link: Link,
     card: &NodeCard,
+    appendix: GreetingAppendix,
 ) -> io::Result<()> {
     learn_address(shard, endpoint, card);
     let contact = contact(shard, endpoint, card.node);
@@ -335,11 +345,16 @@ pub(super) async fn receive(
     };
     let revocation_count = endpoint.revocation_count(&card.host);
     let receiving = async {
+        let mut known_release = None;
         loop {
             let (beat, wall_ms) = within(BEAT_LINK_IDLE_MAX, read_beat(&mut link)).await?;
             let is_revoked = endpoint.revocation_count(&card.host) > revocation_count;
-            if is_revoked || is_barred(shard, card.node) || release::is_old(shard, card) {
+            let release = MemberRelease::of(shard.state().try_catalog().as_deref(), card, appendix);
+            if is_revoked || is_barred(shard, card.node) || release == MemberRelease::TooOld {
                 return Ok(());
+            }
+            if known_release.replace(release) != Some(release) {
+                withhold_vote(shard, card.node, release == MemberRelease::Unknown);
             }
             let changes = liveness
                 .borrow_mut()
@@ -409,7 +424,7 @@ fn report_down(shard: &Rc<Shard>, node: i32, reason: DownReason) {
     tell_all(shard, move |there| session::close(there, node));
 }
 
-pub(super) fn tell_all(shard: &Rc<Shard>, message: impl Fn(&Rc<Shard>) + Clone + Send + 'static) {
+fn tell_all(shard: &Rc<Shard>, message: impl Fn(&Rc<Shard>) + Clone + Send + 'static) {
     for target in 0..shard.shard_count() {
         shard.send(target, message.clone());
     }

@@ -103,7 +103,7 @@ pub async fn call<C: Call>(
 }
 
 /// `None` if the node has not served the call.
-pub(super) async fn exchange<C: Call>(
+async fn exchange<C: Call>(
     shard: &Rc<Shard>,
     node: i32,
     request: C,

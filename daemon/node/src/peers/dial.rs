@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::control::{Claimant, Credentials, MembershipRefusal, Rejection};
+use cluster::control::{Claimant, Credentials, GreetingAppendix, MembershipRefusal, Rejection};
 use cluster::link::{Greeting, GreetingResponse, Lane, NodeCard, Preamble, Refusal};
 use config::HostPort;
 use runtime::net::TcpStream;
@@ -175,7 +175,11 @@ async fn greet(
     let (config, name) = (endpoint.tls().client, tls::server_name());
     stream.connect_tls(config, name, HANDSHAKE_TIMEOUT).await?;
     let mut link = Link::new(stream, &shard.peers().traffic);
-    link.writer.send(&(greeting, credentials)).await?;
+    let appendix = GreetingAppendix {
+        credentials,
+        is_after_0_8: true,
+    };
+    link.writer.send(&(greeting, appendix)).await?;
     let (response, appended) = within(HANDSHAKE_TIMEOUT, link.reader.extended_message()).await?;
     Ok((link, response, appended))
 }

@@ -18,7 +18,6 @@ use runtime::lock::lock;
 
 use super::listener::Handshakes;
 use super::resolver::{Resolver, is_own, lookup_wait, needs_name_server};
-use super::start_probe::ProbeListener;
 use super::time::SharedTime;
 use super::tls::Tls;
 use crate::admission::Admission;
@@ -36,8 +35,6 @@ pub struct Endpoint {
     pub(super) resolver: Arc<Resolver>,
     /// The connections that are served before the shards are open.
     pub(super) visitors: Arc<Admission>,
-    /// Present while a starting node probes a member.
-    pub(super) probe: Mutex<Option<ProbeListener>>,
     leaders: Mutex<LeaderTable>,
     /// Counts the changes of `leaders`, so that shards can keep what they have read.
     leaders_version: AtomicU64,
@@ -70,7 +67,6 @@ impl Endpoint {
             tls: Mutex::new(Tls::from_secrets(secrets).map_err(io::Error::other)?),
             revoked_hosts: Mutex::default(),
             visitors: Handshakes::default().0,
-            probe: Mutex::default(),
             leaders: Mutex::default(),
             leaders_version: AtomicU64::new(0),
             reported_epochs: Mutex::default(),

@@ -50,12 +50,6 @@ pub(super) const STALL_MAX: Duration = Duration::from_secs(4);
 /// How long a new link waits for its sender's first beat, and for the links in the other direction.
 pub(super) const LINK_SETUP_WAIT: Duration = Duration::from_secs(1);
 
-/// Time for a node to respond to a probe of its release.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Pause between two probes of a node that is still starting. An old node has its links meanwhile.
-pub(super) const PROBE_PAUSE: Duration = Duration::from_millis(50);
-
 /// Time between checks of a condition that another thread may change.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

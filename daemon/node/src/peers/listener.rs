@@ -13,7 +13,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use cluster::control::{
-    Claim, Claimant, Credentials, MembershipRefusal, Rejection, Verdict, check_claim,
+    Claim, Claimant, GreetingAppendix, MemberRelease, MembershipRefusal, Rejection, Verdict,
+    check_claim,
 };
 use cluster::link::{
     FrameLimits, Greeting, GreetingResponse, Lane, NodeCard, PREAMBLE_BYTES, Preamble, Refusal,
@@ -32,7 +33,7 @@ use super::limits::{
 use super::link::Link;
 use super::rejections::{self, invalid};
 use super::session::Session;
-use super::{Endpoint, beats, claimants, inbound, poll_until, release, tls, tunnel, within};
+use super::{Endpoint, beats, claimants, inbound, poll_until, tls, tunnel, within};
 use crate::admission::{Admission, Applicant};
 use crate::route::CONTROLLER_KEY;
 use crate::shard::Shard;
@@ -213,13 +214,15 @@ async fn serve_link(
     let shard = &Rc::clone(&handshake.0);
     let mut link = secure(&handshake, endpoint, socket).await?;
     let greeted = within(HANDSHAKE_TIMEOUT, link.reader.extended_message()).await?;
-    let (greeting, credentials): (Greeting, Option<Credentials>) = greeted;
+    let (greeting, appendix): (Greeting, Option<GreetingAppendix>) = greeted;
+    let credentials = appendix.map(|appendix| appendix.credentials);
+    let appendix = appendix.unwrap_or_default();
     if greeting.lane == Lane::Beats && shard.id() != beats::SHARD {
         return Err(invalid("beats from a shard other than the first"));
     }
     let own = claimants::own(shard, endpoint, None);
     let card = own.card.clone();
-    let verdict = admit(shard, endpoint, &card, &greeting, credentials).await;
+    let verdict = admit(shard, endpoint, &card, &greeting, appendix).await;
     let (refusal, rejection) = verdict.as_ref().err().cloned().unzip();
     if let Some(refusal) = refusal.filter(|_| !card.is_same_process(&greeting.card)) {
         rejections::report_refusal(refusal, &card, &greeting.card, other);
@@ -240,7 +243,7 @@ async fn serve_link(
                     .resolver
                     .handle_caller(&super::session::address(&greeting.card), other);
             }
-            beats::receive(shard, endpoint, link, &greeting.card).await
+            beats::receive(shard, endpoint, link, &greeting.card, appendix).await
         }
         Ok(Some(session)) => inbound::receive(shard, endpoint, &session, link, &greeting).await,
     }
@@ -252,16 +255,16 @@ async fn admit(
     endpoint: &Endpoint,
     own: &NodeCard,
     greeting: &Greeting,
-    credentials: Option<Credentials>,
+    appendix: GreetingAppendix,
 ) -> Result<Option<Rc<Session>>, (Refusal, Option<Rejection>)> {
     let (peers, card) = (shard.peers(), &greeting.card);
     own.negotiate(card).map_err(|refusal| (refusal, None))?;
-    if release::is_old(shard, card) {
-        return Err((Refusal::Version, release::rejection(shard)));
-    }
     let has_catalog = || shard.state().try_catalog().is_some();
     poll_until(LINK_SETUP_WAIT, has_catalog).await;
     let catalog = shard.state().try_catalog();
+    if MemberRelease::of(catalog.as_deref(), card, appendix) == MemberRelease::TooOld {
+        return Err((Refusal::Version, None));
+    }
     let checked = catalog.map(|catalog| check_claim(&catalog, &Claim::of(card, None)));
     if let Some(Err(MembershipRefusal::Removed(_))) = checked {
         return Err((Refusal::Removed, None));
@@ -281,7 +284,7 @@ async fn admit(
     }
     let claimant = Claimant {
         card: card.clone(),
-        credentials: credentials.unwrap_or_default(),
+        credentials: appendix.credentials,
     };
     let verdict = claimants::judge_other(shard, endpoint, &claimant).await;
     let is_taken = peers.watch.is_taken(card);

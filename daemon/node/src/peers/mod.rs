@@ -23,10 +23,8 @@ mod listener;
 mod metrics;
 mod outbound;
 mod rejections;
-mod release;
 mod resolver;
 mod session;
-mod start_probe;
 pub mod status;
 mod survival;
 mod time;
@@ -66,7 +64,6 @@ use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
 use self::listener::Handshakes;
 use self::outbound::Outbound;
-use self::release::OldProcesses;
 pub use self::resolver::{Resolver, is_absent};
 use self::session::Session;
 pub(crate) use self::session::registered_address;
@@ -88,7 +85,6 @@ pub(crate) struct Peers {
     claims: Claims,
     leader_cache: LeaderCache,
     first_claims: FirstClaims,
-    old_processes: OldProcesses,
     forwards: Forwards,
     tunnel_handler: TunnelHandler,
     received: ReceiveBudget,

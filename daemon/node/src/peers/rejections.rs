@@ -26,7 +26,7 @@ static FOREIGN_CLUSTER: Limit = Limit::new(
 );
 static VERSION: Limit = Limit::new(
     "peer_version",
-    "RPC connection refused: a node is older than 0.7.0, or has no protocol version in common",
+    "RPC connection refused: a node is older than 0.8.0, or has no protocol version in common",
     "upgrade the older node",
 );
 static NODE_ID: Limit = Limit::new(

@@ -20,14 +20,12 @@ use storage::disk::Clock;
 
 use super::link::Encoded;
 use super::outbound::{self, Outbound};
-use super::{beats, raft_id, release};
+use super::raft_id;
 use crate::shard::Shard;
 
 /// One period in which a node is up.
 pub(super) struct Session {
     pub(super) card: NodeCard,
-    /// On shard 0: it is known to run release 0.7.0 or later.
-    pub(super) is_supported: Cell<bool>,
     pub(super) closed: Step,
     pub(super) is_draining: Cell<bool>,
     /// Present while all links to the node work.
@@ -68,7 +66,6 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
     let node = card.node;
     let session = Rc::new(Session {
         card,
-        is_supported: Cell::new(false),
         closed: Step::default(),
         is_draining: Cell::new(false),
         outbound: RefCell::default(),
@@ -80,10 +77,6 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard) {
     sessions.borrow_mut().insert(node, Rc::clone(&session));
     let groups = shard.state().groups();
     groups.set_peer_draining(raft_id(node), false);
-    groups.set_peer_unverified(raft_id(node), true);
-    if shard.id() == beats::SHARD {
-        task::spawn(release::check(Rc::clone(shard), Rc::clone(&session)));
-    }
     task::spawn(outbound::run(Rc::clone(shard), session));
 }
 

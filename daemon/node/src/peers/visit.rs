@@ -12,14 +12,11 @@ use cluster::link::{
     encode_frame,
 };
 use config::HostPort;
-use runtime::lock::lock;
 use rustls::{ClientConnection, ServerConnection, StreamOwned};
 
-use super::limits::{PROBE_TIMEOUT, VISITORS_MAX};
+use super::limits::VISITORS_MAX;
 use super::rejections::{self, invalid};
 use super::{Endpoint, tls};
-
-pub(super) type ClientStream = StreamOwned<ClientConnection, Timed>;
 
 impl Endpoint {
     /// Sends a request to the node at `address` and returns its response. Blocks.
@@ -33,18 +30,6 @@ impl Endpoint {
         request: &[u8],
         timeout: Duration,
     ) -> io::Result<Vec<u8>> {
-        self.try_addresses(address, timeout, |socket| {
-            self.exchange(socket, address, request, timeout)
-        })
-    }
-
-    /// Connects to each address of a node in turn, until `talk` succeeds with one.
-    pub(super) fn try_addresses<T>(
-        &self,
-        address: &HostPort,
-        timeout: Duration,
-        talk: impl Fn(TcpStream) -> io::Result<T>,
-    ) -> io::Result<T> {
         let candidates = self
             .resolver
             .candidates_blocking(address, timeout)
@@ -52,25 +37,13 @@ impl Endpoint {
         let (mut unreachable, mut failed) = (io::ErrorKind::AddrNotAvailable.into(), None);
         for target in &candidates.addresses {
             let connected = TcpStream::connect_timeout(target, candidates.share_of(timeout));
-            match connected.map(&talk) {
+            match connected.map(|socket| self.exchange(socket, address, request, timeout)) {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) => failed = Some(error),
                 Err(error) => unreachable = error,
             }
         }
         Err(failed.unwrap_or_else(|| not_connected(unreachable)))
-    }
-
-    pub(super) fn connect_tls(
-        &self,
-        socket: TcpStream,
-        preamble: Preamble,
-        timeout: Duration,
-    ) -> io::Result<ClientStream> {
-        let mut socket = Timed::new(socket, timeout)?;
-        socket.write_all(&preamble.encode())?;
-        let session = ClientConnection::new(self.tls().client, tls::server_name());
-        Ok(StreamOwned::new(session.map_err(io::Error::other)?, socket))
     }
 
     fn exchange(
@@ -81,7 +54,10 @@ impl Endpoint {
         timeout: Duration,
     ) -> io::Result<Vec<u8>> {
         let exchange = || {
-            let mut stream = self.connect_tls(socket, Preamble::Visit, timeout)?;
+            let mut socket = Timed::new(socket, timeout)?;
+            socket.write_all(&Preamble::Visit.encode())?;
+            let session = ClientConnection::new(self.tls().client, tls::server_name());
+            let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
             write_message(&mut stream, request)?;
             read_frame(&mut stream, FrameLimits::VISIT)
         };
@@ -125,11 +101,6 @@ impl Endpoint {
                 let greeting: Greeting = decode(&header).map_err(invalid)?;
                 let caller = super::session::address(&greeting.card);
                 self.resolver.handle_caller(&caller, visitor);
-                let probe = lock(&self.probe).clone();
-                if let Some(probe) = probe {
-                    stream.sock.deadline = Instant::now() + PROBE_TIMEOUT;
-                    probe.serve(&greeting, &mut stream)?;
-                }
                 return Ok(Some(greeting.card));
             }
             let request = read_frame(&mut stream, FrameLimits::VISIT)?;
@@ -157,7 +128,7 @@ fn write_message(stream: &mut impl Write, message: &[u8]) -> io::Result<()> {
 }
 
 /// Reads a frame, and returns its header followed by its payload.
-pub(super) fn read_frame(stream: &mut impl Read, limits: FrameLimits) -> io::Result<Vec<u8>> {
+fn read_frame(stream: &mut impl Read, limits: FrameLimits) -> io::Result<Vec<u8>> {
     let mut prefix = [0; PREFIX_BYTES];
     stream.read_exact(&mut prefix)?;
     let size = FrameSize::decode(prefix, limits).map_err(invalid)?;
@@ -167,7 +138,7 @@ pub(super) fn read_frame(stream: &mut impl Read, limits: FrameLimits) -> io::Res
 }
 
 /// A socket with one deadline for all its reads.
-pub(super) struct Timed {
+struct Timed {
     socket: TcpStream,
     deadline: Instant,
 }

@@ -41,14 +41,7 @@ pub(super) struct Measured(RefCell<BTreeMap<Reader, Ends>>);
 
 /// The payload of the response is the node's [`Ends`].
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct EndsCall(Reader);
-
-impl EndsCall {
-    /// A call that only finds out whether it is served. The upload has no stored start.
-    pub(crate) fn probe() -> Self {
-        Self(Reader::new(ReaderKind::Upload, ""))
-    }
-}
+struct EndsCall(Reader);
 
 impl Call for EndsCall {
     const ID: u16 = 194;
@@ -57,6 +50,7 @@ impl Call for EndsCall {
 
 pub(super) fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, EndsCall(reader), _| async move {
+        // Release 0.8.0 asks this of each node that comes up, and needs only a response.
         if reader.kind == ReaderKind::Upload {
             return ((), Bytes::new());
         }

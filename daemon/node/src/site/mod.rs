@@ -85,8 +85,6 @@ pub struct SiteState {
     source: Mutex<Source>,
     /// Wakes the control thread when the catalog has other settings.
     pub catalog_changed: tokio::sync::Notify,
-    /// Wakes the control thread when the routes may have changed.
-    pub routes_changed: tokio::sync::Notify,
     /// Why the last reload has not put the settings of the files in force, and what to do.
     pub reload_problem: Mutex<Option<(&'static str, &'static str)>>,
     /// How far the node is with its newest bundle, for its status records.

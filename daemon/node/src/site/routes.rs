@@ -279,7 +279,6 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     task::spawn(async move {
         let mut logged = Vec::new();
         while !shard.is_stopping() {
-            shard.process().site.routes_changed.notify_one();
             let findings = findings(&shard);
             for finding in findings.iter().filter(|finding| !logged.contains(*finding)) {
                 warn!(advice = finding.advice.as_deref(), "{}", finding.detail);

@@ -2,29 +2,25 @@
 //!
 //! Layout            docs/formats/data-directory.md
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use super::{
     Identity, MARKER, MARKER_COPY, marker_copy, read_marker, read_small_file, replace_file,
 };
-use crate::io::blocking::{is_full, sync_directory};
-
-/// Bytes that a device writes completely or not at all.
-const SECTOR_BYTES: usize = 512;
+use crate::io::blocking::sync_directory;
 
 /// Held during a change of the marker.
 static CHANGING: Mutex<()> = Mutex::new(());
 
-/// Makes sure that the marker durably has format 3 or 4, also on a full disk.
+/// Makes sure that the marker durably has format 3 or 4, and the name that all markers have.
 pub(super) fn update_format(root: &Path) -> io::Result<()> {
     change_marker(root, &|_| {})
 }
 
-/// Makes the marker name exactly these features, durably. Blocks.
+/// Makes the marker name exactly these features of later releases than 0.8.0, durably. Blocks.
 ///
 /// # Errors
 /// The file system's.
@@ -54,20 +50,9 @@ pub(super) fn change_marker(root: &Path, edit: &dyn Fn(&mut Identity)) -> io::Re
         // The process that wrote it may have been killed before it had synced.
         return sync_marker(root);
     }
-    let can_overwrite = new.len() == old.len() && new.len() <= SECTOR_BYTES;
-    match replace_file(root, MARKER, &new) {
-        Err(error) if is_full(&error) && can_overwrite => overwrite_marker(root, &new)?,
-        other => other?,
-    }
+    replace_file(root, MARKER, &new)?;
     marker_copy::synchronise(root, &identity);
     Ok(())
-}
-
-/// Needs no new block or inode.
-fn overwrite_marker(root: &Path, text: &str) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).open(root.join(MARKER))?;
-    file.write_all_at(text.as_bytes(), 0)?;
-    sync_marker(root)
 }
 
 fn sync_marker(root: &Path) -> io::Result<()> {
@@ -92,7 +77,7 @@ mod tests {
         let raised = identity.encode();
         let old = checked_body(&raised)
             .unwrap()
-            .replace("format=3", "format=1");
+            .replace("format=3+extended-rules", "format=1+held-topics");
         for file in &files {
             fs::write(file, with_checksum(&old)).unwrap();
         }

@@ -4,7 +4,7 @@
 
 use uuid::Uuid;
 
-use super::features::REQUIREMENTS;
+use super::features::{ALWAYS_REQUIRED, EARLIER_FEATURES, LATER_FEATURES};
 
 /// First line of the marker.
 const TITLE: &str = "sluice data directory";
@@ -46,7 +46,7 @@ pub struct Identity {
     pub site: Option<String>,
     /// For a replacement, the `node.id` of its configuration, which an earlier node has used up.
     pub configured_id: Option<u32>,
-    /// The names of the features that a release must have to open the directory.
+    /// The features that a release must have to open the directory, besides those of 0.8.0.
     pub required_features: Vec<String>,
     /// Whether a node with logins keeps its default ports, which have none. `None` in a directory
     /// that a release up to 0.8.0 has run last.
@@ -102,7 +102,7 @@ impl Identity {
         } = self;
         let site = site.as_deref().unwrap_or_default();
         let format = founder.map_or(FORMAT_SINGLE, |_| FORMAT_MEMBER);
-        let mut format = format.to_owned();
+        let mut format = format!("{format}{FEATURE_SEPARATOR}{ALWAYS_REQUIRED}");
         for name in required_features {
             format.push_str(FEATURE_SEPARATOR);
             format.push_str(name);
@@ -171,13 +171,14 @@ impl Identity {
     }
 }
 
-/// The number and the required features in the value of `format=`.
+/// The number in the value of `format=`, and the required features that release 0.8.0 lacks.
 fn split_format(value: &str) -> (&str, Vec<String>) {
     let Some((number, names)) = value.split_once(FEATURE_SEPARATOR) else {
         return (value, Vec::new());
     };
-    let names = names.split(FEATURE_SEPARATOR).map(str::to_owned);
-    (number, names.collect())
+    let names = names.split(FEATURE_SEPARATOR);
+    let later = names.filter(|name| !EARLIER_FEATURES.contains(name));
+    (number, later.map(str::to_owned).collect())
 }
 
 /// Refuses an intact marker that names an unknown feature, whatever its other lines are. The error
@@ -187,7 +188,7 @@ pub(super) fn check_features(text: &str) -> Result<(), String> {
         return Ok(());
     };
     let (_, mut unknown) = split_format(value);
-    unknown.retain(|name| REQUIREMENTS.iter().all(|known| known.name != name.as_str()));
+    unknown.retain(|name| !LATER_FEATURES.contains(&name.as_str()));
     if unknown.is_empty() {
         return Ok(());
     }
@@ -235,7 +236,8 @@ mod tests {
 
     #[test]
     fn a_marker_of_a_later_format_says_so() {
-        let text = Identity::new(1).encode().replace("format=3", "format=5");
+        let text = Identity::new(1).encode();
+        let text = text.replace("format=3+extended-rules", "format=5");
         let body = text.split("crc32c=").next().unwrap();
         let crc = crc32c::crc32c(body.as_bytes());
         let error = Identity::decode(&format!("{body}crc32c={crc:08x}\n")).unwrap_err();

@@ -16,9 +16,9 @@ use super::{
 };
 use crate::io::blocking::sync_directory;
 
-/// The reason with which a cluster rejects a release before 0.7.0. That release stores it in
-/// `sluice.refused`, so it never changes.
-pub const OLD_RELEASE_REFUSAL: &str =
+/// The reason with which release 0.8.0 has rejected a node of a release before 0.7.0, and which
+/// that node has stored in `sluice.refused`.
+const OLD_RELEASE_REFUSAL: &str =
     "this release is too old for its cluster; install the release that the other nodes run";
 
 /// Refuses a directory whose marker is acceptable and whose other files are not.

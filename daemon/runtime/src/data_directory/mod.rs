@@ -41,7 +41,7 @@ pub use self::first_orders::{is_marked_awaiting_orders, mark_awaiting_orders};
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, keeps_local_ports, stored_cluster_id, stored_topics};
 pub use self::marker_copy::require_intact_marker;
-pub use self::member::{OLD_RELEASE_REFUSAL, clear_refused, mark_outdated, mark_refused};
+pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::read_only::{is_marked_read_only, mark_read_only};
 pub use self::renewal::{read_renewal, write_renewal};

@@ -43,7 +43,10 @@ mod tests {
         set_required_features(path, &["first".to_owned(), "second".to_owned()]).unwrap();
         for name in ["sluice.meta", "sluice.identity"] {
             let text = fs::read_to_string(path.join(name)).unwrap();
-            assert!(text.contains("\nformat=3+first+second\n"), "{text}");
+            assert!(
+                text.contains("\nformat=3+extended-rules+first+second\n"),
+                "{text}"
+            );
             assert!(Identity::decode(&text).is_err());
         }
         let error = DataDirectory::open(path, 1).unwrap_err().to_string();
@@ -51,17 +54,16 @@ mod tests {
     }
 
     #[test]
-    fn a_name_outlasts_other_changes_of_the_marker_and_ends_with_its_use() {
+    fn every_marker_names_the_feature_that_older_releases_refuse() {
         let directory = TestDirectory::new("required");
         let path = directory.path();
         let marker = || fs::read_to_string(path.join("sluice.meta")).unwrap();
         drop(DataDirectory::open(path, 1).unwrap());
-        set_required_features(path, &["held-topics".to_owned()]).unwrap();
+        assert!(marker().contains("\nformat=3+extended-rules\n"));
         let locked = LockedDirectory::take(path, Owner::Member(None)).unwrap();
         let founder = locked.identity().unwrap().clone().into_founder("site");
         drop(locked.open(founder).unwrap());
-        assert!(marker().contains("\nformat=4+held-topics\n"));
         set_required_features(path, &[]).unwrap();
-        assert!(marker().contains("\nformat=4\n"));
+        assert!(marker().contains("\nformat=4+extended-rules\n"));
     }
 }

@@ -12,7 +12,7 @@ use mqtt_wire::filter::{covers, matches};
 use crate::record::StoredMessage;
 
 /// What a bridge forwards.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
     /// Filters over the local topics; empty if the bridge forwards nothing.
     pub filters: Vec<String>,
@@ -28,24 +28,6 @@ pub struct Selection {
     pub time_property: Option<Arc<str>>,
     /// Those of `filters` that have `qos=0`.
     pub live_filters: Vec<String>,
-}
-
-/// The nodes of a cluster compare this form, so without `qos=0` it is that of release 0.4.0.
-impl std::fmt::Debug for Selection {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut fields = formatter.debug_struct("Selection");
-        fields
-            .field("filters", &self.filters)
-            .field("prefix", &self.prefix)
-            .field("payload_bytes_max", &self.payload_bytes_max)
-            .field("clears_retain", &self.clears_retain)
-            .field("drops_properties", &self.drops_properties)
-            .field("time_property", &self.time_property);
-        if !self.live_filters.is_empty() {
-            fields.field("live_filters", &self.live_filters);
-        }
-        fields.finish()
-    }
 }
 
 /// What becomes of a stored message.

@@ -53,7 +53,7 @@ use crate::session::PartitionName;
 /// The space of the catalog that has [`DEFAULT_KEY`].
 pub const SPACE: &str = "mqtt.live";
 
-/// This entry exists in a cluster that was created with live delivery.
+/// Release 0.8.0 has live delivery by default only where this entry exists.
 pub const DEFAULT_KEY: &str = "default";
 
 /// The number of a shard.

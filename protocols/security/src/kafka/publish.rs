@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use kafka_lite::record_batch::{BatchReadError, BatchView, DecompressLimits, Record};
-use mqtt_mapping::commands::inherited::Publication;
+use mqtt_mapping::commands::inherited::has_headers_of_reading;
 use mqtt_mapping::mapping::OutgoingRule;
 use mqtt_mapping::record::StoredMessage;
 
@@ -72,7 +72,7 @@ impl<'a> SubscribedTopic<'a> {
                 Some(topic)
             }
             // The headers of a reading may be inherited, so either topic can be used.
-            Some(_) if Publication::of(&record).is_none() => None,
+            Some(_) if !has_headers_of_reading(&record) => None,
             Some(_) | None => {
                 by_rule.filter(|one| access.denies_mqtt(Operation::Write, NO_CLIENT_ID, one))
             }

@@ -15,6 +15,7 @@ mod founding;
 mod operations;
 mod rebuild;
 mod recovery;
+mod release;
 mod roles;
 mod tolerance;
 mod upgrade;
@@ -43,8 +44,9 @@ pub use founding::{Absence, NextStep, NoResponse, Seed, next_step, preferred_nod
 pub use operations::{Operation, Plan, finish_removals, plan_operation};
 pub use rebuild::{Rebuild, RebuildRequest, plan_rebuild};
 pub use recovery::plan_recovery;
+pub use release::{GreetingAppendix, HOSTS_SPACE, LOGINS_SPACE, MemberRelease};
 pub use roles::{plan_roles, roles, witness_obstacle};
 pub use tolerance::{Group, Tolerance};
-pub use upgrade::{may_stop_old_node, next_protocol_version, offered_versions, version_refusal};
+pub use upgrade::{next_protocol_version, offered_versions, version_refusal};
 pub use visit::{Candidate, Claim, Incarnation, JoinRequest, Visit, VisitResponse};
 pub use voters::{ControllerMembers, NODES_MAX, controller_members};

@@ -279,6 +279,6 @@ fn visits_round_trip_and_truncated_ones_do_not_decode() {
     let bytes = visit.encode();
     assert_eq!(Visit::decode(&bytes), Some(visit));
     assert!((0..bytes.len()).all(|cut| Visit::decode(&bytes[..cut]).is_none()));
-    assert_eq!(member("X").encode(), [1, 1, b'X']);
+    assert_eq!(member("X").encode(), [1, 1, b'X', 1]);
     assert_eq!(VisitResponse::decode(&[1, 1, b'X']), Some(member("X")));
 }

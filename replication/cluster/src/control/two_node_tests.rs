@@ -5,7 +5,7 @@ use kafka_lite::topic_config::ConfigMap;
 
 use super::tests::{cluster, factors, join, request, single_node_with_topics};
 use super::*;
-use crate::link::{VERSIONS, Versions};
+use crate::link::{NodeCard, VERSIONS, Versions, decode};
 
 const RAISE: Command = Command::SetProtocolVersion { version: 4 };
 
@@ -101,16 +101,55 @@ fn a_stored_or_configured_version_below_3_holds_nothing_back() {
 }
 
 #[test]
-fn only_a_majority_of_supported_voters_stops_an_old_node() {
-    let may_stop = |catalog: &Catalog, supported: &[i32]| {
-        may_stop_old_node(catalog.view(), 1, |node| supported.contains(&node))
-    };
-    assert!(may_stop(&cluster(3), &[2, 3]));
-    assert!(!may_stop(&cluster(3), &[3]));
-    assert!(may_stop(&pair(NodeRole::Standby), &[1]));
-    assert!(!may_stop(&pair(NodeRole::Standby), &[2]));
-    assert!(!may_stop(&pair(NodeRole::Partner), &[1]));
-    assert!(!may_stop(&Catalog::new(), &[1, 2]));
+fn a_member_is_too_old_if_it_has_registered_no_logins() {
+    use MemberRelease::{Supported, TooOld, Unknown};
+    for (spaces, max, is_after_0_8, expected) in [
+        (&[HOSTS_SPACE, LOGINS_SPACE][..], 3, false, Supported),
+        (&[HOSTS_SPACE], 3, true, Supported),
+        (&[HOSTS_SPACE], 3, false, TooOld),
+        (&[], 3, true, Supported),
+        (&[], 3, false, Unknown),
+        (&[], 2, false, TooOld),
+    ] {
+        let mut catalog = cluster(3);
+        for space in spaces {
+            let entry = Command::SetEntry {
+                space: (*space).to_owned(),
+                key: "2".to_owned(),
+                value: Some(vec![0]),
+            };
+            apply(&mut catalog, &[entry]);
+        }
+        let card = NodeCard {
+            versions: Versions { min: 1, max },
+            cluster_id: "c".to_owned(),
+            node: 2,
+            process_id: 7,
+            host: "h".to_owned(),
+            port: 9,
+            incarnation: [3; 16],
+        };
+        let appendix = GreetingAppendix {
+            is_after_0_8,
+            ..GreetingAppendix::default()
+        };
+        let found = MemberRelease::of(Some(catalog.view()), &card, appendix);
+        assert_eq!(found, expected, "{spaces:?} {max} {is_after_0_8}");
+    }
+}
+
+#[test]
+fn what_release_0_8_0_sends_lacks_the_mark_of_later_ones() {
+    let credentials = [1, 5, 0, 0, 2, 0];
+    let old: GreetingAppendix = decode(&credentials).unwrap();
+    let new: GreetingAppendix = decode(&[&credentials[..], &[1]].concat()).unwrap();
+    assert_eq!((old.credentials.peers_up, old.is_after_0_8), (2, false));
+    assert_eq!((new.credentials, new.is_after_0_8), (old.credentials, true));
+    let cluster_id = "X".to_owned();
+    let response = VisitResponse::Member { cluster_id }.encode();
+    assert_eq!(response, [1, 1, b'X', 1]);
+    assert!(!VisitResponse::is_member_up_to_0_8(&response));
+    assert!(VisitResponse::is_member_up_to_0_8(&[1, 1, b'X']));
 }
 
 #[test]

@@ -6,7 +6,6 @@
 
 use kafka_lite::catalog::{CatalogSnapshot, OLDEST_MEMBER_VERSION};
 
-use super::voters::controller_members;
 use crate::link::{VERSIONS, Versions};
 
 /// The versions that a node offers in its greeting. `limit` is `cluster.protocol.version`: it keeps
@@ -41,17 +40,4 @@ pub fn version_refusal(catalog: &CatalogSnapshot, visitor: Versions) -> Option<S
              install the release that the other nodes run"
         )
     })
-}
-
-/// Whether a node of a release before 0.7.0 must exit, besides getting no link. That needs a
-/// majority of supported nodes, because one upgraded node must not end those that still serve.
-pub fn may_stop_old_node(
-    catalog: &CatalogSnapshot,
-    founder: i32,
-    is_supported: impl Fn(i32) -> bool,
-) -> bool {
-    let voters = controller_members(catalog, founder).voters;
-    let supported = voters.iter().filter(|node| is_supported(**node));
-    // A new node has no catalog yet, which would make the founder alone a majority.
-    !catalog.nodes().is_empty() && 2 * supported.count() > voters.len()
 }

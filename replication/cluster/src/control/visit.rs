@@ -166,7 +166,19 @@ impl VisitResponse {
             let refused = Self::Refused(reason.clone()).encode();
             return append_postcard(refused, action);
         }
+        if matches!(self, Self::Member { .. }) {
+            let is_after_0_8 = true;
+            return append_postcard(to_postcard(self), &is_after_0_8);
+        }
         to_postcard(self)
+    }
+
+    /// Whether these bytes are the response of a member that runs release 0.8.0 or an older one.
+    pub fn is_member_up_to_0_8(bytes: &[u8]) -> bool {
+        matches!(
+            postcard::take_from_bytes(bytes),
+            Ok((Self::Member { .. }, []))
+        )
     }
 
     /// `None` for bytes that this release does not know.

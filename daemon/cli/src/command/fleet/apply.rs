@@ -30,9 +30,6 @@ Examples:
   sluice fleet apply sites/plant-7.toml --key fleet.key --dry-run
   sluice fleet apply sites/*.toml --key fleet.key --first 5 --watch 10m";
 
-/// How release 0.7.0 refuses a file with the hash of a module.
-const UNKNOWN_HASH: &str = "unknown key `transform.sha256`";
-
 /// Arguments of `sluice fleet apply`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
@@ -286,11 +283,6 @@ fn row_of(site: &Site, slot: Slot) -> Row {
     });
     let mut lines = match &outcome {
         Ok(outcome) => describe_outcome(outcome, is_dry),
-        Err(reason) if reason.contains(UNKNOWN_HASH) => vec![
-            "its release takes no modules with orders; upgrade the site's gateways, and apply the \
-             file again"
-                .to_owned(),
-        ],
         Err(reason) => vec![printable(reason)],
     };
     let state = match outcome {

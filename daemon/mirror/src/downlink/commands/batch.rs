@@ -4,9 +4,7 @@ use bytes::Bytes;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
 };
-use mirror::SourceKey;
 use mirror::origin::origins;
-use mqtt::commands::inherited::Publication;
 use mqtt::record::TOPIC;
 
 /// A record that may become an MQTT message.
@@ -15,33 +13,8 @@ pub(super) struct Command {
     pub(super) offset: i64,
     pub(super) centre_offset: i64,
     pub(super) timestamp_ms: i64,
-    pub(super) reading: Option<Reading>,
     /// Keys and values.
     pub(super) added_headers: Vec<(&'static [u8], &'static [u8])>,
-}
-
-/// The mirrored MQTT message whose headers a record has.
-pub(super) struct Reading {
-    /// As the record states it.
-    pub(super) publication: Publication,
-    pub(super) site: String,
-    pub(super) source: SourceKey,
-    pub(super) offset: i64,
-}
-
-impl Reading {
-    fn of(record: &Record<'_>) -> Option<Self> {
-        let mut hops = origins(record.headers);
-        let first = hops.next()?;
-        // The last hop is the downlink's own.
-        hops.next()?;
-        Some(Self {
-            publication: Publication::of(record)?,
-            site: first.site.to_string(),
-            source: first.source,
-            offset: first.offset,
-        })
-    }
 }
 
 /// Visits the records of whole batches, and returns the offset after the last batch.
@@ -82,7 +55,6 @@ pub(super) fn commands(batch: &Bytes, has_rule: bool) -> Result<Vec<Command>, St
                 offset: record.offset,
                 centre_offset: origin.offset,
                 timestamp_ms: record.timestamp,
-                reading: Reading::of(record),
                 added_headers: Vec::new(),
             });
         }

@@ -1,13 +1,12 @@
 //! The partitions of a downlink whose records reach MQTT subscribers as commands.
 //!
-//! Before such a batch is appended, its repeats and inherited MQTT topics are marked with headers.
+//! Before such a batch is appended, its repeats are marked with headers.
 //! Afterwards the position is committed at the centre. The rules are [`Repeats`] and
 //! [`mqtt::commands`].
 
 mod batch;
 pub mod held;
 mod history;
-mod readings;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +75,6 @@ pub(crate) struct Commands {
 /// Serves the calls of other nodes.
 pub(crate) fn serve(shard: &Shard) {
     held::serve(shard);
-    readings::serve(shard);
 }
 
 pub(crate) fn report(shard: &Shard, facts: &mut health::commands::Commands) {
@@ -323,10 +321,6 @@ impl Commands {
             self.mark_desired(source, &guard, &mut commands).await?;
             let rewrite = move || batch::with_headers(batch, &commands);
             return helper.compute(work_bytes, rewrite).await;
-        }
-        if let Some(rule) = rule.filter(|rule| rule.topic_source().is_none()) {
-            let topics = (guard.centre.0.as_str(), &**local);
-            readings::mark_inherited(&self.uplink, rule, topics, &mut commands).await;
         }
         let new_ms = self.new_times(source, &guard, &commands).await?;
         if needs_time(self.shard()) {

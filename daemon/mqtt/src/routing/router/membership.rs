@@ -9,16 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kafka_lite::order::CollectByInsert;
 use mqtt::limits::UNDISCOVERED_PARTITIONS_MAX;
 use mqtt::routing::Holder;
 use mqtt::session::{Cursor, PartitionName};
-use node::peers::{self, Call};
 use node::shard::{Shard, ShardId};
 use runtime::promise::Promise;
 use runtime::task;
-use serde::{Deserialize, Serialize};
 
 use super::{Registration, offline, router, scanner};
 use crate::base::limits::MQTT_LEADER_POLL_INTERVAL;
@@ -106,20 +103,6 @@ pub(crate) struct Found {
     pub(crate) offset: i64,
     /// Messages below this offset were published while the member was away; `None` if unknown.
     pub(crate) live_from: Option<i64>,
-}
-
-/// Release 0.7.0 takes a node that does not serve this call for one that lacks the scan.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Probe;
-
-impl Call for Probe {
-    const ID: u16 = 74;
-    type Response = ();
-}
-
-/// Serves the probes of other nodes.
-pub(crate) fn register(shard: &Shard) {
-    peers::serve(shard, |_, _, Probe, _| async { ((), Bytes::new()) });
 }
 
 pub(super) fn unload(shard: &Shard) {

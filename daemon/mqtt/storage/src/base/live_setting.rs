@@ -1,6 +1,5 @@
 //! Whether live delivery is on, and how much memory it has.
 
-use mqtt::live::{DEFAULT_KEY, SPACE};
 use node::shard::Shard;
 
 use crate::base::limits::MQTT_LIVE_PLAN_DIVISOR;
@@ -8,11 +7,7 @@ use crate::base::limits::MQTT_LIVE_PLAN_DIVISOR;
 /// Whether subscribers get messages before their commit.
 #[inline]
 pub fn is_enabled(shard: &Shard) -> bool {
-    let by_default = || shard.catalog().entry(SPACE, DEFAULT_KEY).is_some();
-    shard
-        .settings()
-        .mqtt_live_delivery
-        .unwrap_or_else(by_default)
+    shard.settings().mqtt_live_delivery
 }
 
 /// The memory that the live subscribers of a shard share.

@@ -6,7 +6,6 @@
 pub(crate) mod expiry;
 pub mod history;
 pub mod inherited;
-pub mod published;
 pub mod restore;
 #[cfg(test)]
 mod tests;

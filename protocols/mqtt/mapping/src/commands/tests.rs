@@ -6,7 +6,6 @@ use kafka_lite::record_batch::{
 use kafka_lite::wall_clock::ExpiryClock;
 use mqtt_wire::message::Qos;
 
-use super::published::PublishedTopics;
 use super::restore::{Entry, Lineage, Start};
 use crate::history::{History, Rules, TopicEnds};
 use crate::mapping::{Mapping, Outgoing};
@@ -26,8 +25,7 @@ fn rules(incoming: &str, outgoing: &str) -> Rules {
     }
 }
 
-/// The message of the first record of the topic `to`. `headers` is like `a=1 b=2`. The client
-/// `boiler` has published under `p/t`.
+/// The message of the first record of the topic `to`. `headers` is like `a=1 b=2`.
 fn decode(history: &History, key: &str, headers: &str) -> Option<StoredMessage> {
     let pairs = headers.split(' ').filter_map(|pair| pair.split_once('='));
     let headers = Vec::from_iter(pairs.map(|(key, value)| RecordHeader {
@@ -43,76 +41,40 @@ fn decode(history: &History, key: &str, headers: &str) -> Option<StoredMessage> 
     let mut scratch = Vec::new();
     let records = view.records(&DecompressLimits::default(), &mut scratch);
     let record = records.unwrap().next().unwrap().unwrap();
-    let published = PublishedTopics::default();
-    published.insert(b"boiler", "p/t");
     history
-        .decoder("to", PARTITION, Some(&published))
+        .decoder("to", PARTITION)
         .message(view.header(), &record)
         .unwrap()
 }
 
 #[test]
-fn a_rule_without_expiry_overrides_the_header_only_on_evidence() {
-    let history = History::unrecorded(rules("", "to -> cmd/{key}"));
+fn without_the_option_a_topic_counts_unless_the_record_has_a_client() {
     for (headers, expected) in [
-        ("mqtt.topic=p/t mqtt.client=boiler mqtt.qos=0", "cmd/b"),
-        ("mqtt.client=boiler mqtt.qos=0 mqtt.topic=p/t", "cmd/b"),
-        ("mqtt.topic=horn mqtt.client=boiler mqtt.qos=0", "horn"),
-        ("mqtt.topic=p/t mqtt.client=app mqtt.qos=0", "p/t"),
-        ("mqtt.topic=p/t mqtt.client=boiler mqtt.qos=0 _o=1", "p/t"),
+        ("mqtt.topic=p/t", "p/t"),
+        ("mqtt.topic=p/t mqtt.qos=0 _o=1", "p/t"),
+        ("mqtt.topic=p/t mqtt.client=c mqtt.qos=0", "cmd/b"),
+        ("mqtt.topic=p/t mqtt.client=c mqtt.qos=0 _o=1", "cmd/b"),
+        ("mqtt.client=c mqtt.qos=0 mqtt.topic=p/t", "cmd/b"),
+        ("mqtt.topic=cmd/b/set mqtt.client=c", "cmd/b"),
+        // A program has added its own topic to that of the reading.
+        ("mqtt.topic=p/t mqtt.client=c mqtt.topic=x", "x"),
+        // As release 0.8.0 has stored them.
+        ("mqtt.topic=x mqtt.client=c mqtt.inherited=false", "x"),
+        ("mqtt.topic=x mqtt.client=c mqtt.inherited=true", "cmd/b"),
+        // The message of a local client.
+        ("mqtt.topic=local/t mqtt.client=c mqtt.qos=0", "local/t"),
     ] {
-        let stored = decode(&history, "b", headers).unwrap();
-        assert_eq!(&*stored.message.topic, expected, "{headers}");
+        for rule in ["to -> cmd/{key}", "to -> cmd/{key} expiry=1h"] {
+            let history = History::unrecorded(rules("local/# -> to", rule));
+            let stored = decode(&history, "b", headers).unwrap();
+            assert_eq!(&*stored.message.topic, expected, "{rule}: {headers}");
+        }
     }
 }
 
 #[test]
-fn the_rule_names_a_command_that_has_inherited_its_topic() {
-    let history = History::unrecorded(rules("local/# -> to", "to -> cmd/{key} expiry=1h"));
-    for (key, headers, expected) in [
-        ("b", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0", "cmd/b"),
-        ("b", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 _o=1", "cmd/b"),
-        ("p/t", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0", "cmd/p/t"),
-        (
-            "b",
-            "mqtt.topic=cmd/t mqtt.client=c mqtt.qos=0 mqtt.inherited=true",
-            "cmd/b",
-        ),
-        (
-            "b",
-            "mqtt.client=c mqtt.topic=p/t mqtt.inherited=true",
-            "cmd/b",
-        ),
-        // Set on purpose.
-        ("b", "mqtt.topic=x mqtt.client=app _o=1", "x"),
-        ("b", "mqtt.topic=p/t", "p/t"),
-        ("b", "mqtt.client=c mqtt.qos=0 mqtt.topic=p/t", "p/t"),
-        (
-            "b",
-            "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 mqtt.topic=x",
-            "x",
-        ),
-        (
-            "b",
-            "mqtt.topic=cmd/b/set mqtt.client=c mqtt.qos=0",
-            "cmd/b/set",
-        ),
-        (
-            "b",
-            "mqtt.topic=x mqtt.client=c mqtt.qos=0 mqtt.inherited=false",
-            "x",
-        ),
-        // The message of another site, and that of a local client.
-        ("p/t", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 _o=1", "p/t"),
-        (
-            "b",
-            "mqtt.topic=local/t mqtt.client=c mqtt.qos=0",
-            "local/t",
-        ),
-    ] {
-        let stored = decode(&history, key, headers).unwrap();
-        assert_eq!(&*stored.message.topic, expected, "{key} {headers}");
-    }
+fn a_command_inherits_neither_the_qos_nor_the_retain_flag_of_its_reading() {
+    let history = History::unrecorded(rules("", "to -> cmd/{key}"));
     let reading = "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 mqtt.retain=true";
     let command = decode(&history, "b", reading).unwrap().message;
     assert_eq!((command.qos, command.retain), (Qos::AtLeastOnce, false));

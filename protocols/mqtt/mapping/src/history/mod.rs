@@ -162,26 +162,6 @@ pub struct History {
 }
 
 impl History {
-    /// Whether it holds a rule with `{json:…}`, which release 0.5.0 cannot read.
-    #[must_use]
-    pub fn reads_payloads(&self) -> bool {
-        self.rules.incoming.reads_payloads() || self.replaced.values().any(Mapping::reads_payloads)
-    }
-
-    /// Whether it holds a rule with `time=`, which release 0.6.0 cannot read.
-    #[must_use]
-    pub fn reads_times(&self) -> bool {
-        self.rules.incoming.reads_times() || self.replaced.values().any(Mapping::reads_times)
-    }
-
-    /// Whether it holds a rule with a zone or a path that release 0.7.0 cannot read.
-    #[must_use]
-    pub fn has_extended_syntax(&self) -> bool {
-        let bypassed = self.bypassed.iter().map(|bypassed| &bypassed.rules);
-        let mut earlier = self.replaced.values().chain(bypassed);
-        self.rules.incoming.has_extended_syntax() || earlier.any(Mapping::has_extended_syntax)
-    }
-
     /// Rules that are not stored, and whose predecessors are unknown.
     #[must_use]
     pub fn unrecorded(rules: Rules) -> Self {

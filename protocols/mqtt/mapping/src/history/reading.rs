@@ -13,8 +13,7 @@ use mqtt_wire::filter::{is_topic_name, matches};
 
 use super::{ANY_TOPIC, Basis, History, Span, span_at};
 use crate::commands::expiry::shorter;
-use crate::commands::inherited::{self, is_inherited};
-use crate::commands::published::PublishedTopics;
+use crate::commands::inherited::{is_inherited, is_unchanged_reading};
 use crate::mapping::{Mapping, OutgoingRule, TopicSource};
 use crate::partition::PartitionName;
 use crate::record::{CLIENT, Provenance, RETAIN, StoredMessage, TOPIC};
@@ -32,7 +31,6 @@ pub struct Decoder<'a> {
     has_publishers: bool,
     /// From this offset on, a record that was stored without a publish rule has the next rule.
     unnamed_from: i64,
-    published: Option<&'a PublishedTopics>,
 }
 
 /// A publish rule applies to a record, but cannot name its message.
@@ -59,19 +57,13 @@ pub fn is_dead_letter(topic: &str, record: &Record<'_>) -> bool {
 impl History {
     /// The decoder for a partition of the topic with this name.
     #[must_use]
-    pub fn decoder<'a>(
-        &'a self,
-        topic: &'a str,
-        name: PartitionName,
-        published: Option<&'a PublishedTopics>,
-    ) -> Decoder<'a> {
+    pub fn decoder<'a>(&'a self, topic: &'a str, name: PartitionName) -> Decoder<'a> {
         let spans = self.spans(&name.topic_id);
         Decoder {
             topic,
             partition: name.partition,
             spans,
             unnamed_from: i64::MAX,
-            published,
             incoming: &self.rules.incoming,
             present_rule: self.rules.outgoing.rule(topic),
             has_publishers: is_internal(topic)
@@ -236,7 +228,7 @@ impl Decoder<'_> {
             .or_else(|| self.present_rule?.topic_source());
         let mut stored = match (named, source) {
             (Some(named), Some(TopicSource::Header)) => named,
-            (Some(named), None) if !is_inherited(record, rule, self.topic, self.published) => named,
+            (Some(named), None) if !is_inherited(record) => named,
             (Some(named), _) if named.client_id.is_some() || source.is_none() => {
                 without_reading(by_rule()?, rule)
             }
@@ -255,7 +247,7 @@ impl Decoder<'_> {
 fn is_forwarded_message(record: &Record<'_>, stored: &StoredMessage) -> bool {
     stored.client_id.is_some()
         && stored.provenance != Provenance::Local
-        && inherited::Publication::of(record).is_some_and(|headers| headers.is_in_order)
+        && is_unchanged_reading(record)
 }
 
 /// Removes what describes only the reading whose headers a command has inherited. The correlation

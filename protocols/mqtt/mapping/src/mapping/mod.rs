@@ -266,22 +266,10 @@ impl Mapping {
         self.rules.iter().any(|rule| rule.time_path().is_some())
     }
 
-    /// Whether a rule has a zone or a path that release 0.7.0 cannot read.
-    #[must_use]
-    pub fn has_extended_syntax(&self) -> bool {
-        self.rules.iter().any(Rule::has_extended_syntax)
-    }
-
     /// The Kafka topics of the rules with `time=`, with `*` for what depends on the message.
     pub fn timed_topics(&self) -> impl Iterator<Item = String> {
         let timed = self.rules.iter().filter(|rule| rule.time_path().is_some());
         timed.filter_map(|rule| rule.topic_pattern(rule.filter()))
-    }
-
-    /// Whether a rule has `{json:…}` in its key or in a header.
-    #[must_use]
-    pub fn reads_payloads(&self) -> bool {
-        self.rules.iter().any(Rule::reads_payload)
     }
 
     /// Whether a rule derives the name of its Kafka topic from the message.
@@ -493,14 +481,9 @@ mod tests {
             let rules = format!("a -> b; m/+ -> t key=k{{json:{path}}}{{1}} header.h=1; c -> d");
             assert_eq!(key_of(&rules, payload), "kx1", "{path}");
             let mapping = Mapping::parse(&rules).unwrap();
-            assert!(mapping.has_extended_syntax() && mapping.rules().len() == 3);
+            assert_eq!(mapping.rules().len(), 3);
             assert_eq!(Mapping::parse(&mapping.text()), Ok(mapping));
         }
-        assert!(
-            !Mapping::parse("a -> b key={json:a.b} time={json:t}")
-                .unwrap()
-                .has_extended_syntax()
-        );
         for option in [
             "{json: a}",
             "{json:a[0]}",

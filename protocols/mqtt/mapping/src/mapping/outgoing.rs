@@ -26,7 +26,7 @@ pub struct Outgoing {
 
 /// Which Kafka topics, and what their records become. It is serialised without its expiry and its
 /// [later options](Self::later_options), which older releases cannot read.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct OutgoingRule {
     kafka_topic: String,
@@ -45,25 +45,6 @@ pub enum TopicSource {
     Rule,
     /// That header.
     Header,
-}
-
-/// The nodes of a cluster compare this form, so without an expiry it is that of release 0.4.0.
-impl std::fmt::Debug for OutgoingRule {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut fields = formatter.debug_struct("OutgoingRule");
-        fields
-            .field("kafka_topic", &self.kafka_topic)
-            .field("is_prefix", &self.is_prefix)
-            .field("parts", &self.parts)
-            .field("qos", &self.qos);
-        if let Some(seconds) = &self.expiry_seconds {
-            fields.field("expiry_seconds", seconds);
-        }
-        if !self.later_options().is_empty() {
-            fields.field("options", &self.later_options());
-        }
-        fields.finish()
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

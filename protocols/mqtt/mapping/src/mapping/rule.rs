@@ -1,7 +1,5 @@
 //! One rule of the mapping.
 
-use std::fmt;
-
 use jiff::tz::TimeZone;
 use json_fields::Path;
 use kafka_lite::catalog::{check_topic_name, is_internal};
@@ -24,7 +22,7 @@ const NAME_BYTES_MAX: usize = 249;
 const UNTRANSFORMED: &str = "untransformed=true";
 
 /// A filter, and where its messages go.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
     text: String,
     filter: String,
@@ -36,31 +34,6 @@ pub struct Rule {
     zone: Option<TimeZone>,
     /// The paths of the headers, the key and the time, in this order.
     paths: Vec<Path>,
-}
-
-/// The nodes of a cluster compare this form, so it has only the fields of earlier releases. The
-/// others follow from the text.
-impl fmt::Debug for Rule {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            text,
-            filter,
-            topic,
-            key,
-            headers,
-            time: _,
-            zone: _,
-            paths: _,
-        } = self;
-        formatter
-            .debug_struct("Rule")
-            .field("text", text)
-            .field("filter", filter)
-            .field("topic", topic)
-            .field("key", key)
-            .field("headers", headers)
-            .finish()
-    }
 }
 
 /// What is wrong with a rule.
@@ -215,20 +188,6 @@ impl Rule {
             return DeviceTime::Unwanted;
         }
         DeviceTime::read(fields.last_text(&mut Vec::new()), self.zone.as_ref())
-    }
-
-    /// Whether it has a zone or a path that release 0.7.0 cannot read.
-    pub(super) fn has_extended_syntax(&self) -> bool {
-        let options = self.text.split_once("->").map_or("", |(_, rest)| rest);
-        let is_extended =
-            |character: char| character.is_whitespace() || matches!(character, ';' | ',');
-        let has_quotes = |word: &&str| word.contains("{json:") && word.contains('"');
-        self.zone.is_some()
-            || self
-                .paths
-                .iter()
-                .any(|path| path.as_str().contains(is_extended))
-            || words(options).iter().any(has_quotes)
     }
 
     /// The path of its `time=`.

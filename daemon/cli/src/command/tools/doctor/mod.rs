@@ -9,7 +9,6 @@ mod flushes;
 mod joins;
 mod layout;
 mod listeners;
-mod live_delivery;
 mod machine;
 mod path_mtu;
 mod ports;
@@ -220,7 +219,6 @@ pub(super) fn examine(
     if let Ok(broker) = broker {
         checks.extend(verdict(broker));
         checks.extend(layout::bottleneck(broker));
-        checks.extend(live_delivery::examine(broker));
     }
     let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
     checks.extend(machine::examine(config, broker));

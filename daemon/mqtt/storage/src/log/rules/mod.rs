@@ -14,10 +14,9 @@ pub mod order;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use config::Config;
-use mqtt::commands::published::PublishedTopics;
 use mqtt::history::{Bypassed, Decoder, History, Rules, SPACE};
 use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
@@ -36,9 +35,6 @@ use crate::base::limits::MQTT_COMMIT_WAIT;
 use crate::base::turn::UnderWay;
 use crate::base::{BaseState, role};
 use crate::log::LogState;
-
-/// Shared by all shards. Only a site with a publish rule has it.
-static PUBLISHED: OnceLock<PublishedTopics> = OnceLock::new();
 
 /// One shard's part.
 #[derive(Default)]
@@ -108,7 +104,7 @@ pub fn history(shard: &Shard) -> Arc<History> {
 
 /// Reads the messages of a partition of the topic with this name.
 pub fn decoder<'a>(history: &'a History, topic: &'a str, name: PartitionName) -> Decoder<'a> {
-    history.decoder(topic, name, PUBLISHED.get())
+    history.decoder(topic, name)
 }
 
 fn refreshed(shard: &Shard) -> &RuleState {
@@ -207,10 +203,6 @@ pub fn fill_target(
         .rules()
         .incoming
         .fill(target, topic, publisher, payload);
-    if !state.history.borrow().rules().outgoing.is_empty() {
-        let published = PUBLISHED.get_or_init(PublishedTopics::default);
-        published.insert(publisher.client_id.as_bytes(), topic);
-    }
     if state.is_due.get() && deployment(shard, &target.topic).is_none() {
         let wanted = shard.settings().mqtt_rules.target(topic, publisher);
         return deployment(shard, &wanted.topic).is_none();
