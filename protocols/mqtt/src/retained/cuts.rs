@@ -78,6 +78,9 @@ impl Retained {
             unfinished: BTreeSet::new(),
             pending: BTreeSet::new(),
         };
+        for (ticket, number, message) in self.unstored_after_writes(&cut.filters) {
+            cut.add_value(ticket, Some(number), &message);
+        }
         for (ticket, publish) in self.tickets.entries() {
             let Some(effect) = &publish.effect else {
                 continue;

@@ -3,13 +3,15 @@
 //! The index holds them in its cache, and writes them when it can. If it cannot hold one with QoS
 //! 0, it clears the topic: MQTT allows a missing value, but not an outdated one [MQTT-3.3.1-7].
 //!
-//! Invariant: no write of an earlier publish replaces such a value.
+//! Invariant: no write of an earlier publish replaces such a value, until a later publish is
+//! committed. The subscriptions from before that keep the value in their snapshots.
 
 use std::collections::BTreeMap;
 
 use super::cuts::AcceptedValue;
 use super::entry::{NO_OFFSET, can_cache};
 use super::{Retained, Ticket};
+use crate::filter_set::FilterSet;
 use crate::limits::RETAINED_UNSTORED_BYTES_MAX;
 use crate::message::Qos;
 use crate::packed::PackedMessage;
@@ -19,8 +21,8 @@ use crate::view::{MessageView, Properties};
 /// The topics whose value in the log is outdated. Each counts as a further entry of the index.
 #[derive(Debug, Default)]
 pub(super) struct Unstored {
-    /// With the ticket of the value in memory.
-    topics: BTreeMap<Box<str>, Ticket>,
+    /// With the ticket and the [`AcceptedValue::number`] of the value in memory.
+    topics: BTreeMap<Box<str>, (Ticket, u64)>,
     /// Those that are being written.
     writing: BTreeMap<Ticket, Box<str>>,
 }
@@ -48,7 +50,8 @@ impl Retained {
             return false;
         };
         let newest_ticket = updates.newest.as_ref().map(|newest| newest.0);
-        if newest_ticket.max(self.unstored.topics.get(&topic).copied()) > Some(ticket) {
+        let unstored_ticket = self.unstored.topics.get(&topic).map(|unstored| unstored.0);
+        if newest_ticket.max(unstored_ticket) > Some(ticket) {
             return false;
         }
         let clears = value.view().payload.is_empty();
@@ -59,7 +62,8 @@ impl Retained {
         updates.newest_number = Some(number);
         updates.ahead.handle_overwritten();
         self.apply(&topic, (!clears).then_some(&value), NO_OFFSET);
-        if self.unstored.topics.insert(topic.clone(), ticket).is_none() {
+        let previous = self.unstored.topics.insert(topic.clone(), (ticket, number));
+        if previous.is_none() {
             self.account(&topic, true);
         }
         true
@@ -78,7 +82,7 @@ impl Retained {
             return writes;
         }
         let mut bytes = 0;
-        for (topic, ticket) in &self.unstored.topics {
+        for (topic, (ticket, _)) in &self.unstored.topics {
             let entry = self.entries.get(topic.as_bytes());
             let cached = entry.and_then(|entry| entry.pack(&mut self.packer));
             let message =
@@ -108,7 +112,7 @@ impl Retained {
             .unstored
             .topics
             .get(topic)
-            .is_some_and(|unstored| *unstored <= ticket)
+            .is_some_and(|(unstored, _)| *unstored <= ticket)
         {
             self.unstored.topics.remove(topic);
             self.account(topic, false);
@@ -117,6 +121,26 @@ impl Retained {
                 updates.ahead.handle_overwritten();
             }
         }
+    }
+
+    /// The matching values whose topic has an earlier one being written, with ticket and number.
+    /// That write may clear the topic in the index, and a snapshot leaves cleared topics out.
+    pub(super) fn unstored_after_writes(
+        &mut self,
+        filters: &FilterSet,
+    ) -> Vec<(Ticket, u64, PackedMessage)> {
+        let mut values = Vec::new();
+        for (written_ticket, topic) in &self.unstored.writing {
+            if let Some(&(ticket, number)) = self.unstored.topics.get(topic)
+                && ticket != *written_ticket
+                && filters.matches(topic)
+                && let Some(entry) = self.entries.get(topic.as_bytes())
+                && let Some(message) = entry.pack(&mut self.packer)
+            {
+                values.push((ticket, number, message));
+            }
+        }
+        values
     }
 
     pub(super) fn is_unstored(&self, topic: &str) -> bool {

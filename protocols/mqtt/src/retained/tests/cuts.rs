@@ -284,6 +284,13 @@ fn a_subscription_gets_the_state_at_its_cut_and_the_log_gets_the_last_values() {
     }
 }
 
+/// A full disk refuses a tombstone, and then a value while the tombstone is written again. That
+/// write succeeds after the cut, and after the commit of a third publish.
+#[test]
+fn a_late_write_of_an_older_tombstone_hides_no_value_from_a_subscription() {
+    assert_eq!(run(149_140, Delivery::MostlyLive, None), Ok(()));
+}
+
 #[test]
 fn the_simulator_finds_each_planted_bug() {
     for (bug, delivery) in [
