@@ -1,11 +1,14 @@
 //! The search through the index for the object that holds an offset.
 //!
 //! The index keeps naming an object that is lost, so that it counts again if it returns. Until then
-//! the search continues in its predecessor, which a listing finds.
+//! the search continues in its predecessor, which a listing finds. That may be an object of an
+//! abandoned chain, whose index lacks a repair. So records that it does not lead to are also sought
+//! in the objects before it.
 
 use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 
+use crate::extent::Extent;
 use crate::footer::{Footer, ObjectRef, Run};
 use crate::key::ObjectId;
 use crate::limits::{NEIGHBOUR_FAILURES_MAX, NEIGHBOURS_MAX};
@@ -25,15 +28,23 @@ pub struct Located {
     pub footer: Result<Rc<Footer>, Unreadable>,
     /// The objects that the search had to avoid. They may index another copy of the records.
     pub avoided: Vec<Failure>,
+    /// The predecessors that the search has read in their place.
+    pub(crate) detours: Vec<Rc<Footer>>,
 }
 
 impl Located {
-    fn unreadable(offsets: Range<i64>, run: Run, failures: Vec<Failure>) -> Self {
+    fn unreadable(
+        offsets: Range<i64>,
+        run: Run,
+        failures: Vec<Failure>,
+        detours: Vec<Rc<Footer>>,
+    ) -> Self {
         Self {
             offsets: offsets.clone(),
             run,
             footer: Err(Unreadable { offsets, failures }),
             avoided: Vec::new(),
+            detours,
         }
     }
 
@@ -88,10 +99,14 @@ impl<S: Store> Reader<'_, S> {
     ) -> ControlFlow<Located, i64> {
         let (mut run, mut failures) = (Run::unknown(head, u64::MAX), Vec::new());
         let mut part = offsets.start..head.id.end_offset;
+        let mut detours = Vec::new();
         loop {
             let Some((object, footer)) = self.enter(run, part.start, &mut failures).await else {
-                return ControlFlow::Break(Located::unreadable(part, run, failures));
+                return ControlFlow::Break(Located::unreadable(part, run, failures, detours));
             };
+            if object.id != run.last.id {
+                detours.push(Rc::clone(&footer));
+            }
             part.end = part.end.min(object.id.end_offset);
             // A chain that was continued without this footer counts its bytes from another origin.
             let shift = match run.last != head {
@@ -121,7 +136,7 @@ impl<S: Store> Reader<'_, S> {
             } else if part.start < own_start && !failures.is_empty() {
                 // Only the avoided objects could say whether this gap has records.
                 let gap = part.start..own_start;
-                return ControlFlow::Break(Located::unreadable(gap, run, failures));
+                return ControlFlow::Break(Located::unreadable(gap, run, failures, detours));
             }
             let own = footer.as_run(object).map(shifted);
             return match own.filter(|own| own_start < part.end && is_wanted(own)) {
@@ -130,6 +145,7 @@ impl<S: Store> Reader<'_, S> {
                     run,
                     footer: Ok(footer),
                     avoided: failures,
+                    detours,
                 }),
                 None => ControlFlow::Continue(part.end),
             };
@@ -197,6 +213,57 @@ impl<S: Store> Reader<'_, S> {
             failures.push(Failure::of_footer(ObjectRef::listed(id, size_bytes), error));
         }
         Ok(None)
+    }
+
+    /// Downloads the first `unreadable` offsets from an object that the index of `detour` may lack:
+    /// one between it and its base. Otherwise `unreadable` gets the further failures, and ends
+    /// where such an object has records.
+    pub(crate) async fn download_unindexed(
+        &self,
+        detour: &Footer,
+        unreadable: &mut Unreadable,
+        bytes_max: usize,
+    ) -> Option<Extent> {
+        let Unreadable { offsets, failures } = unreadable;
+        let neighbours = self.neighbours(Some(detour.id)).await;
+        let neighbours = neighbours.unwrap_or_else(|error| {
+            let undecided = TierError::Local(error.to_string());
+            failures.push(Failure::of_footer(
+                ObjectRef::listed(detour.id, 0),
+                undecided,
+            ));
+            Vec::new()
+        });
+        for (id, size_bytes) in neighbours {
+            if id.generation != detour.id.generation || Some(id) <= detour.base {
+                break;
+            }
+            let has_failed = failures.iter().any(|failure| failure.object.id == id);
+            if has_failed || id.end_offset <= offsets.start {
+                continue;
+            }
+            let (object, footer) = match self.open(id, size_bytes).await {
+                Ok((_, footer)) if footer.blocks.is_empty() => continue,
+                Ok(opened) => opened,
+                Err(error) => {
+                    failures.push(Failure::of_footer(ObjectRef::listed(id, size_bytes), error));
+                    continue;
+                }
+            };
+            if footer.first_offset() > offsets.start {
+                offsets.end = offsets.end.min(footer.first_offset());
+                continue;
+            }
+            let wanted = offsets.start..offsets.end.min(id.end_offset);
+            match self.blocks(object, &footer, wanted, bytes_max).await {
+                Ok(extent) => return Some(extent),
+                Err(copy) => {
+                    offsets.end = copy.offsets.end;
+                    failures.extend(copy.failures);
+                }
+            }
+        }
+        None
     }
 
     /// Up to [`NEIGHBOURS_MAX`] objects that are not empty, newest first, with their sizes.

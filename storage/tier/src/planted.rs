@@ -12,6 +12,8 @@ pub(crate) enum Bug {
     RepairDropsLaterObjects,
     /// The objects that a lost one indexes count as lost too.
     LostObjectHidesOlderOnes,
+    /// Readers skip what the predecessor of a lost object does not lead to.
+    TrustsAbandonedIndex,
     /// Readers skip whatever the store denies or does not find.
     SkipsWithoutConfirmation,
     /// A refused deletion is repeated before any other work.

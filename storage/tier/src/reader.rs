@@ -170,7 +170,7 @@ impl<S: Store> Reader<'_, S> {
                 Some(later) => return Ok(Extent::empty(offset..later.offsets.start)),
                 None => return Ok(Extent::empty(offset..head.id.end_offset)),
             };
-            let read = self.download(&located, offset, bytes_max).await;
+            let read = self.download_any_copy(&located, offset, bytes_max).await;
             let has_failed = (read.as_ref()).is_err_and(|one| one.error().may_be_one_object());
             if !has_failed || located.footer.is_err() || !std::mem::take(&mut is_first_attempt) {
                 return read;
@@ -178,6 +178,28 @@ impl<S: Store> Reader<'_, S> {
             // The footer may have outlived its object here, and another may have the records.
             self.footers.remove(&self.key(located.run.last.id));
         }
+    }
+
+    /// As [`Self::download`], but also from an object that the index of a detour lacks.
+    async fn download_any_copy(
+        &self,
+        located: &Located,
+        offset: i64,
+        bytes_max: usize,
+    ) -> Result<Extent, Unreadable> {
+        let mut unreadable = match self.download(located, offset, bytes_max).await {
+            Ok(extent) => return Ok(extent),
+            Err(unreadable) => unreadable,
+        };
+        if !is_planted(Bug::TrustsAbandonedIndex) {
+            for detour in &located.detours {
+                let copy = self.download_unindexed(detour, &mut unreadable, bytes_max);
+                if let Some(extent) = copy.await {
+                    return Ok(extent);
+                }
+            }
+        }
+        Err(unreadable)
     }
 
     /// As [`Self::extent`], within a part that is already located.

@@ -257,6 +257,19 @@ fn a_damaged_object_costs_at_most_its_evicted_records() {
     assert!(steps.contains(&Step::Repair));
 }
 
+/// The object that leads to a repair is lost. A deposed leader has written the one before it, with
+/// an index from before the repair.
+#[test]
+fn an_abandoned_index_hides_no_repair() {
+    let run = || drop(simulate(149_012));
+    PLANTED.set(Some(Bug::TrustsAbandonedIndex));
+    let result = catch_unwind(run);
+    PLANTED.set(None);
+    let message = result.unwrap_err().downcast::<String>().unwrap();
+    assert!(message.starts_with("skipped: "), "{message}");
+    run();
+}
+
 #[test]
 fn planted_bugs_are_found() {
     for (bug, check) in [
