@@ -18,6 +18,12 @@ pub enum Bug {
     LostAbortIgnored,
     /// A start flushes only the ring file in which the commits of a killed process end.
     OnlyLastRingFileFlushed,
+    /// A start that continues in a damaged ring does not flush the commits of a killed process.
+    DamagedRingNotFlushed,
+    /// The pause after a failed write of the journal head goes on although a log is created.
+    HeadPausesDespiteNewLog,
+    /// A walk over the batches of a segment also reads the blocks that follow them in the file.
+    ReadsPastSegmentEnd,
     /// A start believes a checkpoint about an active segment whose records are all deleted.
     DeletedSegmentReopened,
     /// The record clock follows the wall clock ahead.

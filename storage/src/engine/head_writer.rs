@@ -19,7 +19,7 @@ use crate::journal::head::{
     CheckpointId, Head, LogEnd, LogSummary, Summary, head_copy_path, head_path,
 };
 use crate::limits;
-use crate::notify::{Changes, Gate};
+use crate::notify::{Changes, Gate, unless};
 use crate::partition::state::Log;
 use crate::segment::remove_if_there;
 
@@ -34,6 +34,8 @@ const HEAD_MODE: OpenMode = OpenMode {
 pub(crate) struct HeadWriter<D: Disk> {
     /// Something that the head records may have changed.
     pub(crate) changed: Changes,
+    /// The summary has got a log.
+    new_logs: Changes,
     checkpoint: Cell<CheckpointId>,
     /// That checkpoint has the logs of the slots below.
     checkpoint_slots: Cell<u32>,
@@ -50,6 +52,7 @@ impl<D: Disk> Default for HeadWriter<D> {
     fn default() -> Self {
         Self {
             changed: Changes::default(),
+            new_logs: Changes::default(),
             checkpoint: Cell::default(),
             checkpoint_slots: Cell::default(),
             slots: RefCell::default(),
@@ -95,17 +98,25 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let mut has_warned = false;
         while !self.stopped() {
             let seen = self.head.changed.seen();
-            let pause = match self.write_head(false).await {
-                Ok(()) => self.head.interval(),
+            let new_log = self.head.new_logs.after(self.head.new_logs.seen());
+            match self.write_head(false).await {
+                Ok(()) => self.clock.sleep(self.head.interval()).await,
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "failed to write the journal head");
                     }
-                    limits::DISK_FULL_PAUSE
+                    unless(new_log, self.clock.sleep(limits::DISK_FULL_PAUSE)).await;
                 }
-            };
-            self.clock.sleep(pause).await;
+            }
             self.head.changed.after(seen).await;
+        }
+    }
+
+    /// Ends the pause after a failed write: if the entry that has created a log is damaged, only
+    /// the summary names that log.
+    pub(super) fn hasten_head_for_new_log(&self) {
+        if self.options.salvages() && !planted!(HeadPausesDespiteNewLog) {
+            self.head.new_logs.notify();
         }
     }
 

@@ -231,6 +231,7 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         let log = Rc::new(Log::new(slot, key, name, state));
         self.shared.add_log(Rc::clone(&log));
         self.shared.inherit_suspicion(&log);
+        self.shared.hasten_head_for_new_log();
         if self.lost_commits().is_some() {
             // If its first creation is lost, a writer sets the segments from that time aside.
             self.shared.queue_write(&log, &mut log.state.borrow_mut());

@@ -99,6 +99,12 @@ pub(super) async fn salvage_in_memory<D: Disk>(
     let Some(scanned) = ring.into_scanned(&chain, disk.alignment_bytes()) else {
         return Ok(None);
     };
+    if !planted!(DamagedRingNotFlushed) {
+        // A killed process may have left its last commits unflushed, and readers will see them.
+        for file in scanned.files.iter().filter(|file| file.last_commit > 0) {
+            disk.sync(&file.file).await?;
+        }
+    }
     let read = ReadJournal {
         head: survived.stored.head,
         checkpoint: survived.stored.identity,

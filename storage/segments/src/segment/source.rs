@@ -246,7 +246,11 @@ impl<D: Disk> Window<D> {
             return Ok(hole.header());
         }
         // The file of an active segment goes on with preallocated blocks.
-        let bytes = self.below(position.into(), field::HEADER_BYTES, end);
+        let read_end = match planted!(ReadsPastSegmentEnd) {
+            true => u32::MAX,
+            false => end,
+        };
+        let bytes = self.below(position.into(), field::HEADER_BYTES, read_end);
         let bytes = bytes.await?;
         match BatchHeader::decode(bytes) {
             Ok(header) if header.size_bytes as u64 <= u64::from(end - position) => Ok(Some(header)),

@@ -8,8 +8,6 @@
 pub enum KnownFailure {
     /// A full disk has left one copy of a file, and damage to that copy stops the start.
     OnlyCopyDamaged,
-    /// A segment is wholly unreadable for the second time, and its reads fail.
-    SegmentUnreadableAgain,
     /// A patch has replaced a tombstone or the value before it.
     DeletedKeyReturned,
     /// A rebuild has counted on replicas that could not vote yet.
@@ -25,10 +23,6 @@ impl KnownFailure {
             Self::OnlyCopyDamaged => (
                 "features/storage/damage.md",
                 "The only copy of the checkpoint or the layout is damaged",
-            ),
-            Self::SegmentUnreadableAgain => (
-                "features/storage/damage.md",
-                "A segment becomes wholly unreadable for the second time",
             ),
             Self::DeletedKeyReturned => (
                 "features/cluster/repair.md",
@@ -48,7 +42,6 @@ impl KnownFailure {
     fn runs_per_thousand_max(self) -> usize {
         match self {
             Self::OnlyCopyDamaged => 10,
-            Self::SegmentUnreadableAgain => 5,
             Self::DeletedKeyReturned => 20,
             Self::RebuildWhileGrowing => 100,
             Self::FencedByLateClaim => 10,
@@ -118,7 +111,6 @@ mod tests {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs");
         for failure in [
             KnownFailure::OnlyCopyDamaged,
-            KnownFailure::SegmentUnreadableAgain,
             KnownFailure::DeletedKeyReturned,
             KnownFailure::RebuildWhileGrowing,
             KnownFailure::FencedByLateClaim,

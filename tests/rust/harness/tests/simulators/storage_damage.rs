@@ -31,7 +31,7 @@ use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchPro
 use storage::disk::{Clock, DiskError, Operation};
 use storage::{
     AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OnCorruption, OpenError, Options,
-    PartitionLog, ReadError, SideKind, prepare_shards,
+    PartitionLog, SideKind, prepare_shards,
 };
 use storage_segments::planted::{self, Bug};
 use test_seeds::{KnownFailure, KnownFailures};
@@ -45,6 +45,7 @@ const BATCH_BYTES_MAX: usize = 10_000;
 /// Virtual time for one run of the engine. A reader retries an unreadable block for seconds.
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
 const CHECKPOINT: &str = "journal/shard-000/checkpoint";
+const HEAD: &str = "heads/shard-000";
 const FIRST_RING_FILE: &str = "journal/shard-000/ring-0000.journal";
 /// Parts of the paths of the files to damage. A repeated one is chosen more often.
 const FILE_KINDS: [&str; 10] = [
@@ -96,43 +97,29 @@ fn offsets(base_offset: i64, batch: &[u8]) -> Range<i64> {
     base_offset..base_offset + i64::from(BatchHeader::decode(batch).unwrap().records_count)
 }
 
-/// Damage that may cause a known failure.
+/// Damage that may cause [`KnownFailure::OnlyCopyDamaged`].
 struct Excuse {
-    failure: KnownFailure,
     path: String,
     is_checkpoint_missing: bool,
 }
 
-/// An error that a known failure may explain.
-trait Excusable: std::fmt::Display + From<DiskError> {
-    fn is_explained_by(&self, excuse: &Excuse) -> bool;
-}
-
-impl Excusable for OpenError {
-    fn is_explained_by(&self, excuse: &Excuse) -> bool {
-        excuse.failure == KnownFailure::OnlyCopyDamaged
-            && match self {
-                // Without a checkpoint, a start expects the first commit at the start of the ring.
-                Self::Damaged(damage) if excuse.is_checkpoint_missing => {
-                    damage.file == FIRST_RING_FILE && damage.position == 0
-                }
-                Self::Damaged(damage) => damage.file == excuse.path,
-                Self::Disk(error) => is_failed_read(error, &excuse.path),
-                // No checksum covers the version number.
-                Self::NewerFormat { file, .. } => *file == excuse.path,
-                Self::CheckpointMissing { .. } => excuse.is_checkpoint_missing,
-                Self::JournalMissing { .. }
-                | Self::Unmovable { .. }
-                | Self::Salvage { .. }
-                | Self::ForeignShard { .. } => false,
+impl Excuse {
+    fn explains(&self, error: &OpenError) -> bool {
+        match error {
+            // Without a checkpoint, a start expects the first commit at the start of the ring.
+            OpenError::Damaged(damage) if self.is_checkpoint_missing => {
+                damage.file == FIRST_RING_FILE && damage.position == 0
             }
-    }
-}
-
-impl Excusable for ReadError {
-    fn is_explained_by(&self, excuse: &Excuse) -> bool {
-        excuse.failure == KnownFailure::SegmentUnreadableAgain
-            && matches!(self, Self::Disk(error) if is_failed_read(error, &excuse.path))
+            OpenError::Damaged(damage) => damage.file == self.path,
+            OpenError::Disk(error) => is_failed_read(error, &self.path),
+            // No checksum covers the version number.
+            OpenError::NewerFormat { file, .. } => *file == self.path,
+            OpenError::CheckpointMissing { .. } => self.is_checkpoint_missing,
+            OpenError::JournalMissing { .. }
+            | OpenError::Unmovable { .. }
+            | OpenError::Salvage { .. }
+            | OpenError::ForeignShard { .. } => false,
+        }
     }
 }
 
@@ -143,9 +130,22 @@ fn is_failed_read(error: &DiskError, file: &str) -> bool {
 /// Makes another error from the path of the damaged file.
 type PlantedError = fn(&str) -> DiskError;
 
+/// What happens between two runs.
+#[derive(Clone, Copy, PartialEq)]
+enum Scenario {
+    /// Any damage.
+    Damage,
+    /// Any damage, and starts on a full disk.
+    FullDisk,
+    /// As `FullDisk`, but the same segment becomes wholly unreadable whenever the head is current.
+    UnreadableSegment,
+    /// The same with a file of the ring, and the head is torn after each run on a full disk.
+    UnreadableRing,
+}
+
 struct World {
     options: Options,
-    fills_disk: bool,
+    scenario: Scenario,
     /// Replaces the error of a known failure.
     planted_error: Option<PlantedError>,
     random: RefCell<Random>,
@@ -207,16 +207,16 @@ impl World {
     }
 
     /// As [`Self::require`], but the error of a known failure unwinds with that failure.
-    fn require_readable<T, E: Excusable>(&self, mut result: Result<T, E>) -> T {
+    fn require_readable<T>(&self, mut result: Result<T, OpenError>) -> T {
         if let Err(error) = &mut result
             && let Some(excuse) = self.excuse.take()
-            && self.fills_disk
+            && self.scenario != Scenario::Damage
         {
             if let Some(plant) = self.planted_error {
                 *error = plant(&excuse.path).into();
             }
-            if error.is_explained_by(&excuse) {
-                std::panic::resume_unwind(Box::new(excuse.failure));
+            if excuse.explains(error) {
+                std::panic::resume_unwind(Box::new(KnownFailure::OnlyCopyDamaged));
             }
         }
         self.require(result)
@@ -247,7 +247,7 @@ impl World {
         let (mut found, mut offset) = (BTreeMap::new(), log.log_start_offset());
         while offset < log.log_end_offset() {
             let read = log.read(offset, log.log_end_offset(), 40_000, true);
-            let bytes = self.require_readable(read.await).concat();
+            let bytes = self.require(read.await).concat();
             let mut rest = self.require(
                 Some(&bytes[..])
                     .filter(|all| !all.is_empty())
@@ -465,19 +465,27 @@ impl World {
 
     /// Damages one file.
     fn damage(&self, disk: &SimDisk, ending: Ending) {
-        let kind = FILE_KINDS[self.below(FILE_KINDS.len())];
+        let kind = match self.scenario {
+            Scenario::Damage | Scenario::FullDisk => FILE_KINDS[self.below(FILE_KINDS.len())],
+            Scenario::UnreadableSegment => ".log",
+            Scenario::UnreadableRing => "ring",
+        };
+        let repeats = !matches!(self.scenario, Scenario::Damage | Scenario::FullDisk);
         let used = |path: &str| disk.contents(path)?.iter().rposition(|byte| *byte != 0);
         let mut paths = disk.paths();
         paths.retain(|path| {
             path.contains(kind) && !path.starts_with("damaged/") && used(path).is_some()
         });
+        let was_unreadable = |path: &String| self.unreadable_paths.borrow().contains(path);
+        if repeats && paths.iter().any(was_unreadable) {
+            paths.retain(was_unreadable);
+        }
         self.allowed_loss.set(0);
         self.excuse.replace(None);
         let Some(path) = paths.get(self.below(paths.len())) else {
             return self.history.borrow_mut().push_str(&format!("\n{ending:?}"));
         };
         let is_only_copy = matches!(kind, "checkpoint" | "layout") && paths.len() == 1;
-        let mut known_failure = is_only_copy.then_some(KnownFailure::OnlyCopyDamaged);
         let (mut bytes, last) = (disk.contents(path).unwrap(), used(path).unwrap());
         let distance = [last + 1, last.min(600)][self.below(2)];
         let at = last - self.below(distance);
@@ -488,7 +496,12 @@ impl World {
         };
         // Without a current head, a lost end cannot be told from a write that never happened.
         let is_head_current = matches!(ending, Ending::Stop | Ending::IdleKill);
-        let (what, cost) = match self.below(if is_head_current { 6 } else { 2 }) {
+        let way = match is_head_current {
+            true if repeats => 4,
+            true => self.below(6),
+            false => self.below(2),
+        };
+        let (what, cost) = match way {
             0 => {
                 disk.flip_byte(path, at);
                 ("flipped", if kind == "ring" { 0 } else { unit })
@@ -510,9 +523,7 @@ impl World {
                 (0..bytes.len())
                     .step_by(4096)
                     .for_each(|at| disk.set_block_unreadable(path, at));
-                if !self.unreadable_paths.borrow_mut().insert(path.clone()) && kind == ".log" {
-                    known_failure = Some(KnownFailure::SegmentUnreadableAgain);
-                }
+                self.unreadable_paths.borrow_mut().insert(path.clone());
                 ("unreadable", bytes.len())
             }
             _ => {
@@ -520,8 +531,7 @@ impl World {
                 ("removed", bytes.len())
             }
         };
-        self.excuse.replace(known_failure.map(|failure| Excuse {
-            failure,
+        self.excuse.replace(is_only_copy.then(|| Excuse {
             path: path.clone(),
             is_checkpoint_missing: kind == "checkpoint" && disk.contents(CHECKPOINT).is_none(),
         }));
@@ -552,7 +562,7 @@ fn options() -> Options {
 }
 
 fn simulate(seed: u64, options: Options) {
-    simulate_with(seed, options, false, None);
+    simulate_with(seed, options, Scenario::Damage, None);
 }
 
 /// Returns the known failure that has ended the run, or else the message of a failed check.
@@ -560,7 +570,7 @@ fn simulate_full_disk(
     seed: u64,
     planted_error: Option<PlantedError>,
 ) -> Result<Option<KnownFailure>, String> {
-    let run = || simulate_with(seed, options(), true, planted_error);
+    let run = || simulate_with(seed, options(), Scenario::FullDisk, planted_error);
     let Err(panic) = std::panic::catch_unwind(run) else {
         return Ok(None);
     };
@@ -573,12 +583,12 @@ fn simulate_full_disk(
 fn simulate_with(
     seed: u64,
     options: Options,
-    fills_disk: bool,
+    scenario: Scenario,
     planted_error: Option<PlantedError>,
 ) {
     let world = Rc::new(World {
         options,
-        fills_disk,
+        scenario,
         planted_error,
         random: RefCell::new(Random::new(seed, 1)),
         logs: RefCell::default(),
@@ -615,7 +625,7 @@ fn simulate_with(
         );
         (disk, executor) = restart(disk, executor, ending == Ending::PowerCut);
         world.damage(&disk, ending);
-        if fills_disk {
+        if scenario != Scenario::Damage {
             for _ in 0..world.below(3) {
                 world.history.borrow_mut().push_str(", then a full disk");
                 let run = world
@@ -624,6 +634,9 @@ fn simulate_with(
                 world.require(executor.block_on(run).ok_or("stalled"));
                 let is_power_cut = world.below(2) == 0;
                 (disk, executor) = restart(disk, executor, is_power_cut);
+                if scenario == Scenario::UnreadableRing {
+                    disk.plant(HEAD, b"torn");
+                }
             }
             disk.set_exhausted(world.below(2) == 0);
         } else if world.below(3) == 0 {
@@ -672,11 +685,8 @@ fn a_known_failure_excuses_no_other_error() {
     }
     let other_operation: PlantedError = |path| failed(Operation::Write, path);
     let other_file: PlantedError = |_| failed(Operation::Read, "journal/other");
-    for (seed, failure) in [
-        (387, KnownFailure::OnlyCopyDamaged),
-        (1310, KnownFailure::OnlyCopyDamaged),
-        (1023, KnownFailure::OnlyCopyDamaged),
-    ] {
+    for seed in [387, 1310, 1023] {
+        let failure = KnownFailure::OnlyCopyDamaged;
         assert_eq!(simulate_full_disk(seed, None), Ok(Some(failure)));
         for plant in [other_operation, other_file] {
             let message = simulate_full_disk(seed, Some(plant)).unwrap_err();
@@ -688,8 +698,37 @@ fn a_known_failure_excuses_no_other_error() {
 /// The journal loses the creation of a log, and a power cut on a full disk then tears the head.
 #[test]
 fn a_log_that_only_the_head_names_keeps_its_offsets() {
-    let run = || simulate_with(1083, options(), true, None);
+    let run = || simulate_with(2, options(), Scenario::UnreadableRing, None);
     planted::assert_found(Bug::LostEntriesNotRepeated, "[reuse]", run);
+    run();
+}
+
+/// A kill interrupts a commit. A start in a damaged ring serves it, and then the power fails.
+#[test]
+fn what_a_start_in_a_damaged_ring_has_served_survives_a_power_cut() {
+    let runs: [fn(); 2] = [
+        || simulate_with(2596, options(), Scenario::FullDisk, None),
+        || simulate_with(5146, options(), Scenario::FullDisk, None),
+    ];
+    for run in runs {
+        planted::assert_found(Bug::DamagedRingNotFlushed, "[large loss]", run);
+        run();
+    }
+}
+
+/// The disk has just refused the head when a log is created, and the journal loses that entry.
+#[test]
+fn the_head_names_a_log_that_is_created_right_after_a_full_disk() {
+    let run = || simulate_with(5333, options(), Scenario::FullDisk, None);
+    planted::assert_found(Bug::HeadPausesDespiteNewLog, "[reuse]", run);
+    run();
+}
+
+/// The file has unreadable blocks after the end of the segment, which no survey covers.
+#[test]
+fn readers_step_over_a_segment_that_is_unreadable_again() {
+    let run = || simulate_with(149, options(), Scenario::UnreadableSegment, None);
+    planted::assert_found(Bug::ReadsPastSegmentEnd, "[liveness] read logs/", run);
     run();
 }
 
@@ -704,7 +743,7 @@ fn seeds_that_have_found_bugs() {
     // truncated active segment that passed for compacted; and a reused ring file that kept the
     // replay point of the last stop.
     for seed in [167, 184, 217, 1059] {
-        simulate_with(seed, options(), true, None);
+        simulate_with(seed, options(), Scenario::FullDisk, None);
     }
 }
 
