@@ -47,9 +47,11 @@ pub(super) async fn update_budget(shard: &Shard) {
     }
 }
 
-/// With `auto`, a shard's share of the free bytes above the reserve.
+/// A shard's share of the free bytes above the reserve; `None` if the owner has set a size as the
+/// limit.
 pub(super) async fn free_bytes(shard: &Shard) -> Option<u64> {
-    if !shard.config().is_storage_bytes_max_auto {
+    let config = shard.config();
+    if config.storage_bytes_max.is_some() && !config.is_storage_bytes_max_auto {
         return None;
     }
     let space = device_share(shard).await.ok()?;

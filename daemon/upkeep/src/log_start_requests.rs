@@ -1,4 +1,4 @@
-//! A follower that has reached `storage.bytes.max` asks its leader to move the log start.
+//! A follower that is short of disk space asks its leader to move the log start.
 //!
 //! What it is        the leader's task that serves such requests.
 //! Invariants        1. a request deletes what a retention hold covers only if the follower has
@@ -47,8 +47,8 @@ pub(super) async fn run(shard: Rc<Shard>) {
                 Ok(()) => warn!(
                     ?partition,
                     records = std::mem::take(&mut unlogged_records),
-                    "a follower has reached storage.bytes.max: deleting the oldest records on all \
-                     replicas; raise storage.bytes.max on every node to keep more"
+                    "a follower has reached storage.bytes.max or filled its disk: deleting the \
+                     oldest records on all replicas; give every node more space to keep more"
                 ),
                 Err(error) => warn!(?partition, %error, "failed to delete records for a follower"),
             }

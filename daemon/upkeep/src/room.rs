@@ -3,8 +3,8 @@
 //! What it is        one shard plans for all, since the budget is that of the data directory; the
 //!                   others place their orders there, and remove what the plan names of theirs.
 //! What it is not    the choice of what goes: that is `storage::room`.
-//! Invariants        1. without `storage.bytes.max` nothing goes: somebody else may have filled the
-//!                   disk. 2. when nothing could go it is tried again after a pause, since what is
+//! Invariants        1. without `storage.bytes.max`, only records go that a mirror has sent.
+//!                   2. when nothing could go it is tried again after a pause, since what is
 //!                   written now may go then. 3. a follower asks its leader to move the log start;
 //!                   if the leader does not, the next plan takes from other logs.
 
@@ -31,7 +31,7 @@ use storage::room::{
     BudgetLog, BudgetPlan, DeviceBackoff, Space, Unmirrored, is_permanent, plan_room,
 };
 use storage::{ChangeError, LogKey, SegmentFacts};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::capacity::{self, Capacities};
 use super::leader_holds::{self, LeaderHolds};
@@ -68,13 +68,10 @@ pub(super) async fn run(shard: Rc<Shard>) {
     if shard.id() == CONTROLLER_SHARD {
         shard.process().disk_use.spare().load(shard.disk()).await;
     }
-    if shard.config().storage_bytes_max.is_none() {
-        return;
-    }
     let room = RoomMaker::new(&shard);
     while !shard.is_stopping() {
         let is_wanted = task::select! {
-            () = task::sleep(HOUSEKEEPING_INTERVAL) => false,
+            () = task::sleep(HOUSEKEEPING_INTERVAL), if room.has_limit() => false,
             () = room.wait_wanted() => true,
         };
         // What is over the budget goes whether or not somebody writes.
@@ -143,6 +140,7 @@ struct Candidate {
     delete: bool,
     is_tiered: bool,
     is_permanent: bool,
+    is_mirrored_unchanged: bool,
     has_queued_appends: bool,
     unmirrored: Unmirrored,
 }
@@ -155,6 +153,11 @@ impl Candidate {
                 .map_or(Unmirrored::Stays, |priority| Unmirrored::Goes { priority });
             self.leader_holds = Some(*holds);
         }
+    }
+
+    /// Whether its holds show how far its mirror is. A follower needs them from its leader.
+    fn has_known_position(&self) -> bool {
+        self.bounds.hold_from.is_some() && (self.followed.is_none() || self.leader_holds.is_some())
     }
 
     /// The request to its leader, if `start` passes a hold that the leader has reported.
@@ -185,6 +188,10 @@ impl RoomMaker {
             capacities: Capacities::new(shard),
             device_backoff: RefCell::default(),
         }
+    }
+
+    fn has_limit(&self) -> bool {
+        self.shard.config().storage_bytes_max.is_some()
     }
 
     /// Waits until somebody wants room that can perhaps be made.
@@ -232,6 +239,39 @@ impl RoomMaker {
         let orders = room_orders(&self.shard);
         let wanted = orders.wanted.take().and(own);
         let answers = orders.answers.take();
+        let is_made = match self.has_limit() {
+            true => self.keep_limit(wanted).await,
+            false => self.delete_mirrored(wanted).await,
+        };
+        for answer in answers {
+            answer.send(&self.shard, is_made);
+        }
+        is_made
+    }
+
+    /// [`Self::make_for_all`] without a limit: one plan, after which the device is measured again.
+    async fn delete_mirrored(&self, wanted: RoomWanted) -> bool {
+        if self.shard.settings().mirrors.is_empty() {
+            return false;
+        }
+        let free_bytes = capacity::free_bytes(&self.shard).await;
+        let space = || self.space(u64::MAX, free_bytes);
+        let (used_bytes, excess_bytes) = (space().used_bytes, space().excess_bytes(wanted));
+        if excess_bytes == 0 {
+            return false;
+        }
+        if !pack::must_delete(&self.shard, used_bytes, excess_bytes).await {
+            return true;
+        }
+        let mut failed = BTreeSet::new();
+        match self.plan(space, wanted, &failed).await {
+            Some((plan, candidates)) => self.carry_out(&plan, &candidates, &mut failed).await,
+            None => true,
+        }
+    }
+
+    /// [`Self::make_for_all`] with `storage.bytes.max`.
+    async fn keep_limit(&self, wanted: RoomWanted) -> bool {
         let mut is_made = false;
         let mut failed = BTreeSet::new();
         let target_bytes = capacity::target_bytes(&self.shard).await;
@@ -265,9 +305,6 @@ impl RoomMaker {
                 (self.device_backoff.borrow_mut()).handle_deletion(self.now(), is_kept);
             }
         }
-        for answer in answers {
-            answer.send(&self.shard, is_made);
-        }
         is_made
     }
 
@@ -279,7 +316,7 @@ impl RoomMaker {
         let free_bytes = free_bytes.filter(|_| backoff.allows(self.now()));
         Space {
             used_bytes: disk_use.bytes(),
-            limit_bytes: limit_bytes.unwrap_or(u64::MAX),
+            limit_bytes,
             target_bytes,
             device_bytes: free_bytes.map(|bytes| bytes + disk_use.spare().bytes()),
             is_device_exhausted: backoff.is_exhausted(),
@@ -323,6 +360,7 @@ impl RoomMaker {
             yielding_from: one.yielding_from,
             is_tiered: one.is_tiered,
             is_permanent: one.is_permanent,
+            is_mirrored_unchanged: one.is_mirrored_unchanged && one.has_known_position(),
             awaits_space: one.has_queued_appends || one.segments.buffered_bytes > 0,
         });
         let logs: Vec<BudgetLog<'_>> = logs.collect();
@@ -405,7 +443,7 @@ impl RoomMaker {
     /// Says what goes, once in a while: a log that grows with the records would fill the disk too.
     fn tell(&self, gone: &Gone) {
         let mut untold = self.untold.borrow_mut();
-        if gone.records > 0 {
+        if gone.records > 0 && self.has_limit() {
             STORAGE_BYTES_MAX.count();
         }
         untold.records += gone.records;
@@ -415,10 +453,16 @@ impl RoomMaker {
                 records,
                 unmirrored,
             } = std::mem::take(&mut *untold);
-            warn!(
-                records,
-                unmirrored, "{}; {}", STORAGE_BYTES_MAX.effect, STORAGE_BYTES_MAX.remedy
-            );
+            match self.has_limit() {
+                true => warn!(
+                    records,
+                    unmirrored, "{}; {}", STORAGE_BYTES_MAX.effect, STORAGE_BYTES_MAX.remedy
+                ),
+                false => info!(
+                    records,
+                    "the disk is full: deleting the oldest mirrored records"
+                ),
+            }
         }
     }
 }
@@ -443,6 +487,8 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted, larger: &[i32]) -> Vec<Cand
             && is_sound(partition),
         is_tiered: partition.tier_state().is_some(),
         is_permanent: is_permanent(&partition.config()),
+        is_mirrored_unchanged: shard.config().storage_bytes_max.is_none()
+            && partition.is_mirrored_unchanged(shard),
         has_queued_appends: partition.has_queued_appends(),
         unmirrored: holds::when_full(shard, partition),
         yielding_from: partition.holds(shard).yielding_from(),

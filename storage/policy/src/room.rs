@@ -7,7 +7,8 @@
 //!                   above the high watermark. 2. undelivered records go after everything else, the
 //!                   least urgent first, only where their reader allows it, and only for new
 //!                   records or to keep the limit. 3. an active segment goes after the closed ones
-//!                   of its turn. 4. the smallest logs are spared.
+//!                   of its turn. 4. the smallest logs are spared. 5. without a limit, only records
+//!                   go that a mirror has sent unchanged.
 
 #[cfg(test)]
 mod simulation;
@@ -73,6 +74,9 @@ pub struct BudgetLog<'a> {
     pub is_tiered: bool,
     /// See [`is_permanent`].
     pub is_permanent: bool,
+    /// A mirror sends all its records as they are stored, so the centre has those that are not
+    /// held.
+    pub is_mirrored_unchanged: bool,
     /// New records of it wait for disk space.
     pub awaits_space: bool,
 }
@@ -107,9 +111,12 @@ pub struct BudgetPlan {
 /// Space for a while is worth records only where it can be reached. Where it cannot, only what was
 /// refused counts, at last the smallest of it; and where that cannot be reached nothing goes.
 pub fn plan_room(logs: &[BudgetLog<'_>], space: Space, wanted: RoomWanted) -> Option<BudgetPlan> {
-    let allowance_bytes = space.limit_bytes.div_euclid(SPARED_PARTS);
+    let allowance_bytes = space.full_bytes().div_euclid(SPARED_PARTS);
     let spared = smallest(logs, allowance_bytes);
     let bytes = space.excess_bytes(wanted);
+    if space.limit_bytes.is_none() {
+        return (bytes > 0).then(|| plan_without_limit(logs, bytes, &spared));
+    }
     let plan = plan_budget(logs, bytes, &spared, Reach::Delivered);
     if plan.unmet_bytes == 0 {
         return (bytes > 0).then_some(plan);
@@ -139,6 +146,16 @@ pub fn plan_room(logs: &[BudgetLog<'_>], space: Space, wanted: RoomWanted) -> Op
         unmet_bytes,
         ..BudgetPlan::default()
     })
+}
+
+/// The owner has allowed no deletion for space, so only records go that the centre has. A tiered
+/// log is evicted by retention instead.
+fn plan_without_limit(logs: &[BudgetLog<'_>], bytes: u64, spared: &BTreeSet<usize>) -> BudgetPlan {
+    let restricted = logs.iter().map(|log| BudgetLog {
+        delete: log.delete && log.is_mirrored_unchanged && !log.is_permanent && !log.is_tiered,
+        ..*log
+    });
+    plan_budget(&Vec::from_iter(restricted), bytes, spared, Reach::Delivered)
 }
 
 /// The positions of as many of the smallest logs as fit the allowance. They often have the oldest

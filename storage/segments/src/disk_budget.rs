@@ -243,13 +243,14 @@ impl DiskBudget {
         if is_device_full || device_bytes.saturating_mul(NEARLY_FULL_RATIO) <= all.bytes() {
             all.nearly_full_arrivals.fetch_add(1, Ordering::Relaxed);
         }
-        let Some(limit) = self.limit_bytes() else {
-            return;
-        };
-        let mut wanted = self.0.room_wanted_bytes.get();
-        wanted.has_arrivals |= self.limit_left_bytes() < bytes + (limit >> 4);
-        let is_short = is_device_full || device_bytes < bytes + device_headroom_bytes(limit);
-        if is_short && bytes > wanted.device_bytes && all.is_auto.load(Ordering::Relaxed) {
+        let (limit, mut wanted) = (self.limit_bytes(), self.0.room_wanted_bytes.get());
+        wanted.has_arrivals |=
+            limit.is_some_and(|limit| self.limit_left_bytes() < bytes + (limit >> 4));
+        let headroom_bytes = device_headroom_bytes(limit.unwrap_or_else(|| all.bytes()));
+        let is_short = is_device_full || device_bytes < bytes + headroom_bytes;
+        // A limit that the owner has set is the only reason to delete records.
+        let follows_device = limit.is_none() || all.is_auto.load(Ordering::Relaxed);
+        if is_short && bytes > wanted.device_bytes && follows_device {
             wanted.device_bytes = bytes;
             self.0.room_wanted.notify();
         }
@@ -564,6 +565,21 @@ mod tests {
         budget.adopt(89 * MIB);
         all.set_auto(64 * MIB);
         assert_eq!(all.limit_bytes(Some(64 * MIB)), Some(160 * MIB));
+    }
+
+    #[test]
+    fn without_a_limit_arrivals_ask_for_space_only_on_a_full_device() {
+        let budget = DiskBudget::new(None);
+        let arrive = |free_bytes| {
+            budget.set_device_space(DeviceSpace {
+                free_bytes,
+                total_bytes: 1024 * MIB,
+                reserve: Some(0),
+            });
+            budget.note_arrival(100, false);
+            budget.take_room_wanted().device_bytes
+        };
+        assert_eq!([arrive(MIB), arrive(0)], [0, 100]);
     }
 
     #[test]

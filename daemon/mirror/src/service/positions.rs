@@ -9,8 +9,10 @@ use mirror::{Registration, SourceKey, StateKeeper};
 use node::partition::Partition;
 use node::readers::{
     LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
+    start,
 };
 use node::shard::Shard;
+use node::site::routes;
 use storage::LogKey;
 use storage::room::Unmirrored;
 
@@ -83,6 +85,17 @@ impl PositionStore for MirrorService {
         self.forwarders
             .runner(name)?
             .position(source_key(partition))
+    }
+
+    fn copies_unchanged(&self, shard: &Rc<Shard>, name: &str, partition: &Partition) -> bool {
+        let (topic, names) = (partition.topic(), names::load(shard));
+        let reader = Reader::new(ReaderKind::Mirror, names.first(name));
+        let omitted = start::omitted_end(&shard.catalog(), &reader, partition.local_log().key());
+        let is_transformed = (shard.transforms())
+            .is_some_and(|transforms| transforms.transforms_for_mirror(shard, name, topic));
+        !is_transformed
+            && routes::current(shard).early_redaction(topic).is_none()
+            && omitted.is_none_or(|end| end.offset <= partition.first_offset())
     }
 
     fn first_awaiting_operator(&self, shard: &Shard, partition: &Partition) -> Option<i64> {

@@ -61,6 +61,11 @@ pub trait PositionStore {
         None
     }
 
+    /// Whether a selected reader copies every record that the log has, unchanged.
+    fn copies_unchanged(&self, _shard: &Rc<Shard>, _name: &str, _partition: &Partition) -> bool {
+        false
+    }
+
     /// What the service needs of a partition apart from its readers.
     fn local_holds(&self, _shard: &Shard, _partition: &Partition) -> Vec<LocalHold> {
         Vec::new()
@@ -202,6 +207,18 @@ impl Partition {
             }
         }
         holds
+    }
+
+    /// Whether a mirror sends every record that the log has, unchanged.
+    pub fn is_mirrored_unchanged(&self, shard: &Rc<Shard>) -> bool {
+        let mut selected = self
+            .readers()
+            .into_iter()
+            .filter(|state| !state.is_orphaned);
+        selected.any(|ReaderState { reader, .. }| {
+            store_of(shard, reader.kind)
+                .is_some_and(|store| store.copies_unchanged(shard, &reader.name, self))
+        })
     }
 
     /// Whether the topic itself limits the age or the size of its records.

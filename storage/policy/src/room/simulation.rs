@@ -288,7 +288,7 @@ impl Site {
         let left = (self.used_bytes() + self.free_bytes()).max(DEVICE.div_euclid(10));
         match self.is_auto {
             true => Space {
-                target_bytes: space.limit_bytes.min(left),
+                target_bytes: self.limit_bytes().min(left),
                 device_bytes: Some(self.free_bytes() + self.spare_bytes),
                 ..space
             },
@@ -310,6 +310,7 @@ impl Site {
                 yielding_from: log.holds().yielding_from(),
                 is_tiered: false,
                 is_permanent: log.retention_ms.is_none(),
+                is_mirrored_unchanged: false,
                 awaits_space: waiting == Some(slot as usize),
             });
             let Some(plan) = plan_room(&Vec::from_iter(logs), self.space(), wanted) else {

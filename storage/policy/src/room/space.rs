@@ -10,8 +10,8 @@ use crate::limits::{SPARE_FAILURES_MAX, SPARE_RETRY_PAUSE_MAX};
 pub struct Space {
     /// What the logs take.
     pub used_bytes: u64,
-    /// `storage.bytes.max`. It never falls.
-    pub limit_bytes: u64,
+    /// `storage.bytes.max`, if there is one. It never falls.
+    pub limit_bytes: Option<u64>,
     /// What the logs should take. With `auto`, it falls below the limit as other programs grow.
     pub target_bytes: u64,
     /// What the device has for new records; `None` if no record is deleted for that.
@@ -25,11 +25,16 @@ impl Space {
     pub const fn with_limit(used_bytes: u64, limit_bytes: u64) -> Self {
         Self {
             used_bytes,
-            limit_bytes,
+            limit_bytes: Some(limit_bytes),
             target_bytes: limit_bytes,
             device_bytes: None,
             is_device_exhausted: false,
         }
+    }
+
+    /// What the logs take when space is short: the limit, or else what they take now.
+    pub(super) fn full_bytes(&self) -> u64 {
+        self.limit_bytes.unwrap_or(self.used_bytes)
     }
 
     /// The space for which undelivered records may be deleted.
@@ -47,7 +52,7 @@ impl Space {
 
     /// What the device should have, so that the records which have arrived and the next ones fit.
     pub fn device_goal_bytes(&self, wanted: RoomWanted) -> u64 {
-        wanted.device_bytes + device_headroom_bytes(self.limit_bytes)
+        wanted.device_bytes + device_headroom_bytes(self.full_bytes())
     }
 
     /// Only delivered records are deleted for this.
@@ -73,7 +78,10 @@ impl Space {
     pub(super) fn needed_now(&self, under_limit: u64, on_device: u64) -> u64 {
         let used_bytes = self.used_bytes.saturating_add(under_limit);
         let device_shortfall = self.device_bytes.map(|left| on_device.saturating_sub(left));
-        (used_bytes.saturating_sub(self.limit_bytes)).max(device_shortfall.unwrap_or(0))
+        let excess = self
+            .limit_bytes
+            .map(|limit| used_bytes.saturating_sub(limit));
+        excess.max(device_shortfall).unwrap_or(0)
     }
 }
 

@@ -52,6 +52,7 @@ fn log(slot: LogSlot, closed: &[ClosedSegment]) -> BudgetLog<'_> {
         unmirrored: Unmirrored::Stays,
         is_tiered: false,
         is_permanent: false,
+        is_mirrored_unchanged: false,
         awaits_space: false,
     }
 }
@@ -314,4 +315,41 @@ fn a_device_that_gains_nothing_from_deletions_costs_only_delivered_records() {
     assert_eq!(removed_count(&backoff, delivered), 1);
     backoff.handle_free_space(4096);
     assert_eq!(removed_count(&backoff, backlog), 1);
+}
+
+#[test]
+fn without_a_limit_a_full_disk_costs_only_records_that_the_centre_has() {
+    let segments = closed(&[1, 2, 3]);
+    let full = Space {
+        limit_bytes: None,
+        target_bytes: u64::MAX,
+        device_bytes: Some(0),
+        ..Space::with_limit(350, 0)
+    };
+    let arrival = RoomWanted {
+        device_bytes: 1,
+        ..RoomWanted::default()
+    };
+    let removed = |log: BudgetLog<'_>| plan_room(&[log], full, arrival).unwrap().remove;
+    let mirrored = BudgetLog {
+        is_mirrored_unchanged: true,
+        ..held(log(0, &segments), 20, goes(0))
+    };
+    assert_eq!(removed(mirrored), [(0, 0), (0, 10)]);
+    assert_eq!(plan_room(&[mirrored], full, RoomWanted::default()), None);
+    let mut kept = [mirrored; 5];
+    kept[0].is_mirrored_unchanged = false;
+    kept[1].is_permanent = true;
+    kept[2].is_tiered = true;
+    kept[3].delete = false;
+    kept[4].yielding_from = Some(0);
+    for log in kept {
+        assert_eq!(removed(log), [], "{log:?}");
+    }
+    let almost_enough = Space {
+        device_bytes: Some(full.device_goal_bytes(arrival) - 1),
+        ..full
+    };
+    let plan = plan_room(&[mirrored], almost_enough, arrival).unwrap();
+    assert_eq!(plan.remove, [(0, 0)]);
 }
