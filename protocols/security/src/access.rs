@@ -272,6 +272,15 @@ impl Access {
         is_allowed && !is_denied
     }
 
+    /// Whether the list of all topics has this one. A consumer of a pattern reads each listed topic
+    /// that matches, and fails if one is denied, so a private topic needs the right to read it.
+    #[must_use]
+    pub fn lists_topic(&self, name: &str) -> bool {
+        let topic = Resource::topic(name);
+        self.allows(Operation::Describe, topic)
+            && (!is_private_topic(topic) || self.allows(Operation::Read, topic))
+    }
+
     /// Whether the client may apply the operation to a subject of the schema registry. Unless a
     /// rule denies it, rules for topics give just this:
     ///
@@ -554,6 +563,18 @@ pub(crate) mod tests {
             user: "ada".into(),
             address: "::ffff:10.0.0.7".parse().unwrap(),
         }
+    }
+
+    #[test]
+    fn a_private_topic_is_listed_only_to_those_who_may_read_it() {
+        let listed =
+            |access: Access| ["mqtt", "__sluice_audit"].map(|name| access.lists_topic(name));
+        assert_eq!(listed(Access::Everything), [true, true]);
+        assert_eq!(listed(Access::NoAdministration), [true, false]);
+        assert_eq!(listed(ada(&["allow ada read topic *"])), [true, false]);
+        assert_eq!(listed(ada(&["allow ada describe topic *"])), [true, false]);
+        let auditor = ada(&["allow ada read topic __sluice_audit"]);
+        assert_eq!(listed(auditor), [false, true]);
     }
 
     #[test]

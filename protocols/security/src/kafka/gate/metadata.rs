@@ -25,7 +25,7 @@ impl Gate<'_> {
         }
         let wants_operations =
             body.include_cluster_authorized_operations || body.include_topic_authorized_operations;
-        let may_hide_topics = wants_all && !self.access.is_exempt_from_acls();
+        let may_hide_topics = wants_all && !matches!(self.access, Access::Everything);
         if denied.is_empty() && !may_hide_topics && !wants_operations {
             return Verdict::Pass;
         }
@@ -37,7 +37,7 @@ impl Gate<'_> {
                 let Some(name) = &topic.name else { return true };
                 let operations = &mut topic.topic_authorized_operations;
                 *operations = access.restrict(*operations, Resource::topic(name));
-                !wants_none && access.allows(Describe, Resource::topic(name))
+                !wants_none && is_visible(&access, wants_all, name)
             });
             response.topics.extend(denied);
             restrict_cluster(&access, &mut response.cluster_authorized_operations);
@@ -97,12 +97,13 @@ impl Gate<'_> {
             )));
         }
         let (access, catalog) = (self.access.clone(), Arc::clone(self.catalog));
+        let wants_all = body.topics.is_empty();
         amend!(DescribeTopicPartitions, |response| {
             response.topics.retain_mut(|topic| {
                 let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
                 let operations = &mut topic.topic_authorized_operations;
                 *operations = access.restrict(*operations, resource);
-                access.allows(Describe, resource)
+                is_visible(&access, wants_all, resource.name)
             });
             response.topics.extend(denied);
             let cursor = response.next_cursor.take();
@@ -115,6 +116,14 @@ impl Gate<'_> {
         amend!(DescribeCluster, |response| {
             restrict_cluster(&access, &mut response.cluster_authorized_operations);
         })
+    }
+}
+
+/// Whether a response may have a topic that the client has named, or else that is one of all.
+fn is_visible(access: &Access, wants_all: bool, name: &str) -> bool {
+    match wants_all {
+        true => access.lists_topic(name),
+        false => access.allows(Describe, Resource::topic(name)),
     }
 }
 
