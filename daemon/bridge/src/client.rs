@@ -4,6 +4,7 @@
 //! acknowledge what it discards.
 
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(MQTT_BRIDGE_CONNECT_SECONDS);
 /// What a bridge needs to connect.
 pub(super) struct Dialler<'a> {
     pub(super) config: &'a BridgeConfig,
+    pub(super) client_id: Arc<str>,
     pub(super) security: &'a BridgeSecurity,
     pub(super) meter: &'a Meter,
     pub(super) packet_bytes_max: usize,
@@ -167,7 +169,7 @@ impl Dialler<'_> {
     }
 
     async fn open(&self) -> Result<(Reader, Writer, StallMonitor), String> {
-        connect_rate::wait(self.config).await;
+        connect_rate::wait(self.config, &self.client_id).await;
         let stream = tokio_stream::connect(
             &self.config.address,
             &self.security.route,
@@ -226,8 +228,14 @@ impl Dialler<'_> {
         let (config, sent_at) = (self.config, Instant::now());
         let password = self.security.password.as_deref().unwrap_or_default();
         let exchange = in_time(async {
-            codec::connect(protocol, is_bridge, config, password, will_topic)
-                .write(writer.buffer())?;
+            codec::connect(
+                protocol,
+                is_bridge,
+                config,
+                (&self.client_id, password),
+                will_topic,
+            )
+            .write(writer.buffer())?;
             writer.write().await?;
             loop {
                 reader.fill().await?;
@@ -242,9 +250,9 @@ impl Dialler<'_> {
             false => "",
         };
         // The CONNECT arrives at some time during the exchange, which may also be cancelled.
-        connect_rate::start_interval(config);
+        connect_rate::start_interval(config, &self.client_id);
         let response = exchange.await;
-        connect_rate::start_interval(config);
+        connect_rate::start_interval(config, &self.client_id);
         let connack = response.map_err(|reason| Failure::Unanswered(reason + hint))?;
         monitor.handle_response();
         let mut terms = Terms::read(connack, config, sent_at.elapsed())?;

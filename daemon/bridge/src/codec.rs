@@ -107,10 +107,10 @@ pub(super) fn connect(
     protocol: Protocol,
     is_bridge: bool,
     config: &BridgeConfig,
-    password: &str,
+    (client_id, password): (&str, &str),
     will_topic: Option<&str>,
 ) -> Packet {
-    let (client_id, is_clean) = (config.client_identifier(), !config.keeps_session());
+    let (client_id, is_clean) = (client_id.to_owned(), !config.keeps_session());
     let keep_alive = u16::try_from(config.keep_alive.as_secs()).unwrap_or(u16::MAX);
     let (user, retain) = (config.username.as_deref(), config.retains_will);
     if protocol == Protocol::V3 {

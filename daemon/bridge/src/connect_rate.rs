@@ -11,14 +11,14 @@ use runtime::lock::lock;
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 static RATE: LazyLock<Mutex<ConnectRate>> = LazyLock::new(Mutex::default);
 
-fn client_name(config: &BridgeConfig) -> String {
-    format!("{} {}", config.address, config.client_identifier())
+fn client_name(config: &BridgeConfig, client_id: &str) -> String {
+    format!("{} {client_id}", config.address)
 }
 
 /// Waits until the bridge may connect.
-pub(super) async fn wait(config: &BridgeConfig) {
+pub(super) async fn wait(config: &BridgeConfig, client_id: &str) {
     loop {
-        let delay = lock(&RATE).delay(STARTED.elapsed(), &client_name(config));
+        let delay = lock(&RATE).delay(STARTED.elapsed(), &client_name(config, client_id));
         if delay.is_zero() {
             return;
         }
@@ -27,6 +27,6 @@ pub(super) async fn wait(config: &BridgeConfig) {
 }
 
 /// Starts the interval before the bridge's next CONNECT.
-pub(super) fn start_interval(config: &BridgeConfig) {
-    lock(&RATE).handle_connect(STARTED.elapsed(), &client_name(config));
+pub(super) fn start_interval(config: &BridgeConfig, client_id: &str) {
+    lock(&RATE).handle_connect(STARTED.elapsed(), &client_name(config, client_id));
 }

@@ -12,6 +12,7 @@ use kafka_lite::primitive::Uuid;
 use mirror::{Now, SourceKey};
 use mqtt_server::bridging::sessions;
 use mqtt_server::rules;
+use node::readers::names::Table;
 use node::readers::start::{self, OmittedEnd};
 use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
@@ -62,13 +63,21 @@ pub(super) fn current_rules(shard: &Shard) -> StateRecord {
     )
 }
 
+pub(super) fn destination(config: &BridgeConfig) -> Destination {
+    Destination {
+        address: config.address.to_string(),
+        prefix: config.forward.selection.prefix.clone(),
+    }
+}
+
 /// What `forward.start` has left out of a partition.
 pub(super) fn omitted_end(
     catalog: &CatalogSnapshot,
     config: &BridgeConfig,
     key: SourceKey,
 ) -> Option<OmittedEnd> {
-    let reader = Reader::new(ReaderKind::Bridge, &config.name);
+    let names = Table::Bridges.load(catalog);
+    let reader = Reader::new(ReaderKind::Bridge, names.first(&config.name));
     start::omitted_end(catalog, &reader, state::log_key(key))
 }
 
@@ -83,7 +92,8 @@ pub(super) fn cursors(stored: &Stored) -> impl Iterator<Item = (SourceKey, Store
 pub(super) async fn former_clients(shard: &Rc<Shard>, config: &BridgeConfig) -> Vec<String> {
     let mut clients = Vec::new();
     for owner in 0..shard.shard_count() {
-        let (name, address) = (config.name.clone(), config.address.to_string());
+        let name = super::rename::stored_name(shard, &config.name);
+        let address = config.address.to_string();
         let found = shard.call_async(owner, |there| async move {
             sessions::wait_until_loaded(&there).await;
             let mut found = Vec::new();
@@ -125,13 +135,9 @@ pub(super) async fn adopt(
     let (stored, selection) = (load().await?, &config.forward.selection);
     let before: Routes = read(&stored, ROUTES);
     let offsets = cursors(&stored).map(|(key, one)| (partition_key(key), one.offset()));
-    let destination = Destination {
-        address: config.address.to_string(),
-        prefix: selection.prefix.clone(),
-    };
     let mut routes = before.clone();
     let change = routes.adopt(
-        &destination,
+        &destination(config),
         &selection.filters,
         &offsets.collect_by_insert(),
     );

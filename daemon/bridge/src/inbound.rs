@@ -164,7 +164,7 @@ impl<'a> OwnMessages<'a> {
         if self.protocol == Protocol::V5 {
             let mut filters = bridge.siblings.iter().flat_map(|(_, filters)| filters);
             let may_return = message.is_retained || filters.any(|one| matches(&one.filter, topic));
-            return may_return.then(|| origin(&bridge.client_id, topic, &message.payload));
+            return may_return.then(|| origin(&bridge.client_id(), topic, &message.payload));
         }
         if bridge
             .config

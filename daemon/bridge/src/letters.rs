@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BridgeTask;
 use super::inbound::{has_payload, retained_of};
-use super::reads;
+use super::{reads, rename};
 use crate::limits::MQTT_FORWARD_READ_BYTES;
 
 /// The `forward.prefix` with which its key begins.
@@ -114,11 +114,9 @@ pub(super) async fn write(
     monotonic: Duration,
 ) -> Result<String, String> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
+    let name = rename::stored_name(shard, &bridge.name);
     for (message, reason) in &letters.messages {
-        let place = format!(
-            "{}/{}/{}",
-            bridge.name, letters.source.partition, message.offset
-        );
+        let place = format!("{name}/{}/{}", letters.source.partition, message.offset);
         let has_details =
             message.properties.is_some() || bridge.forward.selection.time_property.is_some();
         let details = has_details.then(|| serde_json::to_string(&Details::of(message, monotonic)));
@@ -160,6 +158,7 @@ pub(super) async fn read(
     monotonic: Duration,
 ) -> Result<Chunk, String> {
     let (budgets, selection) = (shard.budgets(), &bridge.forward.selection);
+    let stored_name = rename::stored_name(shard, &bridge.name);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
     {
         let _memory = budgets
@@ -173,7 +172,7 @@ pub(super) async fn read(
         chunk.bounds = bounds;
         chunk.end_offset =
             reads::visit(&pieces, offset.max(bounds.log_start_offset), |_, record| {
-                if let Some(mut message) = message_of(bridge, record) {
+                if let Some(mut message) = message_of(bridge, &stored_name, record) {
                     let properties = message.properties.as_deref();
                     if let Some(seconds) =
                         properties.and_then(|properties| properties.expiry_seconds)
@@ -213,7 +212,7 @@ pub(super) async fn read(
 }
 
 /// `None` for the letters of others, and for a topic that the bridge does not forward.
-fn message_of(bridge: &BridgeConfig, record: &Record<'_>) -> Option<Message> {
+fn message_of(bridge: &BridgeConfig, stored_name: &str, record: &Record<'_>) -> Option<Message> {
     let selection = &bridge.forward.selection;
     let mut latest = record.headers.collect::<Vec<_>>();
     latest.reverse();
@@ -223,7 +222,7 @@ fn message_of(bridge: &BridgeConfig, record: &Record<'_>) -> Option<Message> {
         .get(1)
         .filter(|one| one.key == BRIDGE_HEADER && latest.len() <= 4)?;
     text(BRIDGE_HEADER)?
-        .strip_prefix(&bridge.name)?
+        .strip_prefix(stored_name)?
         .strip_prefix('/')?;
     let topic = str::from_utf8(record.key?).ok()?;
     let topic = topic.strip_prefix(text(PREFIX_HEADER).unwrap_or(&selection.prefix))?;
@@ -271,7 +270,7 @@ pub(crate) async fn report_too_large(
     reason: &str,
 ) {
     let bridges = super::state::forwarding(shard).bridges.borrow().clone();
-    let bridge = bridges.iter().find(|one| &*one.client_id == client_id);
+    let bridge = bridges.iter().find(|one| *one.client_id() == *client_id);
     if let Some(bridge) = bridge {
         bridge.core().handle_skipped();
     }

@@ -27,6 +27,7 @@ mod metrics;
 mod notification;
 mod reads;
 mod removed;
+mod rename;
 mod resend;
 mod session;
 mod set;
@@ -95,7 +96,8 @@ fn siblings_of(bridge: &BridgeConfig, all: &[BridgeConfig]) -> Siblings {
 /// One bridge.
 pub struct BridgeTask {
     config: BridgeConfig,
-    client_id: Arc<str>,
+    /// A default id changes when the bridge turns out to be a [renamed](rename) one.
+    client_id: Mutex<Arc<str>>,
     packet_bytes_max: usize,
     /// It is one of them.
     siblings: Siblings,
@@ -171,7 +173,7 @@ impl BridgeTask {
         let clients = siblings.iter().map(|(id, _)| id.clone()).collect();
         Self {
             config: config.clone(),
-            client_id: config.client_identifier().into(),
+            client_id: Mutex::new(config.client_identifier().into()),
             packet_bytes_max: usize::try_from(settings.mqtt_packet_max_bytes).unwrap_or(usize::MAX),
             siblings,
             link: Mutex::default(),
@@ -202,7 +204,7 @@ impl BridgeTask {
         BridgeStatus {
             name: self.config.name.clone(),
             address: self.config.address.to_string(),
-            client_id: self.client_id.to_string(),
+            client_id: self.client_id().to_string(),
             state: match core.state() {
                 BridgeState::Waiting => "waiting",
                 BridgeState::Connecting => "connecting",
@@ -228,6 +230,10 @@ impl BridgeTask {
             subscriptions: lock(&self.subscriptions).statuses(is_connected.then_some(&core.setup)),
             forward: self.forward.as_deref().map(Forward::status),
         }
+    }
+
+    fn client_id(&self) -> Arc<str> {
+        Arc::clone(&lock(&self.client_id))
     }
 
     fn mode(&self) -> Mode {
@@ -264,6 +270,7 @@ impl BridgeTask {
 
     /// Runs the bridge whenever this node is the home and nobody has stopped it.
     async fn run(self: Arc<Self>, control: Arc<Control>, is_clustered: bool) {
+        self.update_client_id(&control).await;
         loop {
             self.wait_for(|mode| mode != Mode::Stopped).await;
             let term = match is_clustered {
@@ -310,6 +317,9 @@ impl BridgeTask {
 
     /// Keeps the connection and the forwarding going until a stop, and then stores the cursors.
     async fn operate(self: &Arc<Self>, control: &Arc<Control>) {
+        let Some(()) = self.unless_stopped(self.settle_name(control)).await else {
+            return;
+        };
         let Some(forward) = &self.forward else {
             return self.run_link(control).await;
         };
@@ -332,7 +342,7 @@ impl BridgeTask {
         checks: Vec<Check>,
     ) {
         let BridgeBatch { number, messages } = batch;
-        let client_id = Arc::clone(&self.client_id);
+        let client_id = self.client_id();
         let answered = control.call(self.shard, move |shard, answer| {
             let shard = std::rc::Rc::clone(shard);
             task::spawn(async move {

@@ -89,6 +89,7 @@ impl BridgeTask {
         let was_refused = std::mem::take(&mut self.link().is_refused_as_bridge);
         let was_bridge = self.link().has_bridge_subscriptions;
         let dialler = Dialler {
+            client_id: self.client_id(),
             was_bridge,
             tries_as_bridge: !self.config.filters.is_empty() && !was_refused,
             config: &self.config,
@@ -127,6 +128,7 @@ impl BridgeTask {
             client.disconnect().await;
             let clean = BridgeConfig {
                 protocol: Some(Protocol::V3),
+                client_id: Some(self.client_id().to_string()),
                 ..self.config.without_session()
             };
             let checker = Box::new(Self::new(&clean, &Config::default(), self.shard));
@@ -141,7 +143,7 @@ impl BridgeTask {
     pub(super) async fn run_link(self: &Arc<Self>, control: &Arc<Control>) {
         let mut session = RemoteSession {
             address: self.config.address.to_string(),
-            client_id: self.client_id.to_string(),
+            client_id: self.client_id().to_string(),
             prefix: self.config.renaming_text(),
             filters: Vec::new(),
         };
@@ -184,6 +186,7 @@ impl BridgeTask {
     /// sessions. Trouble with that state does not keep it from connecting.
     async fn prepare(&self, control: &Control) -> Option<Vec<RemoteSession>> {
         self.link().own_clients = self.siblings.iter().map(|(id, _)| id.clone()).collect();
+        self.link().own_clients.push(self.client_id().to_string());
         self.config.keeps_session().then_some(())?;
         let config = self.config.clone();
         let loaded = control.ask_async(self.shard, |shard| async move {
@@ -351,7 +354,7 @@ impl BridgeTask {
     /// stores it would send to itself again, for ever.
     async fn is_own_listener(&self, control: &Control, dialled: Instant) -> bool {
         for shard in control.shards() {
-            let client_id = Arc::clone(&self.client_id);
+            let client_id = self.client_id();
             let is_here = control.ask(shard, move |shard| {
                 let mqtt = shard.service::<MqttService>();
                 mqtt.has_accepted(shard, &client_id, dialled.elapsed())

@@ -31,7 +31,7 @@ impl BridgeTask {
     pub(super) async fn publish_state(&self, control: &Control, state: Option<bool>) {
         for id in control.shards() {
             let name = self.config.name.clone();
-            let state = state.map(|state| (bridge_state_topic(&self.client_id), state));
+            let state = state.map(|state| (bridge_state_topic(&self.client_id()), state));
             let published = control.ask(id, move |shard| set_bridge_state(shard, name, state));
             // It fails only when the process ends.
             published.await.ok();

@@ -12,6 +12,7 @@ use mirror::Now;
 use node::shard::Shard;
 
 use super::history::{REMOVED, cursors, read};
+use super::rename::stored_name;
 use super::sources::is_selected;
 use super::state::{self, Holds, Stored, log_key};
 
@@ -23,7 +24,7 @@ pub(super) async fn update(
     now: Now,
 ) -> Result<(), String> {
     let (name, filters) = (
-        format!("{}.removed", config.name),
+        format!("{}.removed", stored_name(shard, &config.name)),
         &config.forward.selection.filters,
     );
     let load = |name: &String| state::load(Rc::clone(shard), name.clone());

@@ -9,6 +9,7 @@ use node::shard::control::Control;
 use runtime::lock::lock;
 use tokio::task::JoinSet;
 
+use super::history::destination;
 use super::state::forwarding;
 use super::{BridgeTask, Mode, siblings_of};
 use crate::limits::MQTT_FORWARD_STOP_WAIT;
@@ -130,12 +131,15 @@ impl Bridges {
         }
         // The login may be tied to the identifier. If that is accepted, a bridge that runs with it
         // reconnects, and must find its session.
-        let mut same = config.clone();
-        for bridge in self
-            .all()
-            .iter()
-            .filter(|one| *one.client_id == config.client_identifier())
-        {
+        let (mut same, running) = (config.clone(), self.all());
+        let continued = running.iter().filter(|bridge| {
+            bridge.config.client_id.is_none() && destination(&bridge.config) == destination(config)
+        });
+        let continued = continued.max_by_key(|bridge| bridge.config.name == config.name);
+        let default_id = continued.map(|bridge| bridge.client_id().to_string());
+        same.client_id = same.client_id.or(default_id);
+        let client_id = same.client_identifier();
+        for bridge in running.iter().filter(|one| *one.client_id() == *client_id) {
             same.filters.extend(bridge.config.filters.iter().cloned());
             if !same.keeps_session() {
                 same.forward = bridge.config.forward.clone();

@@ -34,6 +34,7 @@ use storage::room::Unmirrored;
 
 use super::BridgeTask;
 use super::history::{RULES_VERSION, current_rules};
+use super::rename::{names, stored_name};
 use crate::limits::{MQTT_FORWARD_STATE_BYTES, MQTT_STATUS_TIMEOUT};
 
 /// The stored values of one bridge.
@@ -44,7 +45,7 @@ pub(super) type Stored = BTreeMap<SourceKey, Vec<u8>>;
 pub struct BridgeService {
     /// Of the messages that bridges bring.
     pub(super) cadence: PumpCadence,
-    /// On the shard that owns the bridge's name.
+    /// By stored name, on the shard that owns that name.
     pub(super) stored: RefCell<BTreeMap<String, Stored>>,
     /// By dead-letter topic and bridge: the offsets that a retry has yet to send.
     retries: RefCell<BTreeMap<Uuid, BTreeMap<String, std::ops::Range<i64>>>>,
@@ -239,12 +240,17 @@ async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredP
         return Err("it is not loaded".to_owned());
     }
     sessions::wait_until_loaded(&shard).await;
-    let mut positions = Vec::new();
-    for (bridge, stored) in forwarding(&shard).stored.borrow().iter() {
+    let (mut positions, names) = (Vec::new(), names(&shard));
+    for (stored_name, stored) in forwarding(&shard).stored.borrow().iter() {
+        let bridge = names.current(stored_name);
         let cursors = stored.iter().filter(|(key, _)| key.partition >= 0);
         let all = cursors.map(|(key, value)| {
             let offset = StoredCursor::decode(value).map_or(0, |cursor| cursor.offset());
-            (log_key(*key), bridge.clone(), Position::keeping_all(offset))
+            (
+                log_key(*key),
+                bridge.to_owned(),
+                Position::keeping_all(offset),
+            )
         });
         positions.extend(node::readers::positions_in(&keys, all));
     }
@@ -255,6 +261,7 @@ async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredP
 pub(super) async fn load(shard: Rc<Shard>, bridge: String) -> Result<Stored, String> {
     let created = controller::ensure_internal_topic(&shard, MQTT_SESSIONS_TOPIC).await;
     created.map_err(|code| format!("failed to create {MQTT_SESSIONS_TOPIC}: {}", code.name()))?;
+    let bridge = stored_name(&shard, &bridge);
     let loaded = shard.call_async(owner_of(&shard, &bridge), |owner| async move {
         sessions::wait_until_loaded(&owner).await;
         if sessions::is_corrupt(&owner) {
@@ -334,6 +341,7 @@ async fn write(
     values: impl Iterator<Item = (SourceKey, Option<Vec<u8>>)>,
     urgency: Urgency,
 ) -> Result<(), String> {
+    let bridge = stored_name(shard, &bridge);
     let pairs = Vec::from_iter(values.map(|(key, value)| {
         let (topic_id, partition) = (key.topic_id.0, key.partition);
         (

@@ -45,20 +45,20 @@ fn outbound(old: Option<&BridgeConfig>, new: Option<&BridgeConfig>) -> Vec<Strin
         (None, None) => return Vec::new(),
         (None, Some(new)) if new.forward_start == LogEnd::Latest => {
             let line = "It sends the current retained and desired values, and the messages that \
-                        are stored from now on. If this name has forwarded before, it continues \
-                        where it stopped.";
+                        are stored from now on. If it has forwarded before, also under another \
+                        name with this address and forward.prefix, it continues where it stopped.";
             return vec![line.to_owned()];
         }
         (None, Some(_)) => {
-            let line = "It sends all stored messages that match, also those that a bridge of \
-                        another name has sent. If this name has forwarded before, it continues \
+            let line = "It sends all stored messages that match. If it has forwarded before, also \
+                        under another name with this address and forward.prefix, it continues \
                         where it stopped.";
             return vec![line.to_owned()];
         }
         (Some(BridgeConfig { name, .. }), None) => {
             return vec![format!(
-                "Waiting messages are kept until it forwards again, or until \
-                 `sluice mqtt forget {name}`."
+                "Waiting messages are kept until it forwards again, also under a new name, or \
+                 until `sluice mqtt forget {name}`."
             )];
         }
         (Some(old), Some(new)) => (old, new),
@@ -113,7 +113,7 @@ fn inbound(old: &BridgeConfig, new: Option<&BridgeConfig>) -> Vec<String> {
     let Some(new) = new.filter(is_same) else {
         return vec![format!(
             "Messages that {address} queues for client {client_id} stay there until a bridge \
-             connects with that client.id again."
+             connects with that client.id again. A renamed bridge keeps its default id."
         )];
     };
     if !new.keeps_session() {

@@ -325,7 +325,13 @@ pub(crate) fn default_client_id(site: &str, bridge: &str) -> String {
 impl BridgeConfig {
     /// The client identifier: what is configured, or the name of the machine and of the bridge.
     pub fn client_identifier(&self) -> String {
-        let made = || default_client_id(&machine_name(), &self.name);
+        self.client_identifier_as(&self.name)
+    }
+
+    /// The client identifier of a renamed bridge, whose state is stored under another name.
+    pub fn client_identifier_as(&self, stored_name: &str) -> String {
+        // Many brokers refuse the `~` that marks a name which was used before.
+        let made = || default_client_id(&machine_name(), &stored_name.replace('~', "-"));
         self.client_id.clone().unwrap_or_else(made)
     }
 

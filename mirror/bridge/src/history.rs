@@ -105,6 +105,15 @@ impl Route {
 }
 
 impl Routes {
+    /// The filters that it forwards to a destination now; `None` if it forwards elsewhere.
+    pub(crate) fn filters_to(&self, destination: &Destination) -> Option<Vec<&String>> {
+        let mut routes = self.current.iter().peekable();
+        routes
+            .peek()
+            .filter(|route| route.destination == *destination)?;
+        Some(routes.flat_map(|route| &route.filters).collect())
+    }
+
     /// Takes the settings with which a bridge starts, and its stored cursors.
     pub fn adopt(
         &mut self,

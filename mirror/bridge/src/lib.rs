@@ -26,6 +26,7 @@ pub mod limits;
 mod live;
 mod message;
 mod refusal;
+pub mod rename;
 mod resend;
 mod stored;
 #[cfg(test)]

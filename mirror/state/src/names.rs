@@ -1,7 +1,7 @@
 //! The names under which renamed mirrors keep their state.
 //!
 //! A mirror's state stays under its first name. A mirror that was never renamed is not in this
-//! table, and uses its own name.
+//! table, and uses its own name. MQTT bridges have a table of their own, with the same rules.
 //!
 //! Layout            "Renamed mirrors" in `docs/formats/mirror-state.md`.
 //! Invariants        1. a name is in at most one row.

@@ -30,6 +30,7 @@ use tracing::warn;
 use super::client::Terms;
 use super::history::{self, DESIRED_RULES, ECHOES, LETTERS, LetterCounts, ROUTES};
 use super::reads::Selector;
+use super::rename::stored_name;
 use super::sources::Followed;
 use super::{desired, resend};
 use crate::limits::MQTT_FORWARD_RETRY_PAUSE;
@@ -256,7 +257,8 @@ impl Forward {
             let (config, now) = (Arc::clone(&self.config), self.now());
             let loaded = self.on_shard(control, move |shard| async move {
                 let adopted = history::adopt(&shard, &config, now).await?;
-                let clients = history::former_clients(&shard, &config).await;
+                let mut clients = history::former_clients(&shard, &config).await;
+                clients.push(config.client_identifier_as(&stored_name(&shard, &config.name)));
                 Ok((adopted, clients, resend::source_key(&shard)))
             });
             match self.note(Task::State, loaded.await) {

@@ -10,6 +10,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use mirror::{DEAD_LETTER_SUFFIX, LetterWriter, incarnation_of};
 use node::partition::{Partition, ReadSignal};
+use node::readers::names::Table;
 use node::shard::Shard;
 use runtime::task;
 
@@ -67,20 +68,22 @@ impl LetterWriters {
     }
 
     /// All stored offsets of a dead-letter partition, by writer. Those that are not examined yet
-    /// count for any mirror. A renamed mirror has its current name.
+    /// count for any mirror. A renamed mirror or bridge has its current name.
     pub(crate) fn runs(
         &self,
         shard: &Shard,
         partition: &Partition,
     ) -> Vec<(Range<i64>, LetterWriter)> {
-        let names = names::load(shard);
+        let (mirrors, bridges) = (names::load(shard), Table::Bridges.load(&shard.catalog()));
         let (mut runs, mut next) = (Vec::new(), partition.first_offset());
         if let Some(letters) = self.0.borrow().get(&partition.topic_id()) {
             for (run, writer) in letters.runs.borrow().iter() {
                 runs.push((next..run.start, LetterWriter::AnyMirror));
                 let mut writer = writer.clone();
-                if let LetterWriter::Mirror(name) = &mut writer {
-                    *name = names.current(name).to_owned();
+                match &mut writer {
+                    LetterWriter::Mirror(name) => *name = mirrors.current(name).to_owned(),
+                    LetterWriter::Bridge(name) => *name = bridges.current(name).to_owned(),
+                    LetterWriter::AnyMirror | LetterWriter::Downlink | LetterWriter::Other => {}
                 }
                 runs.push((next.max(run.start)..run.end, writer));
                 next = next.max(run.end);

@@ -6,6 +6,7 @@
 //! the cluster to which the same `bootstrap` has led before.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use config::mirror::MirrorConfig;
 use kafka_lite::catalog::TopicId;
@@ -13,6 +14,7 @@ use kafka_lite::primitive::Uuid;
 use mirror::progress::decode_brokers;
 use mirror::verify::{Query, Response, Subject};
 use mirror::{LaneKey, Progress, SiteSpelling, SourceKey, StateKey};
+use node::readers::names::{Change, Table};
 use node::readers::{self, ReaderKind};
 use node::shard::Shard;
 use runtime::task;
@@ -43,7 +45,8 @@ impl MirrorService {
         new_runner: impl FnOnce() -> Result<Rc<Runner>, String>,
     ) -> Result<(), String> {
         let name = config.name.clone();
-        names::change(shard, move |names, all| names.handle_start(&name, all)).await;
+        let start: Change = Arc::new(move |names, all| names.handle_start(&name, all));
+        Table::Mirrors.change(shard, start).await;
         let mut candidates = find_candidates(shard, config).await;
         if let Some(first) = candidates.first() {
             info!(
@@ -60,10 +63,8 @@ impl MirrorService {
         if let Some(Candidate { name: old, .. }) = furthest {
             info!(mirror = %config.name, removed = %old, "continuing a removed mirror");
             let new = config.name.clone();
-            names::change(shard, move |names, all| {
-                names.handle_rename(&old, &new, all)
-            })
-            .await;
+            let rename: Change = Arc::new(move |names, all| names.handle_rename(&old, &new, all));
+            Table::Mirrors.change(shard, rename).await;
         }
         if names::load(shard).contains(&config.name) {
             readers::reload(shard);

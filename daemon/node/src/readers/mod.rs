@@ -6,6 +6,7 @@
 
 mod forget;
 mod load;
+pub mod names;
 mod report;
 pub mod start;
 
