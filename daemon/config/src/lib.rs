@@ -147,8 +147,8 @@ pub struct Config {
     pub local_ports: local_ports::LocalPorts,
     /// `mqtt.websocket.listen`; `None` is off.
     pub mqtt_websocket_listen: Option<HostPort>,
-    /// `mqtt.websocket.origins`; `None` is any.
-    pub mqtt_websocket_origins: Option<Arc<[String]>>,
+    /// `mqtt.websocket.origins`
+    pub mqtt_websocket_origins: WebSocketOrigins,
     /// `mqtt.password.file`; `None` is off.
     pub mqtt_password_file: Option<PathBuf>,
     /// `mqtt.anonymous`; `None` chooses.
@@ -263,6 +263,18 @@ pub struct Config {
     pub log_level: String,
     /// `log.format`
     pub log_format: LogFormat,
+}
+
+/// The web pages that may connect to a WebSocket listener.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum WebSocketOrigins {
+    /// Those of the gateway's own host, and any page where a login is needed.
+    #[default]
+    Local,
+    /// Those of these origins, on every listener.
+    Listed(Arc<[String]>),
+    /// All.
+    Any,
 }
 
 /// A configuration that cannot be used: one line for the operator.

@@ -53,14 +53,5 @@ fn check_host(connection: &Connection, source: &Source<'_>) -> Result<(), String
         true => Exposure::Loopback,
         false => Exposure::Network,
     };
-    let config = &process.config;
-    let addresses = [&session.listener.config.listen, &process.advertised].into_iter();
-    let addresses = addresses
-        .chain(&config.http_listen)
-        .chain(&config.schemas_listen);
-    let hosts = addresses.map(|address| address.host.clone());
-    source.check_host(
-        exposure,
-        &Vec::from_iter(hosts.chain([config::machine_name()])),
-    )
+    source.check_host(exposure, &process.host_names())
 }

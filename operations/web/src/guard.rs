@@ -85,14 +85,7 @@ impl Source<'_> {
     pub fn check_host(&self, exposure: Exposure, own_names: &[String]) -> Result<(), String> {
         // Every browser sends the header.
         let Some(host) = self.host else { return Ok(()) };
-        let name = match host.strip_prefix('[') {
-            Some(rest) => rest.split(']').next(),
-            None => host.split(':').next(),
-        };
-        let name = name
-            .unwrap_or_default()
-            .trim_end_matches('.')
-            .to_ascii_lowercase();
+        let name = host_name(host);
         let is_own = name.parse::<IpAddr>().is_ok()
             || name == "localhost"
             || own_names.iter().any(|own| own.eq_ignore_ascii_case(&name));
@@ -108,6 +101,23 @@ impl Source<'_> {
              from DNS rebinding. Use its IP address or the name of the machine."
                 .to_owned()
         })
+    }
+
+    /// Whether the page in a browser is from this gateway, on any port, or from the browser's own
+    /// machine. Browsers let every page open a WebSocket, so the server has to ask this.
+    #[must_use]
+    pub fn is_local_page(&self, exposure: Exposure, own_names: &[String]) -> bool {
+        let Some((_, authority)) = self.origin.and_then(|origin| origin.split_once("://")) else {
+            return false;
+        };
+        let page = host_name(authority);
+        let is_dialled = self.host.is_some_and(|host| host_name(host) == page);
+        page == "localhost"
+            || page
+                .parse::<IpAddr>()
+                .is_ok_and(|address| address.is_loopback())
+            || own_names.iter().any(|own| own.eq_ignore_ascii_case(&page))
+            || is_dialled && self.check_host(exposure, own_names).is_ok()
     }
 
     /// Refuses requests that another site makes. A link to the page may be followed.
@@ -130,9 +140,45 @@ impl Source<'_> {
     }
 }
 
+/// The host of `HOST[:PORT]`, in lower case, and without brackets or a final dot.
+fn host_name(authority: &str) -> String {
+    let name = match authority.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => authority.split(':').next(),
+    };
+    name.unwrap_or_default()
+        .trim_end_matches('.')
+        .to_ascii_lowercase()
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Exposure, Source};
+
+    #[test]
+    fn only_a_page_of_the_gateway_is_local() {
+        let own = ["gateway-7".to_owned()];
+        for (origin, host, is_local) in [
+            ("http://10.0.0.7:3000", "10.0.0.7:8083", true),
+            ("https://pi.local", "PI.local:8083", true),
+            ("http://gateway-7:1880", "10.0.0.7:8083", true),
+            ("http://localhost:3000", "127.0.0.1:8083", true),
+            ("http://[::1]:3000", "localhost:8083", true),
+            ("https://news.example", "127.0.0.1:8083", false),
+            ("http://news.example:8083", "news.example:8083", false),
+            ("http://203.0.113.5", "10.0.0.7:8083", false),
+            ("http://localhost.news.example", "localhost:8083", false),
+            ("null", "127.0.0.1:8083", false),
+        ] {
+            let source = Source {
+                host: Some(host),
+                origin: Some(origin),
+                ..Source::default()
+            };
+            let found = source.is_local_page(Exposure::Network, &own);
+            assert_eq!(found, is_local, "{origin} at {host}");
+        }
+    }
 
     #[test]
     fn a_name_that_a_web_site_can_own_needs_a_login() {

@@ -78,7 +78,14 @@ pub struct Session {
     /// The user that it belongs to, if its client logged in. It is the last field of the record.
     #[serde(skip)]
     pub user: Option<String>,
+    /// The name with which its client logged in against the password file. No ACL applies to that
+    /// name, so it is not the `user`. It is stored in the place of that field.
+    #[serde(skip)]
+    pub password_user: Option<String>,
 }
+
+/// Precedes [`Session::password_user`]. No text has this byte, so no release takes it for a user.
+const PASSWORD_USER_MARK: &[u8] = &[0xff];
 
 /// What a session needs beside its messages in flight to deliver exactly once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -403,8 +410,10 @@ impl Session {
         let retained = self.retained.iter().map(|(filter, from)| (filter, from));
         let (filters, topics): (Vec<_>, Vec<_>) = retained.unzip();
         let later = (self.catalog_version, &self.begins, topics);
-        match &self.user {
-            Some(user) => encode(&(self, filters, later, &self.exact, user)),
+        let marked = |name: &String| [PASSWORD_USER_MARK, name.as_bytes()].concat();
+        let login = self.user.clone().map(String::into_bytes);
+        match login.or_else(|| self.password_user.as_ref().map(marked)) {
+            Some(login) => encode(&(self, filters, later, &self.exact, login)),
             None => encode(&(self, filters, later, &self.exact)),
         }
     }
@@ -431,8 +440,14 @@ impl Session {
         session.catalog_version = catalog_version;
         session.begins = begins;
         session.exact = exact;
-        let whole = decode::<(Self, Vec<String>, Later, ExactDeliveries, String)>(bytes);
-        session.user = whole.ok().map(|(.., user)| user);
+        if let Ok((.., login)) =
+            decode::<(Self, Vec<String>, Later, ExactDeliveries, Vec<u8>)>(bytes)
+        {
+            match login.strip_prefix(PASSWORD_USER_MARK) {
+                Some(name) => session.password_user = String::from_utf8(name.to_vec()).ok(),
+                None => session.user = String::from_utf8(login).ok(),
+            }
+        }
         Ok(session)
     }
 }
@@ -555,6 +570,7 @@ mod tests {
                 }],
             },
             user: None,
+            password_user: None,
         }
     }
 
@@ -571,6 +587,14 @@ mod tests {
             ..session()
         };
         assert_eq!(Session::decode(&owned.encode()).as_ref(), Ok(&owned));
+        let protected = Session {
+            password_user: Some("ada".to_owned()),
+            ..session()
+        };
+        assert_eq!(
+            Session::decode(&protected.encode()).as_ref(),
+            Ok(&protected)
+        );
         assert_eq!(Intent::decode(&intent.encode()), Ok(intent));
         let group = Group {
             cursors: session().cursors,

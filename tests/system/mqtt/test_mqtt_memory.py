@@ -88,7 +88,7 @@ IDLE = 3_000
 IDLE_BYTES = 4096
 UPGRADE = (b"GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
            b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n"
-           b"Sec-WebSocket-Protocol: mqtt\r\nOrigin: https://plant.example\r\n"
+           b"Sec-WebSocket-Protocol: mqtt\r\nOrigin: http://localhost:3000\r\n"
            b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0\r\n\r\n")
 
 

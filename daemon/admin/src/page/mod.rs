@@ -127,18 +127,11 @@ impl Site {
             true => Exposure::Loopback,
             false => Exposure::Network,
         };
-        let config = &process.config;
-        let tables = config.listeners.iter();
-        let tables = tables.flat_map(|one| one.advertise.iter().chain([&one.listen]));
-        let addresses = tables
-            .chain(&config.admin_listen)
-            .chain([&process.advertised]);
-        let hosts = addresses.map(|address| address.host.clone());
-        let own_names = hosts.chain([config::machine_name()]).collect();
         Arc::new(Self {
             exposure,
-            own_names,
-            has_open_kafka_port: config.kafka_listen.is_some() && !config.is_witness,
+            has_open_kafka_port: process.config.kafka_listen.is_some()
+                && !process.config.is_witness,
+            own_names: process.host_names(),
         })
     }
 

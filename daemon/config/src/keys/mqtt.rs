@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mqtt::mapping::{Mapping, Outgoing};
 
 use super::{Change, Key};
+use crate::WebSocketOrigins;
 use crate::key_types::values::{boolean, number, set, size, unless};
 use crate::mqtt_events::parse_topic;
 use crate::value::{
@@ -64,12 +65,17 @@ pub(super) static KEYS: &[Key] = &[
             let parsed = unless("off", text, |text| listen_address(text, WEBSOCKET));
             set(&mut config.mqtt_websocket_listen, parsed)
         }),
-    Key::new("mqtt.websocket.origins", "any", "ORIGINS|any",
+    Key::new("mqtt.websocket.origins", "local", "ORIGINS|local|any",
         "Origins of the web pages that may connect over WebSocket, such as https://plant.example, \
-         separated by commas; clients that are not browsers are always allowed",
+         separated by commas; local means that only pages of the gateway's own host may connect \
+         without a login; clients that are not browsers are always allowed",
         |config, text| {
-            let parsed = unless("any", text, origins);
-            set(&mut config.mqtt_websocket_origins, parsed)
+            let parsed = match unless("any", text, |text| unless("local", text, origins))? {
+                Some(Some(origins)) => WebSocketOrigins::Listed(origins),
+                Some(None) => WebSocketOrigins::Local,
+                None => WebSocketOrigins::Any,
+            };
+            set(&mut config.mqtt_websocket_origins, Ok(parsed))
         }),
     Key::new("mqtt.password.file", "off", "FILE|off",
         "File with MQTT users and their password hashes, as written by `sluice mqtt password` or \

@@ -7,6 +7,7 @@ pub(crate) mod login;
 pub(crate) mod member;
 pub(crate) mod missed_values;
 pub(crate) mod open;
+mod origin;
 pub(crate) mod owed;
 pub(crate) mod publish;
 pub(crate) mod reader;
@@ -23,7 +24,6 @@ pub(crate) mod wills;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use mqtt::connection::ConnectionOptions;
 use mqtt::message::Qos;
@@ -49,8 +49,6 @@ pub(crate) struct ClientState {
     pub(crate) takeovers: RefCell<health::takeovers::Takeovers>,
     pub(crate) refused_filters: RefCell<health::subscribers::RefusedFilters>,
     pub(crate) options: ConnectionOptions,
-    /// Origins whose pages may connect over WebSocket; `None` is any.
-    origins: Option<Arc<[String]>>,
     users: users::Users,
     responses: Responses,
     acknowledgements: member::Acknowledgements,
@@ -86,7 +84,6 @@ impl ClientState {
                 qos_max: Qos::ExactlyOnce,
                 drops_unstorable: !config.mqtt_disconnects_when_refused,
             },
-            origins: config.mqtt_websocket_origins.clone(),
             users: users::Users::default(),
             responses: Responses::default(),
             acknowledgements: member::Acknowledgements::default(),

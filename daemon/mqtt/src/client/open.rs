@@ -164,9 +164,7 @@ async fn admit(
         Arc::clone(&connect.client_id)
     };
     users::check_client(shard, connection, &client_id, connect).await?;
-    if let Some(user) = connection.session.user().filter(|_| !is_assigned)
-        && registry::is_foreign(shard, &client_id, user).await
-    {
+    if !is_assigned && registry::is_reserved(shard, connection, &client_id).await {
         let resource = format!("MqttSession:{client_id}");
         connection
             .session
@@ -370,6 +368,7 @@ async fn save(
         ended_at_ms,
         catalog_version: shard.catalog().version(),
         user: connection.session.user().map(|user| String::from(&**user)),
+        password_user: connection.password_user(shard),
         ..Session::default()
     };
     let forget_snapshot = || {

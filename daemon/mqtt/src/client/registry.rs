@@ -9,10 +9,12 @@ use mqtt::session::Session;
 use mqtt::store::Granted;
 use node::shard::{CallAnswer, Shard};
 use runtime::task;
+use security::access::Access;
 use security::acl::ANONYMOUS;
 use storage::disk::Clock;
 
 use crate::client::ClientState;
+use crate::client::connection::MqttConnection;
 use crate::state::owner::{Holder, owner_of};
 use crate::state::{StoredState, sessions};
 
@@ -22,11 +24,49 @@ pub(crate) fn user_key(user: &str) -> u64 {
     HASHER.hash_one(user)
 }
 
+/// Whether the identifier belongs to somebody whom this client must not replace. At a site that no
+/// longer has logins, the sessions of its former users are free.
+pub(crate) async fn is_reserved(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    client_id: &Arc<str>,
+) -> bool {
+    if let Some(user) = connection.session.user() {
+        return is_foreign(shard, client_id, user).await;
+    }
+    !connection.has_login(shard)
+        && matches!(connection.session.access(shard), Access::NoAdministration)
+        && belongs_to_login(shard, client_id).await
+}
+
+/// Whether a client with a login is connected with the identifier, or has stored a session.
+async fn belongs_to_login(shard: &Rc<Shard>, client_id: &Arc<str>) -> bool {
+    let (owner, client_id) = (owner_of(shard, client_id), Arc::clone(client_id));
+    let checked = shard.call_async(owner, |there| async move {
+        sessions::wait_until_loaded(&there).await;
+        let has_login = |session: &Session| match &session.user {
+            Some(user) => user != ANONYMOUS,
+            None => session.password_user.is_some() && there.config().mqtt_password_file.is_some(),
+        };
+        let store = StoredState::of(&there).sessions.store.borrow();
+        let stored = store.session(&client_id);
+        let holders = ClientState::of(&there)
+            .registry
+            .borrow()
+            .claimants(&client_id);
+        holders.iter().any(|holder| holder.has_login)
+            || stored.is_some_and(|session| {
+                has_login(session) && !session.is_expired(there.expiry_clock())
+            })
+    });
+    checked.await
+}
+
 /// Whether somebody other than this user is connected with the identifier, or has stored a session
 /// under it. A stored session without a user is free for those who log in, so that a client can
 /// move to a secured listener. So is what an anonymous client holds, or anybody could lock a sensor
 /// out.
-pub(crate) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &Arc<str>) -> bool {
+async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &Arc<str>) -> bool {
     let (owner, has_sessions) = (owner_of(shard, client_id), sessions::exist(shard));
     let (client_id, user) = (Arc::clone(client_id), Arc::clone(user));
     let checked = shard.call_with(owner, move |there, answer| {

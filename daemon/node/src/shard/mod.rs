@@ -650,6 +650,21 @@ impl Process {
         Arc::clone(&runtime::lock::lock(&self.settings))
     }
 
+    /// The host names that are known to mean this machine.
+    pub fn host_names(&self) -> Vec<String> {
+        let config = &self.config;
+        let tables = config.listeners.iter();
+        let addresses = tables
+            .flat_map(|table| table.advertise.iter().chain([&table.listen]))
+            .chain(&config.admin_listen)
+            .chain(&config.http_listen)
+            .chain(&config.schemas_listen)
+            .chain(&config.mqtt_websocket_listen)
+            .chain([&self.advertised]);
+        let hosts = addresses.map(|address| address.host.clone());
+        hosts.chain([config::machine_name()]).collect()
+    }
+
     /// Open connections of a protocol, per shard.
     pub fn connections_of(&self, protocol: Protocol) -> &[AtomicU32] {
         match protocol {

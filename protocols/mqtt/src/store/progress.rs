@@ -132,10 +132,12 @@ fn has_only_advanced(stored: &Session, next: &Session) -> bool {
         begins: _,
         exact: _,
         user,
+        password_user,
     } = stored;
     let mut pairs = cursors.iter().zip(&next.cursors);
     (*expiry_seconds, *ended_at_ms) == (next.expiry_seconds, next.ended_at_ms)
         && (*catalog_version, user) == (next.catalog_version, &next.user)
+        && *password_user == next.password_user
         && cursors.len() == next.cursors.len()
         && pairs.all(|(old, new)| old.name == new.name && old.offset <= new.offset)
 }

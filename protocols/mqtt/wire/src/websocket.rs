@@ -16,11 +16,11 @@
 pub mod client;
 
 use std::io::Cursor;
-use std::sync::Arc;
 
 use thiserror::Error;
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, create_response, write_response};
+use tungstenite::http::HeaderValue;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
@@ -48,8 +48,6 @@ pub struct WebSocket {
     /// Whether a message has begun whose last frame has not come.
     is_fragmented: bool,
     out: Vec<u8>,
-    /// Origins whose pages may connect; `None` is any.
-    origins: Option<Arc<[String]>>,
     /// Only if this side is the [`client`].
     pong_mask: Option<[u8; 4]>,
 }
@@ -87,8 +85,8 @@ pub enum WebSocketError {
     /// The client does not offer the subprotocol.
     #[error("the client does not offer the subprotocol {SUBPROTOCOL}")]
     Subprotocol,
-    /// A page of an origin that is not among those that may connect (RFC 6455 §10.2).
-    #[error("the origin of the page may not connect (mqtt.websocket.origins)")]
+    /// The guard has refused the page that connects (RFC 6455 §10.2).
+    #[error("the origin of the page may not connect")]
     Origin,
     /// A frame breaks a rule.
     #[error("WebSocket frame: {0}")]
@@ -101,17 +99,22 @@ pub enum WebSocketError {
     Closed,
 }
 
-impl WebSocket {
-    /// A connection that pages of these origins may open, or those of any; clients that are no
-    /// browser name none.
-    #[must_use]
-    pub fn new(origins: Option<Arc<[String]>>) -> Self {
-        Self {
-            origins,
-            ..Self::default()
-        }
-    }
+/// The request that opens a WebSocket.
+#[derive(Debug)]
+pub struct Handshake<'a>(&'a Request);
 
+impl Handshake<'_> {
+    /// The value of a header.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.0.headers().get(name).map(HeaderValue::as_bytes)
+    }
+}
+
+/// Decides whether a client may open a WebSocket.
+pub type Guard<'a> = &'a dyn Fn(&Handshake<'_>) -> bool;
+
+impl WebSocket {
     /// Takes bytes of the socket; bytes of MQTT are added to `payload`.
     ///
     /// # Errors
@@ -121,7 +124,20 @@ impl WebSocket {
         bytes: &[u8],
         payload: &mut Vec<u8>,
     ) -> Result<(), WebSocketError> {
-        let taken = self.take(bytes, payload);
+        self.handle_guarded_bytes(bytes, payload, &|_| true)
+    }
+
+    /// [`WebSocket::handle_bytes`] for a server that does not accept every handshake.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn handle_guarded_bytes(
+        &mut self,
+        bytes: &[u8],
+        payload: &mut Vec<u8>,
+        guard: Guard<'_>,
+    ) -> Result<(), WebSocketError> {
+        let taken = self.take(bytes, payload, guard);
         if let Err(error) = taken {
             self.refuse(error);
         }
@@ -163,10 +179,15 @@ impl WebSocket {
         self.partial.len() + control
     }
 
-    fn take(&mut self, mut bytes: &[u8], payload: &mut Vec<u8>) -> Result<(), WebSocketError> {
+    fn take(
+        &mut self,
+        mut bytes: &[u8],
+        payload: &mut Vec<u8>,
+        guard: Guard<'_>,
+    ) -> Result<(), WebSocketError> {
         while !bytes.is_empty() {
             bytes = match self.state {
-                State::Handshake => self.take_handshake(bytes)?,
+                State::Handshake => self.take_handshake(bytes, guard)?,
                 State::Header => self.take_header(bytes)?,
                 State::Payload(_) => self.take_payload(bytes, payload)?,
                 State::Closed => return Err(WebSocketError::Closed),
@@ -176,7 +197,11 @@ impl WebSocket {
     }
 
     /// Takes what belongs to the handshake and returns the rest.
-    fn take_handshake<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], WebSocketError> {
+    fn take_handshake<'a>(
+        &mut self,
+        bytes: &'a [u8],
+        guard: Guard<'_>,
+    ) -> Result<&'a [u8], WebSocketError> {
         let before = self.partial.len();
         self.partial.extend_from_slice(bytes);
         let parsed = Request::try_parse(&self.partial).map_err(|_| WebSocketError::Handshake)?;
@@ -189,8 +214,8 @@ impl WebSocket {
         if length > WEBSOCKET_HANDSHAKE_BYTES_MAX {
             return Err(WebSocketError::HandshakeTooLarge);
         }
-        if let Some(origins) = self.origins.take() {
-            check_origin(&request, &origins)?;
+        if !guard(&Handshake(&request)) {
+            return Err(WebSocketError::Origin);
         }
         self.out = answer(&request)?;
         self.partial = Vec::new();
@@ -322,17 +347,6 @@ impl WebSocket {
 
 /// Longest header of a frame in bytes: two, a length of eight, a mask of four.
 pub(crate) const FRAME_HEADER_BYTES_MAX: usize = 14;
-
-/// Looks at who sent the page that connects; a client that is no browser does not say.
-fn check_origin(request: &Request, origins: &[String]) -> Result<(), WebSocketError> {
-    let is_known = |named: &[u8]| {
-        let mut origins = origins.iter();
-        origins.any(|one| one.as_bytes().eq_ignore_ascii_case(named))
-    };
-    let mut named = request.headers().get_all("Origin").iter();
-    let is_allowed = named.all(|origin| is_known(origin.as_bytes()));
-    is_allowed.then_some(()).ok_or(WebSocketError::Origin)
-}
 
 /// The answer to a request that opens a WebSocket with our subprotocol.
 fn answer(request: &Request) -> Result<Vec<u8>, WebSocketError> {

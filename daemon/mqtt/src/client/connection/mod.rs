@@ -44,12 +44,13 @@ use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Intents;
-use mqtt::websocket::{WebSocket, WebSocketError};
+use mqtt::websocket::{Guard, WebSocket, WebSocketError};
 use node::memory::{Charge, Kind};
 use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::task;
+use security::acl::ANONYMOUS;
 use tracing::debug;
 
 use self::pacing::PacketMemory;
@@ -118,15 +119,13 @@ impl MqttConnection {
         (session, framing): (access::Session, Framing),
         sender: Sender,
     ) -> Rc<Self> {
-        let clients = ClientState::of(shard);
-        let (options, origins) = (clients.options, clients.origins.clone());
+        let options = ClientState::of(shard).options;
         Rc::new(Self {
             id,
             session,
             core: RefCell::new(Connection::new(now_ms(shard), options)),
             sender,
-            websocket: (framing == Framing::WebSocket)
-                .then(|| Box::new(RefCell::new(WebSocket::new(origins)))),
+            websocket: (framing == Framing::WebSocket).then(Box::default),
             accepted_ms: now_ms(shard),
             client_id: RefCell::new("".into()),
             user: RefCell::default(),
@@ -159,6 +158,7 @@ impl MqttConnection {
             shard: shard.id(),
             connection: self.id,
             user: self.session.user().map(|user| user_key(user)),
+            has_login: self.has_login(shard),
         }
     }
 
@@ -182,6 +182,20 @@ impl MqttConnection {
                 .user()
                 .filter(|_| shard.config().mqtt_password_file.is_some()),
         }
+    }
+
+    /// The user name that it proved against the password file.
+    pub(crate) fn password_user(&self, shard: &Shard) -> Option<String> {
+        let user = self
+            .proven_user(shard)
+            .filter(|_| self.session.user().is_none());
+        user.as_deref().map(str::to_owned)
+    }
+
+    /// Whether it has proved a name of its own.
+    pub(crate) fn has_login(&self, shard: &Shard) -> bool {
+        self.proven_user(shard)
+            .is_some_and(|user| &*user != ANONYMOUS)
     }
 
     /// Whether neither side has closed the connection.
@@ -239,10 +253,13 @@ impl MqttConnection {
         bytes: &[u8],
     ) -> bool {
         let mut websocket = websocket.borrow_mut();
-        let taken = websocket.handle_bytes(bytes, &mut self.pending.borrow_mut());
+        let guard: Guard<'_> = &|handshake| super::origin::admit(shard, &self.session, handshake);
+        let taken = websocket.handle_guarded_bytes(bytes, &mut self.pending.borrow_mut(), guard);
         let answer = websocket.poll_send();
         drop(websocket);
-        if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
+        if let Err(error) = taken
+            && !matches!(error, WebSocketError::Closed | WebSocketError::Origin)
+        {
             refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer()));
         }
         if !answer.is_empty() {

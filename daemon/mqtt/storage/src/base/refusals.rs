@@ -42,7 +42,10 @@ limits! {
     PACKET_FIELDS = "mqtt_packet_fields", "refusing an MQTT packet: too many properties or filters",
         "send fewer in one packet; no key changes this limit";
     WEBSOCKET = "mqtt_websocket", "closing a WebSocket connection",
-        "fix the client, or check mqtt.websocket.origins";
+        "fix the client";
+    WEBSOCKET_ORIGIN = "mqtt_websocket_origin", "refusing a web page at a WebSocket listener",
+        "if the page is yours, list the origins of all your pages in mqtt.websocket.origins; \
+         `any` allows every web site";
     LOGIN = "mqtt_login", "refusing an MQTT login",
         "check the client's credentials, mqtt.password.file and mqtt.anonymous";
     NO_HOME = "mqtt_no_home", "no node of the cluster can serve MQTT",

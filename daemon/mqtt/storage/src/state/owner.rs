@@ -18,4 +18,6 @@ pub struct Holder {
     pub connection: ConnectionId,
     /// A hash of its user, if it has logged in.
     pub user: Option<u64>,
+    /// It has proved a name, on a `[[listener]]` or against the password file.
+    pub has_login: bool,
 }

@@ -1,7 +1,5 @@
 //! A WebSocket client's bytes, whole and in pieces, right and wrong.
 
-use std::sync::Arc;
-
 use super::{WebSocket, WebSocketError};
 use crate::limits::WEBSOCKET_HANDSHAKE_BYTES_MAX;
 
@@ -174,38 +172,21 @@ fn a_request_that_opens_no_websocket_for_mqtt_is_refused() {
 }
 
 #[test]
-fn only_pages_of_the_origins_that_are_named_may_connect() {
-    let origins: Arc<[String]> = ["https://plant.example", "http://localhost:3000"]
-        .map(str::to_owned)
-        .into();
-    let of = |lines: &str| REQUEST.replacen("\r\n", &format!("\r\n{lines}"), 1);
-    for (lines, is_allowed) in [
+fn the_guard_sees_the_headers_and_its_refusal_is_a_403() {
+    let guard: super::Guard<'_> = &|handshake| handshake.header("origin") != Some(b"null");
+    for (line, is_allowed) in [
         ("", true),
         ("Origin: https://plant.example\r\n", true),
-        ("origin: HTTPS://Plant.example\r\n", true),
-        ("Origin: http://localhost:3000\r\n", true),
-        ("Origin: http://plant.example\r\n", false),
-        ("Origin: https://plant.example:8443\r\n", false),
-        ("Origin: https://plant.example.evil.example\r\n", false),
         ("Origin: null\r\n", false),
-        ("Origin: \r\n", false),
-        (
-            "Origin: https://plant.example\r\nOrigin: http://evil.example\r\n",
-            false,
-        ),
     ] {
-        let mut socket = WebSocket::new(Some(Arc::clone(&origins)));
-        let found = socket.handle_bytes(of(lines).as_bytes(), &mut Vec::new());
+        let request = REQUEST.replacen("\r\n", &format!("\r\n{line}"), 1);
+        let mut socket = WebSocket::default();
+        let found = socket.handle_guarded_bytes(request.as_bytes(), &mut Vec::new(), guard);
         let expected = is_allowed.then_some(()).ok_or(WebSocketError::Origin);
-        assert_eq!(found, expected, "{lines}");
+        assert_eq!(found, expected, "{line}");
         let status = if is_allowed { "101" } else { "403" };
         let answer = text(socket.poll_send());
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")));
-        let mut any = WebSocket::default();
-        assert_eq!(
-            any.handle_bytes(of(lines).as_bytes(), &mut Vec::new()),
-            Ok(())
-        );
     }
 }
 

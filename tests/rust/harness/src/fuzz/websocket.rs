@@ -7,10 +7,8 @@
 //!                   the stream is cut; no more MQTT than came; what is kept stays within its
 //!                   bounds; nothing is taken behind the end.
 
-use std::sync::Arc;
-
 use mqtt::limits::WEBSOCKET_HANDSHAKE_BYTES_MAX;
-use mqtt::websocket::{WebSocket, WebSocketError};
+use mqtt::websocket::{Guard, WebSocket, WebSocketError};
 
 const ORIGIN: &str = "https://plant.example";
 const REQUEST: &str = "GET /mqtt HTTP/1.1\r\nHost: gateway\r\nUpgrade: websocket\r\n\
@@ -35,15 +33,13 @@ pub fn check(input: &[u8]) {
     let Some((mode, stream)) = input.split_first() else {
         return;
     };
-    let origins = || (mode & 2 != 0).then(|| Arc::from([ORIGIN.to_owned()]));
+    let guard: Guard<'_> =
+        &|handshake| mode & 2 == 0 || handshake.header("origin") == Some(ORIGIN.as_bytes());
     let opening = if mode & 1 != 0 { REQUEST } else { "" };
     let stream = [opening.as_bytes(), stream].concat();
     let piece = usize::from(mode >> 2) + 1;
-    let in_pieces = feed(WebSocket::new(origins()), stream.chunks(piece));
-    let whole = feed(
-        WebSocket::new(origins()),
-        stream.chunks(stream.len().max(1)),
-    );
+    let in_pieces = feed(guard, stream.chunks(piece));
+    let whole = feed(guard, stream.chunks(stream.len().max(1)));
     // A handshake that is too long or broken shows when enough of it is there: which is told first
     // depends on the pieces, and only that.
     if is_of_handshake(whole.end) && is_of_handshake(in_pieces.end) {
@@ -60,7 +56,8 @@ fn is_of_handshake(end: Option<WebSocketError>) -> bool {
     )
 }
 
-fn feed<'a>(mut socket: WebSocket, pieces: impl Iterator<Item = &'a [u8]>) -> Outcome {
+fn feed<'a>(guard: Guard<'_>, pieces: impl Iterator<Item = &'a [u8]>) -> Outcome {
+    let mut socket = WebSocket::default();
     let mut outcome = Outcome {
         payload: Vec::new(),
         answers: Vec::new(),
@@ -69,7 +66,7 @@ fn feed<'a>(mut socket: WebSocket, pieces: impl Iterator<Item = &'a [u8]>) -> Ou
     let mut sent = 0;
     for piece in pieces {
         sent += piece.len();
-        let taken = socket.handle_bytes(piece, &mut outcome.payload);
+        let taken = socket.handle_guarded_bytes(piece, &mut outcome.payload, guard);
         outcome.answers.extend(socket.poll_send());
         assert!(outcome.payload.len() <= sent, "no more than came");
         let is_open = outcome.answers.starts_with(b"HTTP/1.1 101 ");

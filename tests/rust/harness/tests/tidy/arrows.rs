@@ -160,6 +160,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
             "fleet",
             "health",
             "kafka-lite",
+            "mirror",
             "replication",
             "routes",
             "security",
@@ -254,6 +255,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
             "mqtt",
             "security",
             "storage",
+            "web",
         ],
     ),
     (

@@ -1,9 +1,9 @@
 //! Whether other machines can use a listener without a login or in clear text, and whether the
 //! certificates in the files are valid.
 
-use config::Config;
 use config::listener::{ListenerProtocol, exposures};
 use config::tls::file_set::FileSet;
+use config::{Config, WebSocketOrigins};
 use health::Finding;
 use health::certificates;
 
@@ -31,7 +31,7 @@ fn open_to_web_pages(config: &Config) -> impl Iterator<Item = Finding> {
     let tables = tables
         .filter(|one| one.protocol == ListenerProtocol::MqttWebSocket && !one.authenticates());
     let open = keyed.chain(tables.map(|one| (one.listen_key(), &one.listen)));
-    open.filter(|_| config.mqtt_websocket_origins.is_none()).map(|(key, address)| {
+    open.filter(|_| config.mqtt_websocket_origins == WebSocketOrigins::Any).map(|(key, address)| {
         let detail = format!(
             "the WebSocket listener {key} {address} has neither a login nor a list of origins: any \
              web page in a browser that reaches it can publish and subscribe"
