@@ -133,11 +133,10 @@ impl Cleaner {
     }
 
     fn plan(&self, partition: &Partition, end_offset: i64) -> Option<CompactionPlan> {
-        // Every replica must be able to rebuild the batches that a leader has sent to a centre.
-        let held = partition
-            .has_peers()
-            .then(|| holds::compaction_end(&self.shard, partition));
-        let end_offset = end_offset.min(held.flatten().unwrap_or(i64::MAX));
+        // The centre may archive every change, and every replica must be able to rebuild the
+        // batches that a leader has sent there.
+        let held = holds::compaction_end(&self.shard, partition);
+        let end_offset = end_offset.min(held.unwrap_or(i64::MAX));
         let segments = partition.local_log().segments();
         if segments.closed.is_empty() {
             return None;

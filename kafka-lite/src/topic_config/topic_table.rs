@@ -176,7 +176,7 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         &[same("log.roll.ms"), hours("log.roll.hours")],
         "Age of a segment at which the next one starts, even if it is not full."),
     row("sluice.compact.undelivered", ConfigKind::Boolean, "false", ConfigRule::Any, &[],
-        "Whether a cluster compacts records that a mirror has not forwarded yet."),
+        "Whether records are compacted that a mirror or bridge has not forwarded yet."),
     row("sluice.value.schema.subject", ConfigKind::String, "", ConfigRule::Any, &[],
         "A subject whose latest JSON schema a client's values must follow."),
     row("unclean.leader.election.enable", ConfigKind::Boolean, "false",

@@ -13,7 +13,7 @@ pub fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
         .compaction_end(|| has_space(shard, partition))
 }
 
-/// [`hold_from`], unless a backlog is compacted as on a single node. That happens if the topic asks
+/// [`hold_from`], unless a backlog is compacted too. That happens if the topic asks
 /// for it, or if a node is short of space and the readers prefer a loss to refused appends.
 pub fn compaction_end(shard: &Shard, partition: &Partition) -> Option<i64> {
     let is_short = || {
