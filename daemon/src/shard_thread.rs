@@ -319,6 +319,7 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     mqtt_server::events::flush(&shard).await;
     mqtt_server::activity::stop(&shard).await;
     audit::flush(&shard).await;
+    node::losses::store_last_refusals(&shard).await;
     node::peers::stop(&shard);
     shard.state().close().await;
     node::clock::handle_closed(&shard).await;

@@ -24,6 +24,7 @@ use mqtt_server::bridging::{OwnRecord, is_rejected, place_of, retaining};
 use mqtt_server::{MqttService, refusals, rules};
 use node::health;
 use node::ingest::judges_records;
+use node::losses::Cause;
 use node::partition::AppendResult;
 use node::partition::Author;
 use node::peers::Sequence;
@@ -31,6 +32,7 @@ use node::shard::Shard;
 use storage::Urgency;
 
 use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
+use crate::losses::count_dropped;
 
 /// Of each message whether it is committed, or why not.
 pub(crate) type Outcomes = Vec<Result<(), String>>;
@@ -89,6 +91,7 @@ pub(crate) async fn append_all(
             }
             Err(ErrorCode::InvalidTopicException) => {
                 // The remote broker would send it for ever.
+                count_dropped(shard, client_id, Cause::NoTopic);
                 let topic = &message.topic;
                 refusals::REJECTED.reached(format_args!(
                     "a bridge, no topic can be created for {topic:?}"
@@ -252,7 +255,13 @@ async fn finish(
         let outcome = if is_too_large {
             append_one(shard, client_id, messages, group.place, member).await
         } else {
-            told(shard, &target.topic, (group.place, index), &result)
+            told(
+                shard,
+                client_id,
+                &target.topic,
+                (group.place, index),
+                &result,
+            )
         };
         let is_stored = outcome.is_ok();
         if let (true, Some(message)) = (is_stored, messages.get(*number)) {
@@ -290,10 +299,11 @@ async fn append_one(
     .await;
     let is_too_large = matches!(&result, Ok(Err(fault)) if is_too_large(fault.error));
     let Some(message) = messages.get(*number).filter(|_| is_too_large) else {
-        return told(shard, &target.topic, (place, 0), &result);
+        return told(shard, client_id, &target.topic, (place, 0), &result);
     };
     if !rules::may_fall_back(shard, &target.topic) {
         // In the catch-all it would be stored untransformed. The partition has counted it.
+        count_dropped(shard, client_id, Cause::TooLarge);
         return Ok(None);
     }
     let other = target.clone().fall_back();
@@ -303,7 +313,7 @@ async fn append_one(
         made.map_err(|code| reason(shard, &other.topic, code))?;
     }
     let Found::Place(place) = find() else {
-        return told(shard, &target.topic, (place, 0), &result);
+        return told(shard, client_id, &target.topic, (place, 0), &result);
     };
     if topics::is_limit_too_low(shard, place, &message.payload) {
         topics::raise_limit(shard, place).await;
@@ -324,10 +334,11 @@ async fn append_one(
     {
         // The remote broker would send it for ever, ahead of all others.
         let reason = format!("it exceeds max.message.bytes of topic {}", member.1.topic);
+        count_dropped(shard, client_id, Cause::TooLarge);
         crate::letters::report_too_large(shard, client_id, &message.topic, &reason).await;
         return Ok(None);
     }
-    told(shard, &member.1.topic, (place, 0), &result)
+    told(shard, client_id, &member.1.topic, (place, 0), &result)
 }
 
 fn is_too_large(code: ErrorCode) -> bool {
@@ -339,6 +350,7 @@ fn is_too_large(code: ErrorCode) -> bool {
 
 fn told(
     shard: &Rc<Shard>,
+    client_id: &str,
     topic: &str,
     (place, index): (PartitionRef, i64),
     result: &Result<AppendResult, String>,
@@ -348,6 +360,11 @@ fn told(
         // The remote broker would send it for ever.
         Ok(Err(fault)) if is_rejected(shard, topic, fault) => {
             refusals::REJECTED.reached(format_args!("a bridge, topic {topic}"));
+            let cause = match is_too_large(fault.error) {
+                true => Cause::TooLarge,
+                false => Cause::Rejected,
+            };
+            count_dropped(shard, client_id, cause);
             Ok(None)
         }
         Ok(Err(fault)) => Err(reason(shard, topic, fault.error)),

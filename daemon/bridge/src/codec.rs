@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use config::mqtt_bridge::{BridgeConfig, Protocol};
 use mqtt::message::{Message, MessageProperties, Qos};
 use mqtt::renaming::BridgeFilter;
+use node::losses::Cause;
 use rumqttc::QoS as Qos3;
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::{QoS as Qos5, v5};
@@ -67,7 +68,7 @@ pub(super) struct Inbound {
     /// The user property [`bridge::echo::ORIGIN`].
     pub(super) origin: Option<String>,
     /// Why it cannot be stored.
-    pub(super) defect: Option<String>,
+    pub(super) defect: Option<(Cause, String)>,
 }
 
 impl Packet {
@@ -340,14 +341,15 @@ fn inbound(protocol: Protocol, first: u8, frame: Frame) -> Option<Inbound> {
         defect: None,
     };
     inbound.defect = match frame.oversize {
-        Some(bytes) => Some(format!(
-            "a packet of {bytes} bytes is larger than mqtt.packet.max.bytes"
-        )),
-        None if !is_named => Some("its topic is not a valid name".to_owned()),
+        Some(bytes) => {
+            let reason = format!("a packet of {bytes} bytes is larger than mqtt.packet.max.bytes");
+            Some((Cause::TooLarge, reason))
+        }
+        None if !is_named => Some((Cause::Invalid, "its topic is not a valid name".to_owned())),
         None => inbound
             .read(protocol, frame.bytes)
             .err()
-            .map(|error| format!("malformed packet: {error}")),
+            .map(|error| (Cause::Invalid, format!("malformed packet: {error}"))),
     };
     Some(inbound)
 }

@@ -19,6 +19,7 @@ use mqtt::record::RETAIN;
 use mqtt_server::bridging::desired;
 use mqtt_server::refusals;
 use node::dead_letter;
+use node::losses::Cause;
 use node::shard::Shard;
 use node::shard::control::Control;
 use node::site::exit::Permit;
@@ -280,9 +281,15 @@ pub(crate) async fn report_too_large(
 
 impl BridgeTask {
     /// [`report_skipped`] on the bridge's shard.
-    pub(super) async fn report_skipped(&self, control: &Control, topic: Arc<str>, reason: String) {
-        let name = self.config.name.clone();
-        let reported = control.ask_async(self.shard, |shard| async move {
+    pub(super) async fn report_skipped(
+        &self,
+        control: &Control,
+        topic: Arc<str>,
+        (cause, reason): (Cause, String),
+    ) {
+        let (name, client_id) = (self.config.name.clone(), self.client_id());
+        let reported = control.ask_async(self.shard, move |shard| async move {
+            crate::losses::count_dropped(&shard, &client_id, cause);
             report_skipped(&shard, &name, &topic, &reason).await;
         });
         // A slow shard still reports it.

@@ -1,4 +1,4 @@
-//! Connects a forwarding bridge to the node's loss list.
+//! Connects a bridge to the node's loss list.
 
 use std::rc::Rc;
 
@@ -6,7 +6,22 @@ use mirror::{Outcome, Outcomes};
 use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
 use node::shard::Shard;
 
-use super::state::log_key;
+use super::state::{forwarding, log_key};
+
+/// Counts a message of the remote broker that the bridge with this client id acknowledges and
+/// cannot store.
+pub(super) fn count_dropped(shard: &Shard, client_id: &str, cause: Cause) {
+    let bridges = forwarding(shard).bridges.borrow();
+    let bridge = bridges
+        .iter()
+        .find(|bridge| *bridge.client_id() == *client_id);
+    let name = bridge.map_or(client_id, |bridge| &bridge.config.name);
+    losses::count_refusal(
+        shard,
+        Recipient::new(RecipientKind::IncomingBridge, name),
+        cause,
+    );
+}
 
 /// Records what a bridge has skipped or delivered; returns its total of lost records.
 pub(super) fn record_outcomes(shard: &Rc<Shard>, name: &str, outcomes: Outcomes) -> u64 {

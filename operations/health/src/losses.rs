@@ -55,7 +55,10 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
         return Some(Finding::warning("losses", detail).advise(advice));
     }
     let loss = match last.reader_kind {
-        RecipientKind::All | RecipientKind::Nobody => format!("the broker {amount}"),
+        RecipientKind::All
+        | RecipientKind::Nobody
+        | RecipientKind::MqttUser
+        | RecipientKind::IncomingBridge => format!("the broker {amount}"),
         RecipientKind::Mirror => format!("{reader} {amount} that the centre does not have"),
         RecipientKind::Bridge => format!("{reader} {amount} that it had not forwarded"),
         RecipientKind::Upload => format!("tiered topics {amount}, now in neither tier"),

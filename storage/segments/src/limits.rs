@@ -227,6 +227,9 @@ pub const LOSS_CAUSES_MAX: usize = 256;
 /// Summaries that name their reader. Further ones name only its kind.
 pub const LOSS_SUMMARIES_MAX: usize = 64;
 
+/// Counts of refusals that name their sender, in one node's list. Further senders are summed.
+pub const LOSS_REFUSALS_MAX: usize = 256;
+
 /// Loss lists of present and former nodes. Beyond that, the one with the oldest losses is dropped.
 pub const LOSS_LISTS_MAX: usize = 32;
 

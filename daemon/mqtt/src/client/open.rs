@@ -308,10 +308,17 @@ async fn resume(
     }
     let owner = owner_of(shard, client_id);
     let (client_id, user) = (Arc::clone(client_id), connection.session.user().cloned());
-    let urgency = connection.session_urgency.get();
+    let (urgency, password_user) = (
+        connection.session_urgency.get(),
+        connection.password_user(shard),
+    );
     let resumed = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
         task::spawn(async move {
+            if is_clean {
+                let login = [user.as_deref(), password_user.as_deref()];
+                record_foreign_backlog(&there, &client_id, login).await;
+            }
             let client = (&client_id, user.as_deref());
             let resumed = sessions::open(&there, client, is_clean, expiry, urgency).await;
             answer.send(&there, resumed);
@@ -321,6 +328,20 @@ async fn resume(
         debug!(?code, "failed to open an MQTT session");
         ReasonCode::ServerUnavailable
     })
+}
+
+/// Lists what waits in the session of another user, which a clean start is about to erase. `login`
+/// has the client's names on a `[[listener]]` and in the password file.
+async fn record_foreign_backlog(shard: &Rc<Shard>, client_id: &str, login: [Option<&str>; 2]) {
+    sessions::wait_until_loaded(shard).await;
+    let store = StoredState::of(shard).sessions.store.borrow();
+    let is_foreign = |session: &&Session| {
+        [session.user.as_deref(), session.password_user.as_deref()] != login
+            && !session.is_expired(shard.expiry_clock())
+    };
+    if let Some(session) = store.session(client_id).filter(is_foreign) {
+        offline::record_backlog(shard, client_id, session, Cause::Forgotten);
+    }
 }
 
 /// The bytes of further subscriptions that can be stored for the session.

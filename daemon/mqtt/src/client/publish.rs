@@ -34,6 +34,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
 use mqtt::view::MessageView;
 use node::ingest::is_name_transformed;
+use node::losses::Cause;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use tracing::warn;
@@ -46,7 +47,7 @@ use crate::client::connection::MqttConnection;
 use crate::intake::batcher::Member;
 use crate::intake::faults::is_without_controller;
 use crate::intake::own_record::retaining;
-use crate::intake::unstorable::drop_message;
+use crate::intake::unstorable::{count_acknowledged, drop_message};
 use crate::intake::{IntakeState, exact};
 use crate::log::topics::{self, Found};
 use crate::log::{device_time, rules};
@@ -408,7 +409,7 @@ fn route(
     target: &mut Target,
 ) -> Result<PartitionRef, Obstacle> {
     let topic = message.topic;
-    let refuse = |is_final: bool, reason, cause: &str| {
+    let refuse = |is_final: bool, reason, (loss, cause): (Cause, &str)| {
         let is_dropped = is_final
             && message.qos != Qos::AtMostOnce
             && drop_message(
@@ -416,11 +417,11 @@ fn route(
                 &**connection,
                 format_args!("topic {topic:?}: {cause}"),
             );
-        Err(Obstacle::Refused(if is_dropped {
-            ReasonCode::Success
-        } else {
-            reason
-        }))
+        if !is_dropped {
+            return Err(Obstacle::Refused(reason));
+        }
+        count_acknowledged(shard, &**connection, loss);
+        Err(Obstacle::Refused(ReasonCode::Success))
     };
     if rules::is_changing(shard) {
         connection.wait_for(shard, Wait::Rules, async |shard, connection| {
@@ -434,9 +435,11 @@ fn route(
     }
     if !connection.may_publish(shard, "PUBLISH", client_id, topic) {
         crate::log::flows::count_denied(shard, topic);
-        // With its new password, the client may send the message after all.
-        let is_final = !connection.session.is_revoked(shard);
-        return refuse(is_final, ReasonCode::NotAuthorized, "the ACLs deny it");
+        // A client without any right has no later message to block, and may send this one after
+        // all, with its first ACL or its new password.
+        let is_final = connection.session.access(shard).has_mqtt_rights();
+        let cause = (Cause::Denied, "the ACLs deny it");
+        return refuse(is_final, ReasonCode::NotAuthorized, cause);
     }
     let user = connection.proven_user(shard);
     let user = user.as_deref();
@@ -453,7 +456,10 @@ fn route(
     let mut found = topics::find(shard, target);
     if found == Found::Refused || connection.waiting.borrow_mut().take_fallback() {
         if !rules::may_fall_back(shard, &target.topic) {
-            let cause = "mqtt.topics.max or memory allows no Kafka topic for it";
+            let cause = (
+                Cause::NoTopic,
+                "mqtt.topics.max or memory allows no Kafka topic for it",
+            );
             return refuse(found == Found::Refused, ReasonCode::QuotaExceeded, cause);
         }
         *target = std::mem::take(target).fall_back();

@@ -1,5 +1,5 @@
 //! Publishes that would be refused however often they are sent. A client before MQTT 5 gets an
-//! acknowledgement for them, and the operator a warning that names it.
+//! acknowledgement for them, and the operator a warning that names it, and a count in the loss list.
 //!
 //! Invariant: nothing is dropped for a fault that passes, or for another message of its batch.
 
@@ -7,6 +7,9 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use kafka_lite::error_code::ErrorCode;
+use mqtt::framing::FramingError;
+use mqtt::reason::ReasonCode;
+use node::losses::{self, Cause, Recipient, RecipientKind};
 use node::partition::AppendFault;
 use node::shard::Shard;
 use storage::disk::Clock as _;
@@ -18,7 +21,7 @@ use crate::intake::faults::is_rejected;
 use crate::intake::publisher::PublishingClient;
 use crate::log::topics;
 
-/// Records a message that is acknowledged and dropped. False if the client gets a refusal instead.
+/// Reports a message that is dropped. False if the client gets a refusal instead.
 pub(crate) fn drop_message(
     shard: &Shard,
     connection: &dyn PublishingClient,
@@ -29,6 +32,23 @@ pub(crate) fn drop_message(
         report(shard, connection, why);
     }
     is_dropped
+}
+
+/// Counts a dropped message in the loss list, because its client takes it for stored.
+pub(crate) fn count_acknowledged(shard: &Shard, connection: &dyn PublishingClient, cause: Cause) {
+    let user = connection.proven_user(shard).unwrap_or_default();
+    losses::count_refusal(shard, Recipient::new(RecipientKind::MqttUser, user), cause);
+}
+
+/// The cause in the loss list of a packet that was discarded.
+pub(crate) fn cause_of(fault: &FramingError) -> Cause {
+    match matches!(
+        fault.reason(),
+        ReasonCode::PacketTooLarge | ReasonCode::QuotaExceeded
+    ) {
+        true => Cause::TooLarge,
+        false => Cause::Invalid,
+    }
 }
 
 /// Names the client of a discarded message in the log and in the verdict.
@@ -46,7 +66,7 @@ pub(crate) fn report(shard: &Shard, connection: &dyn PublishingClient, why: impl
 /// As [`drop_message`], after the append of a batch with just that message has failed.
 pub(crate) fn is_dropped(
     shard: &Rc<Shard>,
-    connection: &dyn PublishingClient,
+    (connection, is_acknowledged): (&dyn PublishingClient, bool),
     place: PartitionRef,
     fault: &AppendFault,
 ) -> bool {
@@ -63,19 +83,28 @@ pub(crate) fn is_dropped(
     }
     let (topic, code) = (&topic.name, fault.error);
     // The fault's own text may quote the message.
-    let cause = if matches!(
+    let (loss, cause) = if matches!(
         code,
         ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge
     ) {
-        "the message exceeds its max.message.bytes or segment.bytes"
+        (
+            Cause::TooLarge,
+            "the message exceeds its max.message.bytes or segment.bytes",
+        )
     } else if code == ErrorCode::InvalidRecord {
-        "its schema or its transform on ingest rejects the message"
+        (
+            Cause::Rejected,
+            "its schema or its transform on ingest rejects the message",
+        )
     } else if code == ErrorCode::InvalidTopicException {
-        "clients cannot write to it"
+        (Cause::NoTopic, "clients cannot write to it")
     } else {
         return false;
     };
     let is_dropped = drop_message(shard, connection, format_args!("topic {topic}: {cause}"));
+    if is_dropped && is_acknowledged {
+        count_acknowledged(shard, connection, loss);
+    }
     if !is_dropped && is_rejected(shard, topic, fault) {
         let client_id = connection.client_id();
         refusals::REJECTED.reached(format_args!("client {client_id:?}, topic {topic}: {cause}"));

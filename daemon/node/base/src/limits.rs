@@ -143,6 +143,9 @@ pub const RECENT_LOSS_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Time for which a deletion waits until its losses are stored and copied. Then it proceeds.
 pub const LOSS_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Least time between two writes of the counts of refusals, which a faulty device raises for years.
+pub const LOSS_REFUSALS_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Time for another node to store a loss list. It is offered again later.
 pub const LOSS_COPY_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -30,8 +30,8 @@ use tracing::warn;
 pub(crate) use self::deletion::{
     record_deleted_topics, record_interrupted_deletion, record_topic_deletion,
 };
-pub use self::store::flush;
 pub(crate) use self::store::{Signals, start};
+pub use self::store::{flush, store_last_refusals};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limit_events::WARNING_INTERVAL;
 use crate::shard::Shard;
@@ -51,6 +51,8 @@ struct State {
     earlier_uptime_ms: i64,
     /// Each partition's latest deletions of one cause, for readers that register no position.
     deletions: BTreeMap<LogKey, (Range<i64>, Cause)>,
+    /// Shard 0 has been notified of refusals, and has not committed them yet.
+    has_new_refusals: bool,
     logged_at: BTreeMap<(RecipientKind, Cause), Duration>,
 }
 
@@ -135,6 +137,20 @@ pub fn record(shard: &Rc<Shard>, loss: Loss) {
     let added = state.ledger.record(loss, wall_ms, uptime_ms);
     drop(state);
     handle_added(shard, &added);
+}
+
+/// Counts a message of an MQTT user or an incoming bridge that was acknowledged and not stored.
+pub fn count_refusal(shard: &Shard, sender: Recipient, cause: Cause) {
+    let (losses, wall_ms) = (&shard.process().losses, shard.wall_clock_ms());
+    let mut state = lock(&losses.state);
+    state.ledger.count_refusal(sender, cause, wall_ms);
+    let is_first = !std::mem::replace(&mut state.has_new_refusals, true);
+    drop(state);
+    if is_first {
+        losses.generation.fetch_add(1, Ordering::AcqRel);
+        let notify = |zero: &Rc<Shard>| zero.state().loss_signals().handle_refusal();
+        shard.post(CONTROLLER_SHARD, Box::new(notify));
+    }
 }
 
 /// As [`record`], for offsets that a reader has found missing. An unknown cause is looked up.

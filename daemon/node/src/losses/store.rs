@@ -14,7 +14,10 @@ use tracing::warn;
 
 use super::{handle_changed, locked, metrics, record, running_ms};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limits::{LOSS_COPY_INTERVAL, LOSS_COPY_PAUSE, LOSS_COPY_TIMEOUT, LOSS_FLUSH_TIMEOUT};
+use crate::limits::{
+    LOSS_COPY_INTERVAL, LOSS_COPY_PAUSE, LOSS_COPY_TIMEOUT, LOSS_FLUSH_TIMEOUT,
+    LOSS_REFUSALS_INTERVAL,
+};
 use crate::peers::{self, Call};
 use crate::shard::Shard;
 use crate::shard::long_work::Coalesced;
@@ -24,6 +27,7 @@ use crate::shard::long_work::Coalesced;
 pub(crate) struct Signals {
     unstored: Notify,
     uncopied: Notify,
+    refused: Notify,
     /// A trim of many partitions has as many tasks that wait for the list to be stored.
     storing: Coalesced<bool>,
 }
@@ -31,6 +35,10 @@ pub(crate) struct Signals {
 impl Signals {
     pub(super) fn handle_changed(&self) {
         self.unstored.notify();
+    }
+
+    pub(super) fn handle_refusal(&self) {
+        self.refused.notify();
     }
 }
 
@@ -49,6 +57,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
         load(shard);
         metrics::register(shard);
         task::spawn(keep_storing(Rc::clone(shard)));
+        task::spawn(keep_committing_refusals(Rc::clone(shard)));
         if shard.is_clustered() {
             task::spawn(keep_copying(Rc::clone(shard)));
         }
@@ -111,6 +120,33 @@ async fn keep_storing(zero: Rc<Shard>) {
         }
         signals.uncopied.notify();
     }
+}
+
+/// Returns whether there were new refusals.
+fn commit_refusals(shard: &Shard) -> bool {
+    let (mut state, uptime_ms) = locked(shard);
+    state.has_new_refusals = false;
+    state.ledger.commit_refusals(uptime_ms)
+}
+
+async fn keep_committing_refusals(zero: Rc<Shard>) {
+    loop {
+        zero.state().loss_signals().refused.wait().await;
+        if commit_refusals(&zero) {
+            handle_changed(&zero);
+        }
+        task::sleep(LOSS_REFUSALS_INTERVAL).await;
+    }
+}
+
+/// Stores the refusals of the last minute, at a stop when no shard has clients any more.
+#[inline(never)]
+pub fn store_last_refusals(shard: &Shard) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        if shard.id() == CONTROLLER_SHARD && commit_refusals(shard) {
+            store(shard).await;
+        }
+    })
 }
 
 async fn keep_copying(zero: Rc<Shard>) {

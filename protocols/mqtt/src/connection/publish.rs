@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use super::{Connection, Dropped, Output, State};
+use super::{Connection, Output, State};
 use crate::encode::{self, Acknowledgement};
 use crate::framing::FramingError;
 use crate::inbound::{Admission, PublishToken};
@@ -104,7 +104,7 @@ impl Connection {
             let (text, reason) = ("clients cannot publish to $SYS", ReasonCode::NotAuthorized);
             if packet_id.is_some() && self.drops_unstorable() {
                 let (topic, fault) = (message.topic.to_owned(), FramingError::Rule(text, reason));
-                self.drop_publish((message.qos, packet_id), Dropped { topic, fault }, None);
+                self.drop_publish((message.qos, packet_id), (topic, fault), None);
                 return None;
             }
             self.note(text, reason);
@@ -132,8 +132,7 @@ impl Connection {
             return self.reject(text, reason);
         }
         let (topic, fault) = (message.topic.to_owned(), FramingError::Rule(text, reason));
-        let dropped = Dropped { topic, fault };
-        self.drop_publish((message.qos, repeated_id), dropped, Some(reason));
+        self.drop_publish((message.qos, repeated_id), (topic, fault), Some(reason));
     }
 
     /// `None` for a retransmission or a publish beyond the limit, which are handled here.

@@ -22,6 +22,8 @@ pub struct Dropped {
     pub topic: String,
     /// Why it cannot be stored.
     pub fault: FramingError,
+    /// Its client gets a response that says it is stored.
+    pub is_acknowledged: bool,
 }
 
 /// A PUBLISH that is read in pieces, of which only the identifier is needed.
@@ -154,24 +156,21 @@ impl Connection {
         // It may have given an alias another topic. Later messages must not go to the old one.
         self.aliases.clear();
         let ending = is_violation.then(|| skipped.fault.reason());
-        let dropped = Dropped {
-            topic: String::from_utf8_lossy(&skipped.topic).into_owned(),
-            fault: skipped.fault,
-        };
-        self.drop_publish((skipped.qos, packet_id), dropped, ending);
+        let topic = String::from_utf8_lossy(&skipped.topic).into_owned();
+        self.drop_publish((skipped.qos, packet_id), (topic, skipped.fault), ending);
     }
 
     /// Responds to a publish in its turn. With `ending`, the connection closes after that.
     pub(super) fn drop_publish(
         &mut self,
         (qos, packet_id): (Qos, Option<u16>),
-        dropped: Dropped,
+        (topic, fault): (String, FramingError),
         ending: Option<ReasonCode>,
     ) {
         if self.ending.is_some() {
             return;
         }
-        let outcome = match (self.version, dropped.fault.reason()) {
+        let outcome = match (self.version, fault.reason()) {
             (Version::V31 | Version::V311, _) => ReasonCode::Success,
             (Version::V5, ReasonCode::TopicNameInvalid) => ReasonCode::TopicNameInvalid,
             (Version::V5, ReasonCode::PacketTooLarge | ReasonCode::QuotaExceeded) => {
@@ -182,7 +181,11 @@ impl Connection {
         let token = packet_id.and_then(|packet_id| self.take_token((qos, packet_id), false, 0));
         self.ending = self.ending.or(ending);
         if token.is_some() || packet_id.is_none() {
-            self.outputs.push(Output::Dropped(Box::new(dropped)));
+            self.outputs.push(Output::Dropped(Box::new(Dropped {
+                topic,
+                fault,
+                is_acknowledged: token.is_some() && !outcome.is_error(),
+            })));
         }
         match token {
             Some(token) => self.handle_published(token, outcome),

@@ -42,6 +42,16 @@ pub enum Cause {
     SchemaLost,
     /// Their MQTT session was ended at the limit of sessions.
     SessionLimit,
+    /// Acknowledged but not stored: an ACL denies their MQTT topic.
+    Denied,
+    /// Acknowledged but not stored: they exceed a limit on size.
+    TooLarge,
+    /// Acknowledged but not stored: a schema or a transform on ingest rejects them.
+    Rejected,
+    /// Acknowledged but not stored: the packet or its topic name is not allowed.
+    Invalid,
+    /// Acknowledged but not stored: no Kafka topic can be created or written for them.
+    NoTopic,
 }
 
 impl Cause {
@@ -62,6 +72,11 @@ impl Cause {
             Self::Unknown => "unknown",
             Self::SchemaLost => "schema_lost",
             Self::SessionLimit => "session_limit",
+            Self::Denied => "denied",
+            Self::TooLarge => "too_large",
+            Self::Rejected => "rejected",
+            Self::Invalid => "invalid",
+            Self::NoTopic => "no_topic",
         }
     }
 }
@@ -109,6 +124,10 @@ pub enum RecipientKind {
     /// Nobody yet. The entry is no loss, but keeps the cause of a deletion for readers that have no
     /// position with the partition, and find the records missing later.
     Nobody,
+    /// The broker, of what an MQTT user has published.
+    MqttUser,
+    /// The broker, of what a bridge has received.
+    IncomingBridge,
 }
 
 impl RecipientKind {
@@ -124,7 +143,14 @@ impl RecipientKind {
             Self::MqttSession => "mqtt_session",
             Self::DeadLetters => "dead_letters",
             Self::Nobody => "nobody",
+            Self::MqttUser => "mqtt_user",
+            Self::IncomingBridge => "incoming_bridge",
         }
+    }
+
+    /// Whether its entries count messages that were never stored, and so have no offsets.
+    pub const fn is_refusal(self) -> bool {
+        matches!(self, Self::MqttUser | Self::IncomingBridge)
     }
 }
 
@@ -188,7 +214,8 @@ pub struct LostFrom {
 /// Offsets of one partition that one recipient did not get.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// `None` in a summary: the sum of entries for which the list had no space.
+    /// `None` in a count of refusals, and in a summary: the sum of entries for which the list had
+    /// no space.
     pub source: Option<LostFrom>,
     /// Who did not get them.
     pub recipient: Recipient,
@@ -232,6 +259,23 @@ impl Loss {
             certainty: Certainty::Lost,
             timestamps_ms: None,
             recorded_ms: (0, 0),
+            is_withdrawal: false,
+            uptime_ms: 0,
+        }
+    }
+
+    /// One message of this sender that was acknowledged and not stored.
+    pub(super) fn refusal(sender: Recipient, cause: Cause, wall_ms: i64) -> Self {
+        assert!(sender.kind.is_refusal(), "other losses have offsets");
+        Self {
+            source: None,
+            recipient: sender,
+            offsets: 0..0,
+            records: 1,
+            cause,
+            certainty: Certainty::Lost,
+            timestamps_ms: None,
+            recorded_ms: (wall_ms, wall_ms),
             is_withdrawal: false,
             uptime_ms: 0,
         }
@@ -340,12 +384,12 @@ impl Loss {
     }
 
     /// False for what an operator has knowingly given up, and for records that a session may never
-    /// have subscribed to.
+    /// have subscribed to. Refusals have a warning of their own, which names the client.
     pub(super) fn is_alarming(&self) -> bool {
         let is_requested = matches!(self.cause, Cause::Trim | Cause::TopicDeleted);
         let is_expected = match self.recipient.kind {
             RecipientKind::DeadLetters => is_requested,
-            RecipientKind::Nobody => true,
+            RecipientKind::Nobody | RecipientKind::MqttUser | RecipientKind::IncomingBridge => true,
             RecipientKind::MqttSession => self.certainty == Certainty::Possible,
             RecipientKind::All
             | RecipientKind::Mirror

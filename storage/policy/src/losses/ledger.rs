@@ -2,6 +2,8 @@
 //!
 //! Invariants        1. only its author changes a list, so the higher version is the newer one.
 //!                   2. an offset that several nodes have recorded for a recipient counts once.
+//!                   3. refusals are a list with an author of its own, so they displace no other
+//!                      entry, and a release that does not know them still takes the other list.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,6 +30,8 @@ type Transfer = (u64, u64, Vec<(Loss, i64)>);
 pub struct Ledger {
     author: u64,
     lists: BTreeMap<u64, List>,
+    /// The refusals since [`Self::commit_refusals`]. They are reported, but not stored or exported.
+    new_refusals: List,
 }
 
 impl Ledger {
@@ -36,7 +40,7 @@ impl Ledger {
     pub fn from_cursors(cursors: &[(Vec<u8>, Vec<u8>)], new_author: u64) -> Self {
         let mut ledger = Self {
             author: new_author,
-            lists: BTreeMap::new(),
+            ..Self::default()
         };
         for (name, value) in cursors {
             if let Some(name) = name.strip_prefix(CURSOR_PREFIX)
@@ -106,6 +110,30 @@ impl Ledger {
         );
         let parts = loss.outside(&listed).into_iter();
         parts.flat_map(|part| self.add(part)).collect()
+    }
+
+    /// Counts a message of this sender that was acknowledged and not stored.
+    pub fn count_refusal(&mut self, sender: Recipient, cause: Cause, wall_ms: i64) {
+        (self.new_refusals).add_refusals(Loss::refusal(sender, cause, wall_ms));
+    }
+
+    /// Moves the new refusals to the list that is stored and exported; returns whether there were
+    /// any. The caller limits how often that costs a write.
+    pub fn commit_refusals(&mut self, uptime_ms: i64) -> bool {
+        let new = std::mem::take(&mut self.new_refusals).entries;
+        let (has_new, author) = (!new.is_empty(), self.refusal_author());
+        for refusals in new {
+            let list = self.lists.entry(author).or_default();
+            list.add_refusals(Loss {
+                uptime_ms,
+                ..refusals
+            });
+        }
+        has_new
+    }
+
+    const fn refusal_author(&self) -> u64 {
+        !self.author
     }
 
     /// As [`Self::record`], for offsets that a reader has found missing. Where the log or another
@@ -237,12 +265,13 @@ impl Ledger {
         is_wanted: impl Fn(&Loss) -> bool,
     ) -> Vec<Loss> {
         let mut streams: BTreeMap<_, Vec<(u64, &Loss)>> = BTreeMap::new();
-        for (author, list) in &self.lists {
+        let lists = self.lists.iter().map(|(author, list)| (*author, list));
+        for (author, list) in lists.chain([(self.refusal_author(), &self.new_refusals)]) {
             for entry in candidates(list).iter().filter(|one| is_wanted(one)) {
                 streams
                     .entry(entry.stream())
                     .or_default()
-                    .push((*author, entry));
+                    .push((author, entry));
             }
         }
         streams.into_values().flat_map(combine).collect()
@@ -293,6 +322,7 @@ impl Ledger {
         let mut list = List::default();
         list.extend(entries);
         list.version = version;
+        let has_refusals = list.has_refusals();
         let replaced = self.lists.insert(author, list);
         if let Some(own) = replaced.filter(|_| author == self.author) {
             // This node has lost its latest writes, and may have recorded more since.
@@ -300,17 +330,17 @@ impl Ledger {
                 self.add(entry);
             }
         }
-        self.limit_lists();
+        self.limit_lists(has_refusals);
         self.lists.contains_key(&author)
     }
 
-    fn limit_lists(&mut self) {
+    /// Bounds the number of lists with refusals, or of those without.
+    fn limit_lists(&mut self, has_refusals: bool) {
         let latest = |list: &List| list.entries.iter().map(|one| one.uptime_ms).max();
-        let others = self
-            .lists
-            .iter()
-            .filter(|(author, _)| **author != self.author);
-        if self.lists.len() > LOSS_LISTS_MAX
+        let own = [self.author, self.refusal_author()];
+        let alike = (self.lists.iter()).filter(|(_, list)| list.has_refusals() == has_refusals);
+        let others = alike.clone().filter(|(author, _)| !own.contains(author));
+        if alike.count() > LOSS_LISTS_MAX
             && let Some((&oldest, _)) = others.min_by_key(|(_, list)| latest(list))
         {
             self.lists.remove(&oldest);

@@ -9,7 +9,8 @@ use kafka_lite::order::StableSort;
 
 use super::entry::{Loss, Recipient, RecipientKind};
 use crate::limits::{
-    LOSS_CAUSES_MAX, LOSS_ENTRIES_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_SUMMARIES_MAX,
+    LOSS_CAUSES_MAX, LOSS_ENTRIES_MAX, LOSS_REFUSALS_MAX, LOSS_SESSION_ENTRIES_MAX,
+    LOSS_SUMMARIES_MAX,
 };
 use crate::log_key::LogKey;
 
@@ -76,6 +77,23 @@ impl List {
     pub(super) fn add(&mut self, loss: Loss) {
         self.insert(loss);
         self.handle_changed();
+    }
+
+    /// Adds to a count of refusals. Senders beyond the limit are summed without a name.
+    pub(super) fn add_refusals(&mut self, mut refusals: Loss) {
+        let known = self.of_stream(refusals.stream());
+        if self.entries.len() >= LOSS_REFUSALS_MAX
+            && !known.iter().any(|it| it.can_merge(&refusals))
+        {
+            refusals.recipient.name.clear();
+        }
+        self.insert(refusals);
+        self.version = self.version.saturating_add(1);
+    }
+
+    /// Whether it is a node's list of refusals.
+    pub(super) fn has_refusals(&self) -> bool {
+        (self.entries.first()).is_some_and(|entry| entry.recipient.kind.is_refusal())
     }
 
     fn insert(&mut self, loss: Loss) {

@@ -17,7 +17,7 @@ pub struct Report {
     pub losses: Vec<Row>,
 }
 
-/// One [`Loss`]. A summary has no topic, partition or offsets.
+/// One [`Loss`]. A summary and a count of refusals have no topic, partition or offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// Topic name.
@@ -128,6 +128,7 @@ impl Row {
     pub fn partition_text(&self) -> String {
         match self.topic.as_ref().zip(self.partition) {
             Some((topic, partition)) => format!("{topic}/{partition}"),
+            None if self.reader_kind.is_refusal() => "not stored".to_owned(),
             None => "other partitions".to_owned(),
         }
     }

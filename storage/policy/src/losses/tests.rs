@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::{Cause, Certainty, Ledger, Loss, LostFrom, Recipient, RecipientKind, Report};
-use crate::limits::{LOSS_ENTRIES_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_WARNING_MS};
+use crate::limits::{
+    LOSS_ENTRIES_MAX, LOSS_REFUSALS_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_WARNING_MS,
+};
 use crate::log_key::LogKey;
 
 fn key(partition: i32) -> LogKey {
@@ -216,4 +218,28 @@ fn a_node_gets_its_lost_writes_back_and_refuses_a_cut_list() {
     copy(&peer, &mut older);
     copy(&older, &mut peer);
     assert_eq!(ranges(&peer), [(0, 9), (20, 21)]);
+}
+
+#[test]
+fn refusals_are_counted_apart_from_other_entries_and_stored_only_when_committed() {
+    let user = |number: usize| Recipient::new(RecipientKind::MqttUser, number.to_string());
+    let (mut home, mut other) = (node(1), node(2));
+    home.record(loss(0, 0..5, Cause::Trim), 0, 0);
+    let (cursors, own_list) = (home.to_cursors(), home.export(1, 0));
+    for number in (0..1000).chain([0, 0]) {
+        home.count_refusal(user(number), Cause::Denied, 0);
+    }
+    assert_eq!(Report::new(&home, 0).lost_records, 5 + 1002);
+    assert_eq!(home.to_cursors(), cursors);
+    assert!(home.commit_refusals(0) && !home.commit_refusals(0));
+    assert_eq!(home.export(1, 0), own_list);
+    other.count_refusal(user(0), Cause::Denied, 0);
+    other.count_refusal(user(0), Cause::TooLarge, 0);
+    copy(&restarted(&home, 9), &mut other);
+    let report = Report::new(&other, 0);
+    assert_eq!(report.lost_records, 5 + 1004);
+    assert_eq!(report.lost_for(RecipientKind::MqttUser, "0"), 5);
+    // The other entry, the sum without a name, and the second cause.
+    assert_eq!(report.losses.len(), LOSS_REFUSALS_MAX + 3);
+    assert_eq!(report.losses.iter().filter(|row| row.warning).count(), 1);
 }

@@ -409,6 +409,9 @@ impl MqttConnection {
                 Output::Dropped(dropped) => {
                     let (topic, fault) = (&dropped.topic, &dropped.fault);
                     refusals::report(self.peer(), &self.client_id(), fault);
+                    if dropped.is_acknowledged {
+                        unstorable::count_acknowledged(shard, &**self, unstorable::cause_of(fault));
+                    }
                     unstorable::report(shard, &**self, format_args!("topic {topic:?}: {fault}"));
                 }
                 Output::Open(connect) => open::start(shard, self, connect),

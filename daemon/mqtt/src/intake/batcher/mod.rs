@@ -623,8 +623,14 @@ fn handle_failed(
     }
     // Any other fault may be that of another message.
     if members.len() == 1 || fault.error == ErrorCode::InvalidTopicException {
-        let dropped =
-            members.extract_if(.., |one| is_dropped(shard, &*one.connection, place, fault));
+        let dropped = members.extract_if(.., |member| {
+            is_dropped(
+                shard,
+                (&*member.connection, member.is_acknowledged()),
+                place,
+                fault,
+            )
+        });
         respond(shard, &mut dropped.collect(), ReasonCode::Success);
     }
     if !members.is_empty() {
