@@ -55,7 +55,7 @@ pub use batching::{Batching, BuildFault, Built, Draft, Drafted, correction_of};
 pub use device_time::CorrectedArrival;
 pub use link_pool::LinkPool;
 pub use mirror::{
-    CLOCK_HEADER, Expired, Mirror, Resend, STATUS_TOPIC, SourceStart, StatusRecord, TargetProblem,
+    CLOCK_HEADER, Mirror, Resend, STATUS_TOPIC, SourceStart, StatusRecord, TargetProblem,
 };
 pub use mirror_client::creation::{STATUS_CONFIGS, TopicSettings};
 pub use mirror_client::{

@@ -85,7 +85,6 @@ mod unplaced;
 mod verification;
 mod waking;
 
-pub use expiry_checks::Expired;
 pub use group::ReadId;
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusProgress, StatusRecord};

@@ -73,7 +73,8 @@ pub struct CentreTime {
     pub is_confirmed: bool,
 }
 
-/// Records that the centre has acknowledged.
+/// Records that the centre has acknowledged. Of several batches, all fields but `source_offsets`
+/// describe the one that was oldest when it arrived, so that its deletion counts for all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arrival {
     /// Their offsets at the gateway.
@@ -112,6 +113,11 @@ impl Arrival {
         }
     }
 
+    /// Orders arrivals by [`Self::age_ms`], whatever the time is.
+    fn age_rank(&self) -> i128 {
+        self.acknowledged_at.as_millis().cast_signed() - i128::from(self.max_timestamp)
+    }
+
     /// Whether no retention could make [`Self::is_expired`] true.
     pub fn is_harmless(&self, now: CentreTime) -> bool {
         self.age_ms(now) <= FRESH_MS && !self.is_expired(now, Retention::Unknown)
@@ -145,8 +151,11 @@ impl Arrivals {
         let index: Option<usize> = closest.map(|(_, index)| index);
         let removed = self.0.remove(index.unwrap_or(0));
         if let Some(next) = index.and_then(|index| self.0.get_mut(index)) {
-            next.source_offsets.start = removed.source_offsets.start;
-            next.max_timestamp = next.max_timestamp.max(removed.max_timestamp);
+            let source_offsets = removed.source_offsets.start..next.source_offsets.end;
+            if removed.age_rank() > next.age_rank() {
+                *next = removed;
+            }
+            next.source_offsets = source_offsets;
         }
     }
 }
@@ -215,5 +224,34 @@ mod tests {
                 .sum()
         };
         assert_eq!((count(true), count(false), arrivals.0.len()), (600, 400, 8));
+    }
+
+    #[test]
+    fn a_range_that_is_deleted_in_part_counts_whole() {
+        let week = Retention::Limited {
+            time_ms: 7 * DAY,
+            is_by_size: false,
+        };
+        let now = CentreTime {
+            monotonic: Duration::from_secs(300),
+            wall_ms: NOW + 300_000,
+            is_confirmed: true,
+        };
+        // An hourly batch during an outage of so many hours.
+        for hours in [100, 170, 240, 504] {
+            let mut arrivals = Arrivals::default();
+            for offset in 0..hours {
+                arrivals.push(arrival(offset, (hours - offset) * 3_600_000));
+            }
+            let log_start = (hours - 7 * 24).max(0);
+            let mut noticed = arrivals.0.clone();
+            noticed.retain(|range| range.target_offset < log_start && range.is_expired(now, week));
+            let is_noticed = |offset| noticed.iter().any(|it| it.source_offsets.contains(&offset));
+            assert!((0..log_start).all(is_noticed), "{hours}");
+            assert!(
+                noticed.iter().all(|it| it.source_offsets.start < log_start),
+                "{hours}"
+            );
+        }
     }
 }

@@ -1,4 +1,5 @@
 //! Notices records that the centre deletes on arrival. The rule is in [`mirror_policy::expiry`].
+//! They count as lost at the centre, so the gateway keeps them for a replay.
 //!
 //! Each Produce response has the centre's log start, so a busy lane needs no request. A lane that
 //! falls silent asks for it a few times, if its records were old or their time is unconfirmed.
@@ -14,30 +15,20 @@ use kafka_lite::wall_clock::ClockTag;
 use mirror_client::fetched::listed_offset;
 use mirror_policy::expiry::{Arrival, Arrivals, CentreTime, OLD_MS, Retention};
 use mirror_policy::time::Now;
-use mirror_state::SourceKey;
+use mirror_policy::warnings::Kind;
 use mirror_state::progress::{LaneKey, Target};
 
 use super::Mirror;
 use super::place::EARLIEST;
 use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
+use crate::status::resend_command;
 
 /// The first and the last pause between the checks of a lane. It doubles, so they span 8 minutes.
 const CHECK_PAUSE: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(256));
 
 /// For how long the retention of a topic counts as known.
 const RETENTION_LIFETIME: Duration = Duration::from_secs(3600);
-
-/// Source offsets that the centre has deleted on arrival.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expired {
-    /// Their partition.
-    pub source: SourceKey,
-    /// The offsets.
-    pub offsets: Range<i64>,
-    /// False if the cause is inferred, or other lanes have sent some of the offsets.
-    pub is_certain: bool,
-}
 
 #[derive(Debug, Default)]
 struct Watch {
@@ -58,7 +49,6 @@ pub(super) struct ExpiryChecks {
     needed_at: BTreeMap<String, Duration>,
     /// Target topics that were checked for the unconfirmed time since the last loss.
     sampled: BTreeSet<String>,
-    expired: Vec<Expired>,
     /// A request is outstanding. There is one at a time.
     pub(super) is_sent: bool,
 }
@@ -82,11 +72,6 @@ impl ExpiryChecks {
 }
 
 impl Mirror {
-    /// Takes the offsets that the centre has deleted on arrival since the last call.
-    pub fn poll_expired(&mut self) -> Vec<Expired> {
-        std::mem::take(&mut self.expiry.expired)
-    }
-
     fn centre_time(&self, now: &Now) -> CentreTime {
         let own = &self.clocks.own;
         let ahead_ms = own.ahead_of_centre_ms.unwrap_or(-own.shift_ms);
@@ -150,27 +135,22 @@ impl Mirror {
     /// Decides about the arrivals below the centre's log start, once its retention is known.
     fn judge_deletions(&mut self, now: &Now, key: LaneKey) -> Option<()> {
         let retention = self.retention(now, &self.watched_target(key)?.topic);
-        let (time, lanes) = (self.centre_time(now), self.lanes.get(&key)?.progress.lanes);
+        let time = self.centre_time(now);
         let watch = self.expiry.watches.get_mut(&key)?;
-        let (start, expired) = (watch.log_start_offset, &mut self.expiry.expired);
-        let (count, mut is_undecided) = (expired.len(), false);
+        let (start, mut expired, mut is_undecided) = (watch.log_start_offset, Vec::new(), false);
         watch.arrivals.0.retain(|arrival| {
             if arrival.target_offset >= start || arrival.is_harmless(time) {
                 return arrival.target_offset >= start;
             }
             is_undecided |= retention.is_none();
             if retention.is_some_and(|retention| arrival.is_expired(time, retention)) {
-                expired.push(Expired {
-                    source: key.source,
-                    offsets: arrival.source_offsets.clone(),
-                    is_certain: lanes <= 1 && time.is_confirmed,
-                });
+                expired.push(arrival.source_offsets.clone());
             }
             retention.is_none()
         });
         if is_undecided && watch.check.is_none() {
             self.expiry.schedule(now, key, CHECK_PAUSE.0);
-        } else if self.expiry.expired.len() > count && !self.expiry.sampled.is_empty() {
+        } else if !expired.is_empty() && !self.expiry.sampled.is_empty() {
             // The clock is wrong, so the lanes that were not in the sample have lost records too.
             self.expiry.sampled.clear();
             let watches = self.expiry.watches.iter();
@@ -179,7 +159,29 @@ impl Mirror {
                 self.expiry.schedule(now, key, CHECK_PAUSE.0);
             }
         }
+        for offsets in expired {
+            self.handle_expired(now, key, &offsets);
+        }
         Some(())
+    }
+
+    fn handle_expired(&mut self, now: &Now, key: LaneKey, offsets: &Range<i64>) {
+        let Some(lane) = self.lanes.get_mut(&key) else {
+            return;
+        };
+        lane.change_centre_lost(|receipts| receipts.add_lost(offsets.clone()));
+        self.due.insert(key);
+        let text = format!(
+            "the centre has deleted records on arrival, because their timestamps are older than \
+             its retention: some or all of offsets {} to {} of topic {}, partition {}; correct the \
+             clock or raise retention.ms there, and run `{}`",
+            offsets.start,
+            offsets.end - 1,
+            lane.topic,
+            key.source.partition,
+            resend_command(&self.options.name, &lane.topic, key.source.is_retry()),
+        );
+        self.link.warnings.warn(now, Kind::CentreLoss, &text);
     }
 
     /// Sends the next check that is due.

@@ -203,7 +203,8 @@ pub(crate) fn mirror(mirror: &Mirror) -> Vec<Finding> {
         };
         let advice = format!(
             "send them again with `{command}`, or give them up with `sluice mirror forget {name} \
-             --topic {topic}{suffix}`"
+             --topic {topic}{suffix}`; if the centre has deleted them for their age, first raise \
+             retention.ms there, or correct the clock"
         );
         findings.push(Finding::warning(&format!("centre {name}"), detail).advise(advice));
     }

@@ -44,16 +44,6 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
         let advice = "`sluice losses` has the topics, and the log the schema ids";
         return Some(Finding::warning("losses", detail).advise(advice));
     }
-    if (last.reader_kind, last.cause) == (RecipientKind::Mirror, Cause::CentreDeleted) {
-        let detail = format!(
-            "{reader} {amount}; the centre deleted the last ones on arrival, because their \
-             timestamps were older than its retention; last in {partition} ({cause})"
-        );
-        let advice = "correct the clock of this machine or of the sender, or raise retention.ms at \
-                      the centre, then send the offsets in `sluice losses` again with `sluice \
-                      mirror replay`";
-        return Some(Finding::warning("losses", detail).advise(advice));
-    }
     let loss = match last.reader_kind {
         RecipientKind::All
         | RecipientKind::Nobody

@@ -17,6 +17,7 @@ from support.secure import table
 from support.true_time import DAY, HOUR, YEAR, BridgeTarget, Uplink, clocked_gateway, is_marked
 from support.two_gateways import roles, wait_for_health
 from support.wall_clock import WallClock
+from support.verification import advised_commands, follow_advice
 
 PROMPT_RETENTION = {"log.retention.check.interval.ms": 500}
 KAFKA_4_LIMIT = "message.timestamp.after.max.ms=3600000"
@@ -334,18 +335,17 @@ def test_omitted_timestamps_are_reported_and_end_with_the_correction(stack, tmp_
     assert "refuses" not in " ".join(findings(gateway, "clock"))
 
 
-def test_what_the_centre_expires_on_arrival_is_listed_and_can_be_replayed(stack, tmp_path):
+def test_what_the_centre_expires_on_arrival_can_be_replayed(stack, tmp_path):
     uplink = Uplink(stack, tmp_path, settings=PROMPT_RETENTION)
     gateway, clock = clocked_gateway(tmp_path, uplink, -10 * DAY)
     stack.enter_context(gateway)
     uplink.publish(gateway, b"a", b"b", b"c")
     uplink.mend(gateway)
-    wait_until(lambda: losses(gateway) == [("centre_deleted", 0, 2)], "the loss")
-    assert "on arrival" in findings(gateway, "losses")[0]
+    wait_until(lambda: advised_commands(gateway), "the warning")
     clock.set(0)
-    gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", 0, "--wait")
+    follow_advice(gateway)
     assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -240)] * 3
-    wait_until(lambda: not losses(gateway), "the loss to be withdrawn")
+    assert not losses(gateway)
 
 
 def test_an_old_backlog_is_a_loss_and_ordinary_retention_is_none(stack, tmp_path):
@@ -366,8 +366,8 @@ def test_an_old_backlog_is_a_loss_and_ordinary_retention_is_none(stack, tmp_path
 
         wait_until(is_deleted, "retention at the centre")
     produce_at(gateway, "old", b"old", clock.now_ms() - 10 * DAY * 1000)
-    rows = wait_until(lambda: gateway.admin_json("/losses")["losses"], "the loss")
-    assert [(row["topic"], row["certainty"]) for row in rows] == [("old", "lost")]
+    commands = wait_until(lambda: advised_commands(gateway), "the warning")
+    assert commands == ["mirror replay hq --topic old --from lost"]
 
 
 @pytest.mark.parametrize("hours", [-3, 3])

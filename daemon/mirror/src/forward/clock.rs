@@ -7,7 +7,6 @@ use std::time::Duration;
 use kafka_lite::partitioner::murmur2;
 use node::clock::CentreReading;
 use node::limit_events::Limit;
-use node::losses::{self, Cause, Certainty, Recipient, RecipientKind};
 use runtime::notify::Notify;
 
 use crate::base::limits::UNTIMED_WARNING_TIME;
@@ -60,7 +59,7 @@ impl Runner {
         mirror.set_reading_overdue(self.shard().is_centre_time_overdue());
     }
 
-    /// Passes on what the last input has revealed about the centre's clock and its retention.
+    /// Passes on what the last input has revealed about the centre's clock and its timestamps.
     pub(crate) fn record_centre_findings(&self, mirror: &mut mirror::Mirror) {
         if let Some(time_ms) = mirror.poll_centre_time() {
             let reading = CentreReading {
@@ -96,18 +95,6 @@ impl Runner {
         if let Some(topic) = mirror.poll_restamped_topic() {
             let name = &self.config().name;
             RESTAMPED.reached(format_args!("mirror {name}, topic {topic}"));
-        }
-        for expired in mirror.poll_expired() {
-            let Some(source) = self.sources.active(expired.source) else {
-                continue;
-            };
-            let reader = Recipient::new(RecipientKind::Mirror, &self.config().name);
-            let loss = (source.partition).loss(reader, expired.offsets, Cause::CentreDeleted);
-            let certainty = match expired.is_certain {
-                true => Certainty::Lost,
-                false => Certainty::Possible,
-            };
-            losses::record(self.shard(), loss.with_certainty(certainty));
         }
     }
 

@@ -34,7 +34,7 @@ pub enum Cause {
     Refused,
     /// The centre has lost them.
     CentreLost,
-    /// The centre deleted them before the downlink had them, or on their arrival from a mirror.
+    /// The centre deleted them before the downlink had them.
     CentreDeleted,
     /// A reader has found them deleted, and nothing says why.
     Unknown,
