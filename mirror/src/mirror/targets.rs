@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_lite::api::describe_configs::DescribeConfigsResponse;
+use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use mirror_client::creation::TopicSettings;
 use mirror_client::{ConnectionId, SendFault, configs_request, is_elsewhere};
@@ -18,9 +19,10 @@ use mirror_policy::cleanup::{CLEANUP_POLICY, CleanupPolicy, Difference, compare}
 use mirror_policy::expiry::{RETENTION_CONFIGS, Retention};
 use mirror_policy::limits::{EXCHANGE_BYTES, HANDSHAKE_BYTES, TARGET_CHECK_SHARE};
 use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 use mirror_state::progress::LaneKey;
 
-use super::Mirror;
+use super::{Mirror, lanes_of};
 use crate::lane::Lane;
 use crate::options::Options;
 use crate::purpose::{Answer, Purpose};
@@ -55,6 +57,8 @@ pub enum TargetProblem {
 pub(super) struct TargetSettings {
     pub(super) cleanup: CleanupPolicy,
     pub(super) retention: Retention,
+    /// The site lacks the right to describe it.
+    is_denied: bool,
 }
 
 #[derive(Debug, Default)]
@@ -220,6 +224,34 @@ impl Mirror {
             || target.is_some_and(|settings| settings.cleanup.may_compact())
     }
 
+    /// The target of a source whose lost records can be replayed alone only if that target is not
+    /// compacted. `None` if the centre's settings do not matter.
+    #[must_use]
+    pub fn target_of_lost_records(&self, key: SourceKey) -> Option<String> {
+        let mut lanes = self.lanes.range(lanes_of(key));
+        let (_, lane) = lanes.find(|(_, lane)| lane.centre_lost().is_some())?;
+        let is_compacted = self.targets.compacted_sources.contains_key(&lane.topic);
+        (!is_compacted).then(|| lane.target_topic.clone())
+    }
+
+    /// Whether the centre has refused to describe a target; `None` unless it has responded at
+    /// `since` or later.
+    #[must_use]
+    pub fn is_description_denied(&self, target: &str, since: Duration) -> Option<bool> {
+        Some(self.targets.settings(target, since)?.is_denied)
+    }
+
+    /// Asks for the settings of a target, unless they were read at `since` or later. Returns false
+    /// if the link may not be used now. To be repeated until there is a connection.
+    pub fn describe_target(&mut self, now: &Now, target: &str, since: Duration) -> bool {
+        let is_open = self.gate(now) == Gate::Open;
+        if is_open && let Some(connection) = self.link.any_connection(now) {
+            self.current_settings(now, (connection, target), since);
+        }
+        self.drive(now);
+        is_open
+    }
+
     /// Whether the settings of a lane's target have been read. If not, they are requested, and the
     /// lane is driven again after the response.
     pub(super) fn require_settings(&mut self, now: &Now, lane: &Lane) -> bool {
@@ -320,6 +352,7 @@ impl Mirror {
             let settings = result.map_or_else(TargetSettings::default, |result| TargetSettings {
                 cleanup: CleanupPolicy::of(result),
                 retention: Retention::of(result),
+                is_denied: result.error_code == ErrorCode::TopicAuthorizationFailed,
             });
             let has_failed = result.is_some_and(|result| is_elsewhere(result.error_code));
             let differs = compare(self.wanted_policy(&target), settings.cleanup).is_some();

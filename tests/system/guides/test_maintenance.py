@@ -89,7 +89,7 @@ def test_a_site_moves_to_a_new_centre_and_back(site, centre, new_centre):
     publish(site, "22")
     arrives(new_centre, "22")
     site.follow("move-to-a-new-centre", "Send the history")
-    arrives(new_centre, "22", "21.5", "22")
+    arrives(new_centre, "22", "21.5")
     site.follow("move-to-a-new-centre", "Undo it")
     publish(site, "23")
     arrives(centre, "21.5", "22", "23")

@@ -103,6 +103,9 @@ pub(crate) const MIRROR_LINK_CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// Time for the leader of a partition to store a replay; below the admin API's own timeout.
 pub(crate) const MIRROR_REPLAY_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The part of that time in which the centre may describe the target.
+pub(crate) const MIRROR_DESCRIBE_TIMEOUT: Duration = Duration::from_millis(2500);
+
 /// First and longest pause while a downlink waits for the centre's schema registry.
 pub(crate) const MIRROR_SCHEMA_PAUSE: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(60));

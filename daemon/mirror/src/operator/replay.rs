@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
-use mirror::Resend;
+use mirror::{Resend, SourceKey};
 use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
 use node::limits::PARTITIONS_PER_STEP;
 use node::partition::Partition;
@@ -19,10 +19,15 @@ use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use tracing::info;
 
-use crate::base::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT};
-use crate::base::source_key;
+use crate::base::limits::{
+    MIRROR_CALL_TIMEOUT, MIRROR_DESCRIBE_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_REPLAY_TIMEOUT,
+};
+use crate::base::{now, source_key};
 use crate::forward::Forwarders;
 use crate::forward::retry::wait_for_loading;
+use crate::forward::runner::Runner;
+
+const NOT_FORWARDED: &str = "its leader does not forward it";
 
 const UNKNOWN_OUTCOME: &str =
     "no confirmation in time; `sluice mirror status` shows whether it has started";
@@ -105,11 +110,15 @@ impl Replay {
         let forwarding = wait_for_loading(|| {
             let runner = forwarders.runner(&self.mirror)?;
             let source = runner.sources.active(key)?;
-            let ranges = runner.inspect(|mirror, _| mirror.replay_ranges(key, resend))?;
-            Some((runner, source.leadership, ranges))
+            runner.inspect(|mirror, _| mirror.replay_ranges(key, resend))?;
+            Some((runner, source.leadership))
         });
-        let forwarding = forwarding.await;
-        let (runner, leadership, ranges) = forwarding.ok_or("its leader does not forward it")?;
+        let (runner, leadership) = forwarding.await.ok_or(NOT_FORWARDED)?;
+        if resend == Resend::Lost {
+            check_target(shard, &runner, key).await?;
+        }
+        let ranges = runner.inspect(|mirror, _| mirror.replay_ranges(key, resend));
+        let ranges = ranges.ok_or(NOT_FORWARDED)?;
         let queued = Queued::of(partition, resend, &ranges);
         if self.is_dry_run || ranges.is_empty() {
             return Ok(queued);
@@ -122,6 +131,42 @@ impl Replay {
         });
         stored.await.ok_or_else(|| UNKNOWN_OUTCOME.to_owned())
     }
+}
+
+/// Fails unless the centre says whether the target is compacted. Only then is it known whether the
+/// records after the lost ones must be sent again too.
+async fn check_target(shard: &Shard, runner: &Rc<Runner>, key: SourceKey) -> Result<(), String> {
+    let Some(target) = runner.inspect(|mirror, _| mirror.target_of_lost_records(key)) else {
+        return Ok(());
+    };
+    let is_denied =
+        |since| runner.inspect(|mirror, _| mirror.is_description_denied(&target, since));
+    let asked_at = now(shard).monotonic;
+    let described = wait_for_loading(|| {
+        let mut is_open = false;
+        runner.input(|mirror, now| is_open = mirror.describe_target(now, &target, asked_at));
+        (!is_open || is_denied(asked_at).is_some()).then_some(())
+    });
+    // During a pause or an outage, the last response counts.
+    let _is_in_time = task::timeout(MIRROR_DESCRIBE_TIMEOUT, described)
+        .await
+        .is_ok();
+    let (obstacle, remedy) = match is_denied(Duration::ZERO) {
+        Some(false) => return Ok(()),
+        Some(true) => (
+            "the site lacks the right describe-configs on",
+            "grant it there",
+        ),
+        None => ("the centre has not described", "wait until the link is up"),
+    };
+    let first_lost = runner.inspect(|mirror, _| mirror.first_lost(key));
+    Err(format!(
+        "nothing is sent, because {obstacle} topic {target}, which may be compacted; {remedy} and \
+         repeat the command, or use `--partition {} --from offset:{}`, which also repeats all \
+         later records",
+        key.partition,
+        first_lost.unwrap_or(0),
+    ))
 }
 
 impl ReplayStart {
