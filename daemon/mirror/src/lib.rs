@@ -23,5 +23,6 @@ mod service;
 
 pub use downlink::commands;
 pub use forward::{retry, selection};
+pub use operator::fleet::send_last_status;
 pub use operator::{control, replay, report, verify};
 pub use service::{MirrorService, forward_last_events, reconnect_to_centre, store_progress};

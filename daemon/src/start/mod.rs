@@ -435,6 +435,9 @@ async fn serve(
     let reason = wait_for_end(signals, process)
         .await
         .map_err(failure("failed to handle signals"))?;
+    if reason.is_some() {
+        read_only::report_if_read_only(&control, &process.config.data_dir).await;
+    }
     info!("stopping");
     drop(tasks);
     admin.bridges.stop().await;

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::Config;
+use health::Finding;
 use node::shard::Process;
+use node::shard::control::Control;
 use runtime::data_directory::{Owner, inspect};
 use runtime::io::mount::{self, Mount};
 use runtime::sys::process::{self, StopSignals};
@@ -28,6 +30,9 @@ const RUNNING_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval at which a degraded broker checks whether it can start.
 const DEGRADED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for the last status record, which may need a new connection over a slow link.
+const LAST_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The data directory as it was found when the broker became degraded.
 pub(super) struct ReadOnly {
@@ -168,6 +173,24 @@ pub(super) async fn watch(process: Arc<Process>) {
             }
             return;
         }
+    }
+}
+
+/// After a failure, while the mirrors still run: reports a read-only file system to the centre. A
+/// degraded broker runs no mirror, so the centre would otherwise see only silence.
+pub(super) async fn report_if_read_only(control: &Control, path: &Path) {
+    if !mount::refuses_writes(path) {
+        return;
+    }
+    let detail = "the disk has turned read-only, so the gateway takes and forwards no records";
+    let failure = Finding::failed("file system", detail)
+        .advise("check dmesg and run fsck on the gateway, or replace its card");
+    let sent = control.run(0, |shard| mirror_service::send_last_status(shard, failure));
+    if tokio::time::timeout(LAST_STATUS_TIMEOUT, sent)
+        .await
+        .is_err()
+    {
+        warn!("the centre has not acknowledged the last status record");
     }
 }
 

@@ -11,6 +11,7 @@ import pytest
 from support import Broker, binary, environment, run_sluice, wait_until
 from support.kafka import Connection, Record, batch
 from support.loop_disk import UNSHARE_MOUNTS, run
+from support.secure import table
 from support.service_manager import ServiceManager
 
 pytestmark = pytest.mark.default
@@ -106,15 +107,38 @@ def test_a_start_on_a_read_only_partition_is_degraded_and_recovers(broker, disk)
         assert broker.metrics().total("sluice_disk_read_only") == 0
 
 
+def turn_read_only(disk):
+    device = os.stat(disk.mount).st_dev
+    name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
+    Path(f"/sys/fs/ext4/{name}/trigger_fs_error").write_text("test")
+
+
+def test_a_card_that_turns_read_only_is_in_the_last_status_record(broker, disk, tmp_path):
+    remount(disk, "errors=remount-ro")
+    with Broker(tmp_path / "centre") as centre, ServiceManager() as manager:
+        keys = {"name": "hq", "bootstrap": centre.bootstrap, "site": "plant", "target": "{topic}"}
+        broker.tables = table("mirror", keys | {"status.interval": "1h"})
+
+        def reports():
+            lines = centre.cli("consume", "sluice-fleet", "-e", "-f", r"%v\n", check=False).stdout
+            return [json.loads(line) for line in lines.splitlines()]
+
+        with spawned(broker, manager):
+            wait_until(reports, "the first status record")
+            turn_read_only(disk)
+            wait_until(lambda: "serves no clients" in broker.log(), "the degraded state")
+            last = reports()[-1]
+            assert last["health"] == "error" and "read-only" in last["problem"], broker.log()
+            assert "read-only" in centre.cli("fleet", "status", check=False).stdout
+
+
 @pytest.mark.parametrize("load", ["idle", "writing"])
 def test_a_partition_that_turns_read_only_can_be_repaired_under_the_broker(broker, disk, load):
     remount(disk, "errors=remount-ro")
-    device = os.stat(disk.mount).st_dev
-    name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
     with ServiceManager() as manager, spawned(broker, manager):
         manager.wait_for("READY=1")
         broker.cli("produce", "readings", stdin="acknowledged\n")
-        Path(f"/sys/fs/ext4/{name}/trigger_fs_error").write_text("test")
+        turn_read_only(disk)
         # The kernel may still take a write into the preallocated journal.
         also_stored = write_until_refused(broker) if load == "writing" else []
         manager.wait_for(f"STATUS=Degraded: data directory {disk.mount} is on a read-only")

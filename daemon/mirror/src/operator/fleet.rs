@@ -16,7 +16,7 @@ use fleet_status::findings;
 use fleet_status::limits::PROBLEM_BYTES_MAX;
 use health::wear::Life;
 use health::{Finding, Status};
-use mirror::StatusRecord;
+use mirror::{LinkState, StatusRecord};
 use node::readers::{self, Lag, ReaderKind};
 use node::shard::Shard;
 use node::verdict::{self, Scope};
@@ -28,8 +28,10 @@ use storage::disk::Clock;
 
 use super::OperatorState;
 use crate::base::BaseState;
+use crate::base::limits::MIRROR_LAST_EVENTS_PAUSE;
 use crate::forward::Forwarders;
 use crate::forward::runner::Runner;
+use crate::link::connection::Host;
 use crate::operator::report;
 
 /// Longest time until a new problem or order is noticed and sent, whatever the interval.
@@ -93,13 +95,7 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
         if now >= due_at || sent_state != state || has_caught_up {
             (due_at, sent_state) = (now + interval, state);
             has_sent_backlog = facts.overdue.is_some();
-            let value = facts.describe(config, interval, now.saturating_sub(started_at));
-            let record = StatusRecord {
-                topic: config.status_topic.clone(),
-                key: format!("{}/{}", config.site_name(), shard.node_id()).into_bytes(),
-                value: value.to_string().into_bytes(),
-            };
-            runner.input(|mirror, now| mirror.send_status(now, record));
+            facts.send(&runner, interval, now.saturating_sub(started_at));
         }
         task::select! {
             () = task::sleep(due_at.saturating_sub(now).min(check_interval)) => {
@@ -115,6 +111,34 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
                 }
             }
         }
+    }
+}
+
+/// On shard 0 of a node that is about to stop for good: sends a last status record with this
+/// failure over each mirror. Returns when those that reach their centre have sent it.
+pub async fn send_last_status(shard: Rc<Shard>, failure: Finding) {
+    let started_at = BaseState::of(&shard).started_at.get().unwrap_or_default();
+    let runners = Forwarders::of(&shard).runners.borrow().clone();
+    for runner in &runners {
+        if let Some(interval) = runner.config().status_interval {
+            // The other checks may wait for the disk that has failed.
+            let checks = std::slice::from_ref(&failure);
+            let mut facts = Facts::with_checks(&shard, runner.config(), checks).await;
+            facts.startup_bytes = OperatorState::of(&shard).startup_bytes.get();
+            facts.send(
+                runner,
+                interval,
+                shard.clock().now().saturating_sub(started_at),
+            );
+        }
+    }
+    let is_sending = |runner: &Rc<Runner>| {
+        let progress = runner.inspect(|mirror, _| mirror.status_progress());
+        let unusable = [LinkState::Down, LinkState::Paused, LinkState::Waiting];
+        progress.is_pending && progress.refusal.is_none() && !unusable.contains(&progress.link)
+    };
+    while runners.iter().any(is_sending) {
+        task::sleep(MIRROR_LAST_EVENTS_PAUSE).await;
     }
 }
 
@@ -157,6 +181,13 @@ impl Facts {
                 "the broker did not finish its checks",
             )],
         };
+        Self {
+            flash,
+            ..Self::with_checks(shard, config, &checks).await
+        }
+    }
+
+    async fn with_checks(shard: &Rc<Shard>, config: &MirrorConfig, checks: &[Finding]) -> Self {
         let mut samples = Vec::new();
         for target in 0..shard.shard_count() {
             samples.extend(shard.call_async(target, Shard::samples).await);
@@ -170,7 +201,7 @@ impl Facts {
         Self {
             mirror: mirror.unwrap_or_default(),
             samples,
-            findings: findings::select(&checks),
+            findings: findings::select(checks),
             problems: checks
                 .iter()
                 .filter(|check| check.needs_attention())
@@ -180,12 +211,23 @@ impl Facts {
             overdue: overdue(shard).await,
             renewal,
             modules: modules(shard),
-            flash,
+            flash: None,
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
             revision: shard.process().site_source().applied.unwrap_or(0),
             events_run: shard.events_run.get(),
         }
+    }
+
+    fn send(&self, runner: &Rc<Runner>, interval: Duration, uptime: Duration) {
+        let config = runner.config();
+        let value = self.describe(config, interval, uptime);
+        let record = StatusRecord {
+            topic: config.status_topic.clone(),
+            key: format!("{}/{}", config.site_name(), runner.shard().node_id()).into_bytes(),
+            value: value.to_string().into_bytes(),
+        };
+        runner.input(|mirror, now| mirror.send_status(now, record));
     }
 
     fn health(&self) -> &'static str {
