@@ -15,7 +15,7 @@ pub use arrival::{
 };
 pub use certificates::CertificateTime;
 pub use corrections::{CORRECTIONS_CONFIG, ClockTag, Correction, Corrections, PeriodCorrection};
-pub use status::{CLOCK_TOLERANCE_MS, ClockStatus, EvidenceWait, STEP_MIN_MS};
+pub use status::{CLOCK_TOLERANCE_MS, ClockStatus, EvidenceWait, STEP_MIN_MS, own_clock_times};
 
 /// The client id of a mirror. It sets its clock by the append time in a Produce response, so a
 /// broker whose own clock is wrong gives it the true time there.

@@ -56,6 +56,8 @@ pub struct NodeClock {
     status: Mutex<Arc<ClockStatus>>,
     /// [`ClockStatus::tag`]
     tag: AtomicU8,
+    /// [`Timeline::unsynchronized_since_ms`], but at least 1; 0 for none.
+    unsynchronized_since_ms: AtomicI64,
     /// Rises with each change of `status`.
     generation: AtomicU64,
     /// The uptime by which a status record should show a centre's clock again, or 0.

@@ -40,7 +40,7 @@ pub fn set_log_append_time(bytes: &mut [u8], timestamp: i64) -> Result<(), Batch
     set_max_timestamp(bytes, timestamp)
 }
 
-/// Writes the clock tag and leaves the CRC, so it must precede [`set_log_append_time`].
+/// Writes the clock tag and leaves the CRC, which must be computed anew afterwards.
 ///
 /// # Errors
 /// [`BatchError::Truncated`] when there is no whole header.

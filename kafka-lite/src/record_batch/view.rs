@@ -4,6 +4,8 @@
 //! What it is not    proof that the content is intact: call [`BatchView::check_crc`] for that.
 //! Source            Kafka 4.3 `DefaultRecordBatch`, `ByteBufferLogInputStream`.
 
+use std::ops::RangeInclusive;
+
 use thiserror::Error;
 
 use super::compression::{Compression, DecompressError, DecompressLimits, decompress};
@@ -131,6 +133,23 @@ impl<'a> BatchView<'a> {
         } else {
             Err(BatchError::Crc { expected, got })
         }
+    }
+
+    /// Whether all records have one of these timestamps. The header lacks the smallest, so the
+    /// records are read unless it decides. False if they cannot be read.
+    #[must_use]
+    pub fn has_only_timestamps(
+        &self,
+        times: &RangeInclusive<i64>,
+        limits: &DecompressLimits,
+    ) -> bool {
+        if !times.contains(&self.header.max_timestamp) {
+            return false;
+        }
+        let mut scratch = Vec::new();
+        self.records(limits, &mut scratch).is_ok_and(|mut records| {
+            records.all(|record| record.is_ok_and(|record| times.contains(&record.timestamp)))
+        })
     }
 
     /// Iterates over the records; `scratch` receives the decompressed bytes of a compressed batch.

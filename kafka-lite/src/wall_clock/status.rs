@@ -1,5 +1,6 @@
 //! What a node knows about its clock, and how long records wait for it to know more.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::{ClockTag, Corrections};
@@ -19,6 +20,15 @@ const PEER_WAIT: Duration = Duration::from_secs(5);
 
 /// A backlog waits anew if nothing has left for this long, and its first record is this old.
 const OUTAGE_MIN: Duration = Duration::from_secs(60);
+
+/// The timestamps that a Kafka producer has probably just read from this machine's clock: those of
+/// its last minute, but none from before `since_ms`, its boot or its last step. `now_ms` may be the
+/// time of a cluster, from which the machine's differs a little.
+#[must_use]
+pub fn own_clock_times(since_ms: i64, now_ms: i64) -> RangeInclusive<i64> {
+    let first_ms = now_ms.saturating_sub_unsigned(CLOCK_TOLERANCE_MS);
+    first_ms.max(since_ms)..=now_ms.saturating_add_unsigned(STEP_MIN_MS)
+}
 
 /// What follows from a node's timeline until its next change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -228,6 +228,14 @@ impl Timeline {
         tag
     }
 
+    /// While no time service keeps the wall clock: what it showed at its last step, or at the first
+    /// sample of this boot.
+    #[must_use]
+    pub fn unsynchronized_since_ms(&self) -> Option<i64> {
+        let since_ms = self.origin_ms.saturating_add(self.stepped_at_ms);
+        self.synchronized_origin_ms.is_none().then_some(since_ms)
+    }
+
     /// Whether this node has begun a period in this boot.
     #[must_use]
     pub fn has_own_period(&self) -> bool {

@@ -11,13 +11,13 @@ import pytest
 from support import Broker, page, wait_until
 from support.cluster import Cluster
 from support.http_ingest import Http, listen
-from support.kafka import EARLIEST, Connection
+from support.kafka import EARLIEST, Connection, Record, batch
 from support.producers import produce_at, publish
 from support.secure import table
 from support.true_time import DAY, HOUR, YEAR, BridgeTarget, Uplink, clocked_gateway, is_marked
 from support.two_gateways import roles, wait_for_health
-from support.wall_clock import WallClock
 from support.verification import advised_commands, follow_advice
+from support.wall_clock import WallClock
 
 PROMPT_RETENTION = {"log.retention.check.interval.ms": 500}
 KAFKA_4_LIMIT = "message.timestamp.after.max.ms=3600000"
@@ -69,7 +69,7 @@ def test_a_step_corrects_what_the_broker_has_stamped_and_nothing_else(stack, tmp
         (b"mqtt", 0, hours),
         (b"http", 0, hours),
         (b"own", hours, None),
-        (b"kafka", hours, None),
+        (b"kafka", 0, hours),
         (b"after", 0, None),
         (b"appended", 0, hours),
     ]
@@ -333,6 +333,30 @@ def test_omitted_timestamps_are_reported_and_end_with_the_correction(stack, tmp_
     uplink.publish(gateway, b"right")
     assert uplink.errors(uplink.received(2))[1] == (b"right", 0, None)
     assert "refuses" not in " ".join(findings(gateway, "clock"))
+
+
+@pytest.mark.parametrize("is_synchronized", [pytest.param(False, marks=pytest.mark.default), True])
+def test_only_a_batch_of_the_last_minute_counts_as_stamped_by_the_board(
+    stack, tmp_path, is_synchronized
+):
+    uplink = Uplink(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, -3 * HOUR)
+    clock.set(-3 * HOUR, is_synchronized)
+    stack.enter_context(gateway)
+    gateway.cli("topic", "create", "mqtt")
+    now_ms = clock.now_ms()
+    # Recent, one old among recent ones, old, from before the start, and ahead.
+    batches = [[0, -1], [0, -90_000, 0], [-90_000], [-50_000], [60_000]]
+    with Connection(gateway.bootstrap) as kafka:
+        for offsets_ms in batches:
+            records = [Record(None, b"kafka", now_ms + offset_ms) for offset_ms in offsets_ms]
+            kafka.produce("mqtt", 0, batch(records))
+    clock.set(0, is_synchronized=True)
+    uplink.mend(gateway)
+    sent_ms = [now_ms + offset_ms for offsets_ms in batches for offset_ms in offsets_ms]
+    received = uplink.received(len(sent_ms))
+    shifts = [round((it.timestamp - ms) / 3_600_000) for it, ms in zip(received, sent_ms, strict=True)]
+    assert shifts == [0 if is_synchronized else 3] * 2 + [0] * 6
 
 
 def test_what_the_centre_expires_on_arrival_can_be_replayed(stack, tmp_path):

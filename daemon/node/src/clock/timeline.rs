@@ -1,6 +1,7 @@
 //! Keeps the node's [`Timeline`] up to date, and publishes it to the shards. The rules are in the
 //! crate `clock-timeline`.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use clock_timeline::{CentreReading, LegacyTimeline, Sample, Timeline};
 use kafka_lite::serialize::to_postcard;
-use kafka_lite::wall_clock::{CLOCK_TOLERANCE_MS, ClockStatus, ClockTag};
+use kafka_lite::wall_clock::{self, CLOCK_TOLERANCE_MS, ClockStatus, ClockTag};
 use runtime::lock::lock;
 use runtime::sys::clock::{boot_id, boot_ms, has_time_service, is_synchronized};
 use runtime::task;
@@ -33,6 +34,17 @@ impl Shard {
             }
             tag => tag,
         }
+    }
+
+    /// The timestamps with which a Kafka producer's batch counts as stamped by this machine. `None`
+    /// if a time service keeps the clock, or if no uplink would send a corrected time.
+    pub(crate) fn own_clock_times(&self, now_ms: i64) -> Option<RangeInclusive<i64>> {
+        let since_ms = self.process().clock.unsynchronized_since_ms.load(SeqCst);
+        let has_uplink = || {
+            let settings = self.settings();
+            !settings.mirrors.is_empty() || !settings.mqtt_bridges.is_empty()
+        };
+        (since_ms != 0 && has_uplink()).then(|| wall_clock::own_clock_times(since_ms, now_ms))
     }
 
     /// What the node knows about the errors of its clock. It takes a mutex, and asks the kernel.
@@ -225,6 +237,8 @@ fn publish(shard: &Shard, timeline: &mut Timeline) -> bool {
         timeline.open_period();
     }
     config::tls::validity::set_time(timeline.certificate_time());
+    let since_ms = timeline.unsynchronized_since_ms().map_or(0, |ms| ms.max(1));
+    clock.unsynchronized_since_ms.store(since_ms, SeqCst);
     let new = timeline.status();
     let mut status = lock(&clock.status);
     let has_changed = new.corrections != status.corrections;

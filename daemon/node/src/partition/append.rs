@@ -25,7 +25,7 @@ use cluster::{Admission, Conditions, Refusal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
-    set_clock_tag,
+    set_clock_tag, set_max_timestamp,
 };
 use kafka_lite::wall_clock::{ClockTag, UNCONFIRMED_LAG_MAX_MS};
 use node_base::append::{
@@ -194,7 +194,11 @@ impl Partition {
         if request.fence.is_some_and(|fence| self.is_fenced(fence)) {
             return Err(AppendFault::code(ErrorCode::NotLeaderOrFollower));
         }
-        let Prepared { summary, stored } = prepared.map_err(|fault| self.refuse_batch(&fault))?;
+        let Prepared {
+            summary,
+            stored,
+            has_own_clock,
+        } = prepared.map_err(|fault| self.refuse_batch(&fault))?;
         let conditions = Conditions {
             term: request.term,
             copies: self.copies(request),
@@ -210,7 +214,9 @@ impl Partition {
             Ok(Admission::New) => {
                 let (bytes, summary) = stored.map_err(|fault| self.refuse_batch(&fault))?;
                 let tag = || Some(self.shard.upgrade()?.clock_tag());
-                let tag = summary.needs_append_time.then(tag).flatten();
+                let tag = (summary.needs_append_time || has_own_clock)
+                    .then(tag)
+                    .flatten();
                 Ok(Checked::Append(
                     stamped(bytes, &summary, request.now_ms, tag)?,
                     summary,
@@ -353,19 +359,23 @@ impl Partition {
     }
 }
 
-/// The bytes to store: as they came, or with the broker's time written into a copy.
+/// The bytes to store: as they came, or a copy with the broker's time or the tag of its clock.
 fn stamped(
     batch: Bytes,
     summary: &BatchSummary,
     now_ms: i64,
     tag: Option<ClockTag>,
 ) -> Result<Bytes, AppendFault> {
-    if !summary.needs_timestamp_patch() {
+    if !summary.needs_timestamp_patch() && tag.is_none() {
         return Ok(batch);
     }
     let mut bytes = BytesMut::from(batch.as_ref());
     let tagged = tag.map_or(Ok(()), |tag| set_clock_tag(&mut bytes, tag));
-    let patched = tagged.and_then(|()| summary.patch_timestamps(&mut bytes, now_ms));
+    let patched = tagged.and_then(|()| match summary.needs_timestamp_patch() {
+        true => summary.patch_timestamps(&mut bytes, now_ms),
+        // This computes the CRC anew.
+        false => set_max_timestamp(&mut bytes, summary.header.max_timestamp),
+    });
     let refused = |_| AppendFault::code(ErrorCode::CorruptMessage);
     patched.map_err(refused).map(|()| bytes.freeze())
 }
