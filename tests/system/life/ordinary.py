@@ -1,17 +1,20 @@
 """An ordinary life: a site with readings and commands, to which nothing rare happens.
 
-No event justifies a loss, a decision of the owner, or a warning that outlasts it by a minute.
+Only a wrong ACL justifies a loss. No event justifies a decision of the owner, or a warning that
+outlasts it by a minute.
 """
 
 from life import destinations
 from life.books import Books, Command, Violation, describe
 from life.clients import Sensors
 from life.devices import Device
+from life.field import PUMP
 from life.plant import ALARMS, MIRROR, ONE, PARTITIONS, TOPICS, Plant, losses, places, warnings
 from life.story import Story
 from support import PATIENCE_SECONDS
 from support.device_commands import held_count
 from support.kafka import Connection, Record, batch
+from support.secure import table
 from support.timeline import HOUR, MINUTE
 
 # The centre's topics of commands. The last three are created later, and one is configured later.
@@ -38,6 +41,8 @@ class OrdinaryPlant(Plant):
         self.has_ntp = has_ntp
         # Of the centre's topics of commands.
         self.partition_counts = {}
+        # By gateway: the port of its MQTT listener with a login.
+        self.login_ports = {}
         rules = (f"{topic} -> cmd/{{key}} expiry={time}s" for topic, time in EXPIRY_SECONDS.items())
         self.settings = {
             "memory": self.settings["memory"],
@@ -62,6 +67,13 @@ class OrdinaryPlant(Plant):
         for topic in TOPICS:
             self.cli("topic", "create", topic, "--partitions", PARTITIONS[topic])
 
+    def configure(self, node):
+        super().configure(node)
+        if port := self.login_ports.get(node):
+            keys = {"name": "field", "protocol": "mqtt", "authentication": "sasl"}
+            node.tables += table("listener", keys | {"listen": f"127.0.0.1:{port}"})
+        return node.write_config()
+
     def add_partition(self, topic):
         """At the centre. The first one creates the topic."""
         count = self.partition_counts.get(topic, 0) + 1
@@ -84,6 +96,8 @@ class OrdinaryLife(Story):
         self.sleeper = Device(plant, self.books, "sleeper")
         # From the event `first_setpoint` on.
         self.thermostat = None
+        # From the event `first_login` on.
+        self.field = None
         self._sensors = Sensors(plant, self.books, self.retry)
         self._expired_at = 0
         plant.stack.callback(self.valve.sleep)
@@ -102,6 +116,8 @@ class OrdinaryLife(Story):
     def write(self):
         for place in places():
             self._sensors.write(*place)
+        if self.field:
+            self.field.write()
 
     def send_commands(self):
         """One for each device in each partition."""
@@ -147,7 +163,10 @@ class OrdinaryLife(Story):
         self.retry(self._check_readings, "the centre lacks readings", "unaccounted")
         if count := self.retry(lambda: held_count(self.plant), "the list of held commands"):
             raise Violation(f"held: {count} commands await the owner")
-        self.books.check_justified(losses(self.plant.live()[0]))
+        gateway = self.plant.live()[0]
+        if self.field:
+            self.retry(lambda: self.field.check(losses(gateway)), "not listed", "unaccounted")
+        self.books.check_justified(row for row in losses(gateway) if row["reader"] != PUMP)
 
     def _check_readings(self):
         for topic in TOPICS:

@@ -1,14 +1,20 @@
 """What every site meets. Each event is a function of an `OrdinaryLife` and a `Random`."""
 
 import contextlib
+import time
 
 from life import setpoints
+from life.field import PUMP, READINGS, STATES, Field
 from life.ordinary import EXPIRY_SECONDS, SCHEDULED, URGENT, VENTS
 from life.plant import MIRROR, ONE
 from life.settings_events import site_file
-from support import PATIENCE_SECONDS, binary
+from support import PATIENCE_SECONDS, binary, free_port, run_sluice
+from support.secure import PASSWORD
 from support.site_settings import reload
 from support.timeline import HOUR, MINUTE
+
+# Compaction checks the logs every 15 seconds.
+COMPACTION_SECONDS = 20
 
 
 def commissioning(life, _chance):
@@ -27,6 +33,56 @@ def first_setpoint(life, _chance):
     plant.settings["mqtt.publish.rules"] += f"; {setpoints.RULE}"
     plant.tables["mirror", MIRROR]["downlink.topics"].append(setpoints.TOPIC)
     restart_in_turn(life)
+
+
+def first_login(life, _chance):
+    """The owner adds a compacted topic, and a pump that already sends before it has its ACL."""
+    plant = life.plant
+    for topic in (READINGS, STATES):
+        plant.centre.cli("topic", "create", topic, "--partitions=1")
+    compacted = ["-c", "cleanup.policy=compact", "-c", "segment.bytes=65536"]
+    plant.cli("topic", "create", STATES, "--partitions=1", *compacted)
+    mirror = plant.tables["mirror", MIRROR]
+    mirror["topics"] = [*mirror["topics"], READINGS, STATES]
+    plant.login_ports = {node: free_port() for node in plant.gateways}
+    restart_in_turn(life)
+    variables = plant.live()[0].client_variables()
+    run_sluice("user", "create", PUMP, stdin=PASSWORD + "\n", variables=variables)
+    life.field = Field(plant, life.books, life.retry)
+    life.field.write()
+    assert life.field.kept
+    allow_pump(life, "pump/#")
+    life.field.write()
+    plant.skip(HOUR)
+
+
+def allow_pump(life, topic_filter, command="create"):
+    life.plant.cli("acl", command, "--user", PUMP, "--allow", "write", "--mqtt", topic_filter)
+
+
+def mistyped_acl(life, _chance):
+    allow_pump(life, "pmup/#")
+    allow_pump(life, "pump/#", "delete")
+    for _ in range(3):
+        life.field.denied_count += len(life.field.kept) + 1
+        life.field.write()
+    allow_pump(life, "pump/#")
+    allow_pump(life, "pmup/#", "delete")
+    life.plant.skip(MINUTE)
+    life.check()
+    # A dropped message is a warning for a day.
+    life.plant.skip(25 * HOUR)
+
+
+def compacted_backlog(life, _chance):
+    """Valves change often during an outage, for longer than compaction waits between checks."""
+    life.plant.uplink.cut()
+    life.field.write(change_count=300)
+    restart_in_turn(life)
+    life.plant.skip(5 * MINUTE)
+    time.sleep(COMPACTION_SECONDS)
+    life.wake_devices()
+    life.plant.uplink.mend()
 
 
 def restart_in_turn(life, while_stopped=lambda _node: None):
@@ -198,8 +254,10 @@ def upgrade(life, _chance):
 EVENTS = [
     added_topic_in_outage,
     apply_in_outage,
+    compacted_backlog,
     drift,
     long_sleep,
+    mistyped_acl,
     new_topic,
     new_topic_while_off,
     outage,

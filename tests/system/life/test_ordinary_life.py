@@ -32,6 +32,20 @@ def test_a_short_ordinary_life(tmp_path):
         assert life.books.commands.delivered and life.books.commands.expired
 
 
+@pytest.mark.parametrize("layout", [ONE, THREE])
+def test_denied_readings_and_compacted_changes_are_accounted_for(tmp_path, layout):
+    with OrdinaryPlant(tmp_path, layout, has_ntp=True, sends_status=False) as plant:
+        life = OrdinaryLife(plant)
+        for event in (
+            events.commissioning,
+            events.first_login,
+            events.mistyped_acl,
+            events.compacted_backlog,
+        ):
+            life.run(event, random.Random(1))
+        assert life.field.denied_count and not life.field.kept
+
+
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("has_ntp", [False, True], ids=["no NTP", "NTP"])
 @pytest.mark.parametrize(("layout", "shards"), [*((layout, 1) for layout in LAYOUTS), (THREE, 2)])
@@ -49,7 +63,7 @@ def test_an_ordinary_life_after_an_upgrade(tmp_path, layout, shards, has_ntp):
     with plant:
         life = OrdinaryLife(plant)
         events.commissioning(life, chance)
-        for event in [events.upgrade, events.first_setpoint, *drawn]:
+        for event in [events.upgrade, events.first_setpoint, events.first_login, *drawn]:
             life.run(event, chance)
         commands = life.books.commands
         life.log(f"{len(commands.delivered)} of {len(commands.sent)} commands were in time")
