@@ -12,6 +12,7 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use config::mirror::MirrorConfig;
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror::verify::Request;
 use mirror_service::selection::select;
@@ -36,6 +37,10 @@ async fn topics(State(admin): State<Arc<Admin>>, Path(name): Path<String>) -> Re
         let (catalog, mut topics) = (shard.catalog(), Vec::new());
         let settings = shard.settings();
         let config = settings.mirrors.iter().find(|one| one.name == name);
+        if let Some(missing) = config.and_then(MirrorConfig::missing_keys) {
+            let line = format!("{}; {}\n", missing.fault, missing.advice);
+            return Err((StatusCode::CONFLICT, line));
+        }
         for topic in catalog.topics() {
             if config.is_some_and(|one| select(&shard, one, &topic.name).priority().is_some()) {
                 let letters = catalog.topic(&format!("{}{DEAD_LETTER_SUFFIX}", topic.name));

@@ -87,6 +87,7 @@ def test_a_mirror_that_holds_its_records_blocks_no_other_change(tmp_path, centre
     with Broker(tmp_path / "gateway", tables=mirror(centre)) as gateway:
         outcome = apply(gateway, 'mqtt.rules = "a/# -> a"\n' + mirror(centre))
         assert "mirror hq has no `site`" in str(outcome["warnings"])
+        assert "has no `site`" in gateway.cli("mirror", "verify", "hq", check=False).stderr
 
 
 def test_the_flag_of_the_site_counts_for_every_mirror_without_one(tmp_path, centre):
