@@ -3,7 +3,8 @@
 import json
 import re
 
-DESTINATION = {"site": "plant", "target": "{topic}"}
+# No test names this site, since a downlink skips the records of its own.
+DESTINATION = {"site": "site0", "target": "{topic}"}
 
 
 def completed(table: str) -> str:

@@ -237,7 +237,7 @@ def test_config_show_gives_the_values_of_the_running_broker_and_their_origins(tm
         broker.kill()
     assert (source, settings["num.partitions"]["value"]) == ("broker", "3")
     assert settings["num.partitions"]["origin"] == f"file {broker.config_file} line 9"
-    assert settings["mirror[hq].linger.ms"]["origin"] == f"file {broker.config_file} line 13"
+    assert settings["mirror[hq].linger.ms"]["origin"] == f"file {broker.config_file} line 15"
     assert settings["log.level"]["origin"] == "flag --log-level"
     assert settings["node.id"]["origin"] == "variable SLUICE_NODE_ID"
     advertised = [settings["kafka.advertise"][name] for name in ("value", "origin", "effective")]
