@@ -4,8 +4,8 @@
 //!                   makes room then and whenever it is wanted, and removes what is too old or too
 //!                   much every `log.retention.check.interval.ms`. It also sees when another disk
 //!                   takes the place of the data directory.
-//! Invariants        1. a byte budget makes room by removing the oldest records. Without one, a full
-//!                      disk costs only what a mirror has sent, and then appends are refused.
+//! Invariants        1. a byte budget makes room by removing the oldest records. Without one, a
+//!                      full disk costs only what a mirror has sent; then appends are refused.
 //!                   2. as with Kafka, a record older than the retention lives until the next
 //!                      check: a client that writes old timestamps reads back what it wrote.
 //! Source            Kafka 4.3 `LogManager.cleanupLogs`; `storage::retention`.

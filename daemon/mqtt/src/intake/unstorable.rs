@@ -1,5 +1,5 @@
 //! Publishes that would be refused however often they are sent. A client before MQTT 5 gets an
-//! acknowledgement for them, and the operator a warning that names it, and a count in the loss list.
+//! acknowledgement for them, and the operator a warning that names it. The loss list counts them.
 //!
 //! Invariant: nothing is dropped for a fault that passes, or for another message of its batch.
 
