@@ -32,7 +32,6 @@ from support import Broker, free_port, registry, wait_until
 from support.activity import sensor
 from support.command import run_sluice
 from support.kafka import Connection, Record, batch
-from support.mirror_tables import completed
 from support.mqtt_client import PUBACK, Client, publish_packet
 from support.secure import Site
 
@@ -104,9 +103,8 @@ def command(line: str, *more: object) -> Request:
 
 def offline_mirror() -> str:
     """A mirror of all topics, to a centre that is down."""
-    return completed(
-        f'[[mirror]]\nname = "hq"\nsite = "plant"\nbootstrap = "127.0.0.1:{free_port()}"\n'
-    )
+    keys = f'bootstrap = "127.0.0.1:{free_port()}"\ntarget = "{{topic}}"\n'
+    return f'[[mirror]]\nname = "hq"\nsite = "plant"\n{keys}'
 
 
 def fill(broker: Broker, topics: list[str], partitions: int) -> None:

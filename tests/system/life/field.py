@@ -52,7 +52,9 @@ class Field:
     def check(self, losses):
         """Fails an assertion while records may still be on their way."""
         for topic, owed in self._owed.items():
-            owed -= {int(record.value) for record in self._cursors[topic].read([self._plant.centre])}
+            owed -= {
+                int(record.value) for record in self._cursors[topic].read([self._plant.centre])
+            }
         listed_count = sum(row["records"] for row in losses if row["reader"] == PUMP)
         if listed_count > self.denied_count:
             raise Violation(f"unjustified: only {self.denied_count} readings were denied: {losses}")

@@ -355,7 +355,9 @@ def test_only_a_batch_of_the_last_minute_counts_as_stamped_by_the_board(
     uplink.mend(gateway)
     sent_ms = [now_ms + offset_ms for offsets_ms in batches for offset_ms in offsets_ms]
     received = uplink.received(len(sent_ms))
-    shifts = [round((it.timestamp - ms) / 3_600_000) for it, ms in zip(received, sent_ms, strict=True)]
+    shifts = [
+        round((it.timestamp - ms) / 3_600_000) for it, ms in zip(received, sent_ms, strict=True)
+    ]
     assert shifts == [0 if is_synchronized else 3] * 2 + [0] * 6
 
 

@@ -52,19 +52,21 @@ def test_it_sends_its_backlog_and_dead_letters_but_no_history(tmp_path, start):
 
 
 def test_another_destination_or_a_second_bridge_starts_at_the_beginning(tmp_path):
-    with LimitedBroker() as cloud:
-        with reloadable(Broker(tmp_path, tables=bridge_table(cloud.port))) as gateway:
-            publish(gateway.mqtt_port, numbered(0, 3))
-            wait_until(lambda: len(cloud.arrivals) == 3, "the history")
-            change(gateway, bridge_table(cloud.port, name="other", **{"forward.prefix": "x/"}))
-            wait_until(lambda: len(cloud.arrivals) == 6, "the history under another prefix")
-            change(gateway, bridge_table(cloud.port, name="central"))
-            publish(gateway.mqtt_port, numbered(3, 4))
-            wait_until(lambda: 3 in payloads(cloud), "the next message")
-            assert payloads(cloud)[6:] == [3]
-            change(gateway, gateway.tables + bridge_table(cloud.port))
-            wait_until(lambda: payloads(cloud)[7:] == [0, 1, 2, 3], "the history of a new bridge")
-            assert len({bridge["client_id"] for bridge in bridges(gateway).values()}) == 2
+    with (
+        LimitedBroker() as cloud,
+        reloadable(Broker(tmp_path, tables=bridge_table(cloud.port))) as gateway,
+    ):
+        publish(gateway.mqtt_port, numbered(0, 3))
+        wait_until(lambda: len(cloud.arrivals) == 3, "the history")
+        change(gateway, bridge_table(cloud.port, name="other", **{"forward.prefix": "x/"}))
+        wait_until(lambda: len(cloud.arrivals) == 6, "the history under another prefix")
+        change(gateway, bridge_table(cloud.port, name="central"))
+        publish(gateway.mqtt_port, numbered(3, 4))
+        wait_until(lambda: 3 in payloads(cloud), "the next message")
+        assert payloads(cloud)[6:] == [3]
+        change(gateway, gateway.tables + bridge_table(cloud.port))
+        wait_until(lambda: payloads(cloud)[7:] == [0, 1, 2, 3], "the history of a new bridge")
+        assert len({bridge["client_id"] for bridge in bridges(gateway).values()}) == 2
 
 
 def test_it_gets_the_commands_that_were_queued_for_its_old_name(tmp_path):
@@ -84,4 +86,6 @@ def test_it_gets_the_commands_that_were_queued_for_its_old_name(tmp_path):
             publish(cloud.mqtt_port, [("valve", b"close")])
             gateway.tables = table("commands")
             gateway.start()
-            wait_until(lambda: "close" in gateway.cli("consume", "mqtt", "-e").stdout, "the queued command")
+            wait_until(
+                lambda: "close" in gateway.cli("consume", "mqtt", "-e").stdout, "the queued command"
+            )
