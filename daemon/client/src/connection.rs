@@ -117,6 +117,15 @@ impl Connection {
         {
             return Self::open_dialled(socket, address, login);
         }
+        if paths.is_empty() && !is_bound(&config.data_dir) {
+            // A broker that was started without logins has no socket.
+            let advice = format!(
+                "{}, or restart it if you have added a login",
+                start_advice()
+            );
+            let refused = io::ErrorKind::ConnectionRefused.into();
+            return Err(peer(address).dial_problem(&refused, &advice).into());
+        }
         local
     }
 

@@ -20,7 +20,8 @@ use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, last_run, memory};
 use node::peers::{Endpoint, Resolver};
 use runtime::data_directory::{
-    DataDirectory, SettingsEntries, create_files_as_owner, is_of_the_disk,
+    DataDirectory, SettingsEntries, create_files_as_owner, is_marked_ports_closed, is_of_the_disk,
+    mark_ports_closed,
 };
 use runtime::io::device::Device;
 use runtime::io::flash::{Flash, FlashKind};
@@ -161,12 +162,17 @@ fn act_for_owner(config: &Config) {
 /// A member that has just rebuilt its directory carries that over.
 fn record_local_ports(config: &Config, data: &DataDirectory) {
     let recorded = data.identity().keeps_local_ports;
-    let are_kept = recorded.unwrap_or_else(|| config.has_authentication())
-        || !config.local_ports.kept.is_empty();
+    let had_open_ports = || config.has_authentication() && !is_marked_ports_closed(data.root());
+    let are_kept = recorded.unwrap_or_else(had_open_ports) || !config.local_ports.kept.is_empty();
     if recorded != Some(are_kept)
         && let Err(error) = data.record_local_ports(are_kept)
     {
         warn!(%error, "failed to record the local ports in sluice.meta; the next start retries");
+    }
+    if !config.local_ports.closed.is_empty()
+        && let Err(error) = mark_ports_closed(data.root())
+    {
+        warn!(%error, "failed to create sluice.ports-closed; the next start retries");
     }
 }
 

@@ -74,12 +74,18 @@ def findings(machine, user=""):
     return [(check["status"], " ".join(map(str, check.values()))) for check in checks]
 
 
-def make_older(machine):
+def roll_back(machine):
     """Stops the service, and leaves its marker as release 0.8.0 would."""
     machine.run("systemctl stop sluice")
     for name in ("sluice.meta", "sluice.identity"):
         file = machine.path(f"/var/lib/sluice/{name}")
         write_checked(file, file.read_text().split("local.ports=")[0].split("crc32c=")[0])
+
+
+def make_older(machine):
+    """Stops the service, and leaves a directory that no release after 0.8.0 has run."""
+    roll_back(machine)
+    machine.run("rm -f /var/lib/sluice/sluice.ports-closed")
 
 
 def join_cluster(gateways):
@@ -134,7 +140,9 @@ def test_a_second_user_gets_the_status_of_a_site_and_none_of_its_data(gateway):
 @pytest.mark.default
 @pytest.mark.parametrize("admin", ["127.0.0.1:9644", "off"])
 def test_the_owner_needs_no_flag_without_any_kafka_listener(gateway, admin):
+    gateway.run(f"systemctl start sluice; {READY}")
     configure(gateway, "login", f'admin.listen = "{admin}"\n{MQTT_LOGIN}')
+    assert "restart it" in gateway.attempt("sluice topic list").stderr
     restart(gateway)
     assert open_ports(gateway) == set()
     gateway.run("sluice user create ada; sluice topic create t; echo reading | sluice produce t")
@@ -154,6 +162,9 @@ def test_the_owner_needs_no_flag_without_any_kafka_listener(gateway, admin):
 def test_an_upgraded_node_keeps_both_ports_until_its_owner_closes_them(gateway):
     configure(gateway, "login", MQTT_LOGIN)
     restart(gateway)
+    roll_back(gateway)
+    restart(gateway)
+    assert open_ports(gateway) == set(), "a rollback does not open them for good"
     make_older(gateway)
     for _ in range(2):
         restart(gateway)

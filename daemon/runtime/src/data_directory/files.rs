@@ -11,6 +11,7 @@ use std::sync::Mutex;
 
 use super::NO_ROLLBACK;
 use super::addresses::ADDRESSES;
+use super::closed_ports::PORTS_CLOSED;
 use super::first_orders::AWAITING_ORDERS;
 use super::read_only::READ_ONLY;
 use super::renewal::{RENEWAL, RENEWAL_COPY};
@@ -141,6 +142,10 @@ pub static STATE_FILES: &[StateFile] = &[
     StateFile {
         may_precede_marker: true,
         ..StateFile::plain(AWAITING_ORDERS)
+    },
+    StateFile {
+        may_precede_marker: true,
+        ..StateFile::plain(PORTS_CLOSED)
     },
     StateFile {
         must_be_regular: true,

@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 
 use super::{
-    DataDirectoryError, Identity, LOGS, Owner, Progress, accept_marker, member, read_marker,
-    refuse_foreign, refuse_other_kinds, require_known_features,
+    DataDirectoryError, Identity, LOGS, Owner, Progress, accept_marker, is_marked_ports_closed,
+    member, read_marker, refuse_foreign, refuse_other_kinds, require_known_features,
 };
 
 /// Whether the directory already holds a broker's data. A missing or empty one does not.
@@ -42,7 +42,10 @@ pub fn keeps_local_ports(path: &Path) -> io::Result<bool> {
     // Opening a FIFO would wait for ever.
     refuse_other_kinds(path).map_err(io::Error::other)?;
     let identity = read_marker(path)?.and_then(|marker| Identity::decode(&marker).ok());
-    Ok(identity.is_some_and(|identity| identity.keeps_local_ports.unwrap_or(true)))
+    Ok(identity.is_some_and(|identity| {
+        let recorded = identity.keeps_local_ports;
+        recorded.unwrap_or_else(|| !is_marked_ports_closed(path))
+    }))
 }
 
 /// The topics that have a log in the directory, once per partition.

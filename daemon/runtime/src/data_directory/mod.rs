@@ -13,6 +13,7 @@
 mod addresses;
 mod barrier;
 mod bit_flips;
+mod closed_ports;
 pub mod features;
 mod file_identity;
 mod file_owner;
@@ -34,6 +35,7 @@ mod unused;
 pub use self::addresses::{read_addresses, write_addresses};
 pub use self::barrier::set_required_features;
 pub use self::bit_flips::correct_flipped_bits;
+pub use self::closed_ports::{is_marked_ports_closed, mark_ports_closed};
 pub use self::file_identity::directory_id;
 pub use self::file_owner::create_files_as_owner;
 pub use self::files::{OwnPages, STATE_FILES, StateFile};
