@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from support import Broker, free_port, wait_until
+from support import Broker, free_port, run_sluice, wait_until
 from support.kafka import Connection
 from support.mqtt_client import Client
 from support.producers import publish
@@ -118,3 +118,16 @@ def test_a_page_of_another_site_opens_no_websocket(tmp_path, origins, without_lo
         if origins != "any":
             wait_until(lambda: "mqtt.websocket.origins" in broker.status_text(), "the warning")
             assert 'origin "https://other.example"' in " ".join(broker.status_text().split())
+
+
+@pytest.mark.default
+def test_a_page_under_a_name_in_the_gateways_certificate_opens_a_websocket(tmp_path):
+    tls, port = tmp_path / "tls", free_port()
+    run_sluice("tls", "init", tls, "--host", "gw1.plant.example", "--host", "10.0.0.7")
+    keys = {"name": "plant", "listen": f"127.0.0.1:{free_port()}", "authentication": "sasl"}
+    keys |= {"tls.certificate": tls / "gateway.pem", "tls.key": tls / "gateway.key"}
+    settings = {"mqtt.websocket.listen": f"127.0.0.1:{port}"}
+    with Broker(tmp_path, settings, table("listener", keys)):
+        assert opens(port, "http://gw1.plant.example:1880", "gw1.plant.example")
+        assert opens(port, "http://10.0.0.7:3000", "localhost")
+        assert not opens(port, "http://gw2.plant.example:1880", "gw2.plant.example")

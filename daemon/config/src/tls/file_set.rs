@@ -27,6 +27,19 @@ fn is_of_authorities(key: &str) -> bool {
     key.split('.').any(|word| word == "ca")
 }
 
+/// The names and addresses in the certificates of the listeners. Reads their files.
+pub fn certified_hosts(config: &Config) -> Vec<String> {
+    let files = (config.listeners.iter()).filter_map(|listener| listener.certificate.as_ref());
+    let chains = files.filter_map(|file| certificates("tls.certificate", file).ok());
+    let mut hosts = Vec::new();
+    for certificate in chains.flatten() {
+        if let Some(fields) = Certificate::parse(&certificate) {
+            hosts.extend(fields.hosts());
+        }
+    }
+    hosts
+}
+
 impl FileSet {
     pub(crate) fn new(owner: String, files: &[(&'static str, &Option<PathBuf>)]) -> Self {
         let files = files

@@ -2,6 +2,7 @@
 
 use access::Client;
 use config::WebSocketOrigins;
+use config::tls::file_set::certified_hosts;
 use mqtt::websocket::Handshake;
 use node::shard::Shard;
 use web::guard::{Exposure, Source};
@@ -51,8 +52,9 @@ fn is_local_page(shard: &Shard, client: &Client, source: &Source<'_>) -> bool {
         true => Exposure::Loopback,
         false => Exposure::Network,
     };
-    // The MQTT home also serves the clients of the other nodes.
     let mut names = shard.process().host_names();
+    names.extend(certified_hosts(&shard.process().config));
+    // The MQTT home also serves the clients of the other nodes.
     names.extend(
         shard
             .catalog()
