@@ -174,6 +174,8 @@ pub struct BridgeConfig {
     pub retains_will: bool,
     /// `client.id`; `None` is made of the machine's name and the bridge's.
     pub client_id: Option<String>,
+    /// In a cluster, the name that takes the place of the machine's in the default client id.
+    pub cluster_site: Option<String>,
     /// `username`
     pub username: Option<String>,
     /// `password.file`
@@ -209,6 +211,7 @@ impl Default for BridgeConfig {
             will_topic: None,
             retains_will: true,
             client_id: None,
+            cluster_site: None,
             username: None,
             password_file: None,
             tls_files: TlsFiles::default(),
@@ -314,7 +317,7 @@ pub(super) fn check_bridges(config: &Config) -> Result<(), String> {
 }
 
 /// The client identifier of a bridge that has none configured.
-pub(crate) fn default_client_id(site: &str, bridge: &str) -> String {
+fn default_client_id(site: &str, bridge: &str) -> String {
     let mut id = format!("sluice-{site}-{bridge}");
     while id.len() > CLIENT_ID_BYTES_MAX {
         id.pop();
@@ -330,8 +333,9 @@ impl BridgeConfig {
 
     /// The client identifier of a renamed bridge, whose state is stored under another name.
     pub fn client_identifier_as(&self, stored_name: &str) -> String {
+        let site = || self.cluster_site.clone().unwrap_or_else(machine_name);
         // Many brokers refuse the `~` that marks a name which was used before.
-        let made = || default_client_id(&machine_name(), &stored_name.replace('~', "-"));
+        let made = || default_client_id(&site(), &stored_name.replace('~', "-"));
         self.client_id.clone().unwrap_or_else(made)
     }
 

@@ -6,11 +6,11 @@ use mirror::PartitionMapping;
 use mirror::downlink::Start;
 use serde_json::{Value, json};
 
+use crate::Config;
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
 use crate::mqtt_forward::ForwardConfig;
 use crate::transform::read_module;
-use crate::{Config, mqtt_bridge};
 
 /// Prefixes of the broker configs that decide which records a topic accepts, in which form it
 /// stores them, and for how long.
@@ -35,8 +35,7 @@ impl Config {
     pub fn adopt_site(&mut self, site: &str) {
         self.tier.site.get_or_insert_with(|| site.to_owned());
         for bridge in &mut self.mqtt_bridges {
-            let default = || mqtt_bridge::default_client_id(site, &bridge.name);
-            bridge.client_id = Some(bridge.client_id.take().unwrap_or_else(default));
+            bridge.cluster_site = Some(site.to_owned());
         }
     }
 

@@ -3,9 +3,11 @@
 import pytest
 
 from support import Broker, wait_until
+from support.cluster import Cluster
+from support.cluster_mqtt import home
 from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
 from support.producers import publish
-from support.site_settings import reload, reloadable
+from support.site_settings import apply, reload, reloadable
 
 
 def change(gateway, tables):
@@ -89,3 +91,15 @@ def test_it_gets_the_commands_that_were_queued_for_its_old_name(tmp_path):
             wait_until(
                 lambda: "close" in gateway.cli("consume", "mqtt", "-e").stdout, "the queued command"
             )
+
+
+def test_it_keeps_the_default_client_id_in_a_cluster(tmp_path):
+    with LimitedBroker() as cloud, Cluster(tmp_path) as cluster:
+        client_ids = []
+        for number, name in enumerate(["cloud", "central"]):
+            apply(cluster.nodes[0], bridge_table(cloud.port, name=name))
+            wait_until(lambda name=name: name in bridges(home(cluster)), "the bridge")
+            publish(home(cluster).mqtt_port, numbered(number, number + 1))
+            wait_until(lambda number=number: number in payloads(cloud), "the message")
+            client_ids.append(bridges(home(cluster))[name]["client_id"])
+        assert client_ids[0] == client_ids[1]
