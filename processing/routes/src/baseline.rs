@@ -63,6 +63,9 @@ pub struct Baseline {
     /// The topics whose timestamps may be those of devices.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) timed_topics: BTreeSet<String>,
+    /// Each mirror and topic that has or had a transform, while the topic exists.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    transformed_topics: BTreeSet<(String, String)>,
     /// It stands for a run of an older release with destinations, which had the same transforms.
     #[serde(skip)]
     pub(crate) is_assumed: bool,
@@ -122,6 +125,7 @@ impl Baseline {
         next.early_records = early::after(self, site);
         next.copied_fields = keys::after(self, site);
         next.timed_topics = keys::timed_topics(self, site);
+        next.transformed_topics = self.transformed_topics_after(site);
         for uplink in &site.settings.uplinks {
             (next.addresses).push((uplink.destination.clone(), uplink.addresses.clone()));
         }
@@ -154,6 +158,25 @@ impl Baseline {
         next.tolerated
             .retain(|entry| entry.redacted != Redacted::Unknown);
         next
+    }
+
+    fn transformed_topics_after(&self, site: &Site) -> BTreeSet<(String, String)> {
+        let mut topics = self.transformed_topics.clone();
+        topics.retain(|(_, topic)| site.has_topic(topic));
+        for definition in &site.transforms.definitions {
+            if let Some(mirror) = &definition.mirror {
+                topics.insert((mirror.clone(), definition.input_topic.clone()));
+            }
+        }
+        topics
+    }
+
+    /// The mirrors that may have sent records of a topic through a transform, under the names
+    /// that they had then.
+    pub fn transforming_mirrors(&self, topic: &str) -> impl Iterator<Item = &str> {
+        let all = self.transformed_topics.iter();
+        all.filter(move |(_, transformed)| transformed == topic)
+            .map(|(mirror, _)| mirror.as_str())
     }
 
     /// Whether a protection begins with a redaction that this baseline lacks, and is for a topic

@@ -12,6 +12,7 @@ from support.kafka import EARLIEST, LATEST, Connection, Record, batch
 from support.losses import entries
 from support.producers import publish
 from support.secure import table
+from support.site_settings import reload, reloadable
 
 RECORD_BYTES = 250_000
 SETTINGS = {"log.segment.bytes": 1 << 20, "storage.pack": "off", "storage.reserve.bytes": "16M"}
@@ -46,7 +47,8 @@ def fill(disk, free_megabytes):
 
 @pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.default), 2])
 def test_only_unchanged_mirrored_records_make_way(tmp_path, loop_disk, shards):
-    disk, kept = loop_disk(megabytes=200), ["forever", "changed", "history", "waiting", "local"]
+    disk = loop_disk(megabytes=200)
+    kept = ["forever", "changed", "formerly", "history", "waiting", "local"]
     settings = SETTINGS | {"data.dir": str(disk.mount / "data"), "shards": shards}
     with (
         Broker(tmp_path / "centre") as centre,
@@ -60,18 +62,26 @@ def test_only_unchanged_mirrored_records_make_way(tmp_path, loop_disk, shards):
         gateway.stop()
         redaction = {"name": "r", "builtin": "redact", "var.FIELDS": "a", "input.topic": "changed"}
         gateway.tables = (
-            mirror("hq", centre.bootstrap, ["t", "forever", "changed", "waiting"])
+            mirror("hq", centre.bootstrap, ["t", "forever", "changed", "formerly", "waiting"])
             + mirror("new", centre.bootstrap, ["history"], start="latest")
             + mirror("offline", f"127.0.0.1:{free_port()}", ["waiting"])
             + table("transform", redaction | {"on": "mirror", "mirror": "hq"})
             + bridge_table(cloud.port)
         )
-        gateway.start()
+        thinning = {"name": "thin", "builtin": "deadband", "input.topic": "formerly"}
+        removed = table(
+            "transform", thinning | {"var.DEADBAND": "2", "on": "mirror", "mirror": "hq"}
+        )
+        gateway.tables += removed
+        reloadable(gateway).start()
         publish(gateway.mqtt_port, [("plant/camera", os.urandom(RECORD_BYTES))] * 10)
         wait_until(lambda: len(cloud.arrivals) == 10, "the bridge")
         wait_for_counts(gateway, lag_records=0)
         for topic in kept[:2]:
             wait_until(lambda name=topic: offset(centre, f"hq.{name}", LATEST) == 10, topic)
+        wait_until(lambda: offset(centre, "hq.formerly", LATEST) > 0, "the thinned records")
+        gateway.tables = gateway.tables.replace(removed, "")
+        assert reload(gateway) is None
         fill(disk, 10)
 
         send(gateway, "t", 100)

@@ -93,8 +93,18 @@ impl PositionStore for MirrorService {
         let omitted = start::omitted_end(&shard.catalog(), &reader, partition.local_log().key());
         let is_transformed = (shard.transforms())
             .is_some_and(|transforms| transforms.transforms_for_mirror(shard, name, topic));
+        // A name that no mirror has now may be a former name of this one.
+        let (routes, settings) = (routes::current(shard), shard.settings());
+        let may_be_own = |known: &str| {
+            known == name || settings.mirrors.iter().all(|mirror| mirror.name != known)
+        };
+        let was_transformed = routes
+            .baseline()
+            .transforming_mirrors(topic)
+            .any(may_be_own);
         !is_transformed
-            && routes::current(shard).early_redaction(topic).is_none()
+            && !was_transformed
+            && routes.early_redaction(topic).is_none()
             && omitted.is_none_or(|end| end.offset <= partition.first_offset())
     }
 
