@@ -1,5 +1,6 @@
 //! `POST /mirrors/NAME/replay/TOPIC?offset=N|timestamp=MS[&partition=N][&dry_run=true]`
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -111,7 +112,8 @@ fn plan(
 fn summarise(
     outcomes: Vec<(i32, Result<Queued, String>)>,
 ) -> Result<Vec<ReplayedPartition>, Refusal> {
-    let (mut rows, mut failures, mut first_reason) = (Vec::new(), Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut failures: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (partition, outcome) in outcomes {
         match outcome {
             Ok(queued) => rows.push(ReplayedPartition {
@@ -122,20 +124,28 @@ fn summarise(
                 records: queued.record_count(),
                 bytes: queued.bytes,
             }),
-            Err(reason) => {
-                failures.push(partition.to_string());
-                first_reason.get_or_insert(reason);
-            }
+            Err(reason) => failures
+                .entry(reason)
+                .or_default()
+                .push(partition.to_string()),
         }
     }
-    let Some(reason) = first_reason else {
+    if failures.is_empty() {
         return Ok(rows);
-    };
-    let line = format!(
-        "failed for partition {}: {reason}; {} other partitions succeeded, so repeat it with \
-         --partition (partition=N)\n",
-        failures.join(", "),
-        rows.len()
-    );
+    }
+    let mut parts = Vec::new();
+    for (reason, partitions) in failures {
+        parts.push(format!(
+            "failed for partition {}: {reason}",
+            partitions.join(", ")
+        ));
+    }
+    if !rows.is_empty() {
+        parts.push(format!(
+            "{} other partitions succeeded, so repeat it with --partition (partition=N)",
+            rows.len()
+        ));
+    }
+    let line = parts.join("; ") + "\n";
     Err((StatusCode::SERVICE_UNAVAILABLE, line))
 }

@@ -73,6 +73,15 @@ impl Mirror {
             .min()
     }
 
+    /// The target of a partition that the centre lacks, while its records do not count as lost yet.
+    #[must_use]
+    pub fn missing_target(&self, key: SourceKey) -> Option<String> {
+        let mut lanes = self.lanes.range(lanes_of(key)).map(|(_, lane)| lane);
+        let lane = lanes
+            .find(|lane| lane.receipt_state.absent_since.is_some() && lane.is_unconfirmed())?;
+        Some(lane.target_topic.clone())
+    }
+
     /// Whether the partition is still forwarded here, and its last request is durable.
     #[must_use]
     pub fn is_replay_stored(&self, key: SourceKey) -> bool {

@@ -42,3 +42,29 @@ def test_it_sends_nothing_without_the_right_and_its_advice_works(tmp_path, remed
                 options = re.search(r"`(--partition .*?)`", text)[1].split()
                 gateway.cli("mirror", "replay", "hq", "--topic", "events", *options, "--wait")
                 assert values(centre) == ["later", "lost", "later"]
+
+
+def test_it_fails_for_each_partition_while_a_missing_target_is_not_confirmed(tmp_path):
+    def mirror(centre):
+        keys = {"name": "hq", "bootstrap": centre.bootstrap, "linger.ms": 0}
+        return table("mirror", keys | {"site": "plant", "target": "{topic}"})
+
+    def replay():
+        command = ["mirror", "replay", "hq", "--topic", "events", "--from", "lost"]
+        return " ".join(gateway.cli(*command, check=False).stderr.split())
+
+    with (
+        Broker(tmp_path / "old") as old,
+        Broker(tmp_path / "new") as new,
+        Broker(tmp_path / "gateway", tables=mirror(old)) as gateway,
+    ):
+        gateway.cli("topic", "create", "events", "-p", "2")
+        for partition in "01":
+            gateway.cli("produce", "events", "-p", partition, stdin=partition + "\n")
+        wait_until(lambda: len(values(old)) == 2, "both records")
+        gateway.stop()
+        gateway.tables = mirror(new)
+        gateway.start()
+        wait_until(lambda: "0, 1: nothing is sent" in replay(), "the refusal")
+        assert "succeeded" not in replay()
+        wait_until(lambda: not replay() and len(values(new)) == 2, "the history")

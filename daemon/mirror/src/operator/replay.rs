@@ -136,6 +136,12 @@ impl Replay {
 /// Fails unless the centre says whether the target is compacted. Only then is it known whether the
 /// records after the lost ones must be sent again too.
 async fn check_target(shard: &Shard, runner: &Rc<Runner>, key: SourceKey) -> Result<(), String> {
+    if let Some(target) = runner.inspect(|mirror, _| mirror.missing_target(key)) {
+        return Err(format!(
+            "nothing is sent, because the mirror is still confirming that the centre lacks topic \
+             {target}; repeat the command in 15 seconds"
+        ));
+    }
     let Some(target) = runner.inspect(|mirror, _| mirror.target_of_lost_records(key)) else {
         return Ok(());
     };
