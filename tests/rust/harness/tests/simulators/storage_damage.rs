@@ -463,6 +463,19 @@ impl World {
         clock.sleep(Duration::from_millis(pause_ms)).await;
     }
 
+    /// The files of a kind that have content. If damage repeats, those that were unreadable before.
+    fn damageable_paths(&self, disk: &SimDisk, kind: &str, repeats: bool) -> Vec<String> {
+        let mut paths = disk.paths();
+        paths.retain(|path| {
+            path.contains(kind) && !path.starts_with("damaged/") && last_used(disk, path).is_some()
+        });
+        let was_unreadable = |path: &String| self.unreadable_paths.borrow().contains(path);
+        if repeats && paths.iter().any(was_unreadable) {
+            paths.retain(was_unreadable);
+        }
+        paths
+    }
+
     /// Damages one file.
     fn damage(&self, disk: &SimDisk, ending: Ending) {
         let kind = match self.scenario {
@@ -471,22 +484,14 @@ impl World {
             Scenario::UnreadableRing => "ring",
         };
         let repeats = !matches!(self.scenario, Scenario::Damage | Scenario::FullDisk);
-        let used = |path: &str| disk.contents(path)?.iter().rposition(|byte| *byte != 0);
-        let mut paths = disk.paths();
-        paths.retain(|path| {
-            path.contains(kind) && !path.starts_with("damaged/") && used(path).is_some()
-        });
-        let was_unreadable = |path: &String| self.unreadable_paths.borrow().contains(path);
-        if repeats && paths.iter().any(was_unreadable) {
-            paths.retain(was_unreadable);
-        }
+        let paths = self.damageable_paths(disk, kind, repeats);
         self.allowed_loss.set(0);
         self.excuse.replace(None);
         let Some(path) = paths.get(self.below(paths.len())) else {
             return self.history.borrow_mut().push_str(&format!("\n{ending:?}"));
         };
         let is_only_copy = matches!(kind, "checkpoint" | "layout") && paths.len() == 1;
-        let (mut bytes, last) = (disk.contents(path).unwrap(), used(path).unwrap());
+        let (mut bytes, last) = (disk.contents(path).unwrap(), last_used(disk, path).unwrap());
         let distance = [last + 1, last.min(600)][self.below(2)];
         let at = last - self.below(distance);
         let unit = if kind == "ring" {
@@ -544,6 +549,11 @@ impl World {
             .borrow_mut()
             .push_str(&format!("\n{ending:?}, {path} {what} at {at} of {last}"));
     }
+}
+
+/// The position of the last byte of a file that is not zero.
+fn last_used(disk: &SimDisk, path: &str) -> Option<usize> {
+    disk.contents(path)?.iter().rposition(|byte| *byte != 0)
 }
 
 fn options() -> Options {
