@@ -201,7 +201,8 @@ fn unwritten_keys(facts: &Facts) -> Vec<Finding> {
     for (mirror, lines) in shards(facts).flat_map(|shard| &shard.recorded_keys) {
         let values = lines.join(", ");
         let detail = format!("mirror {mirror} keeps {values} from before an upgrade");
-        let advice = "write these keys into its table, because a new data directory lacks them";
+        let advice = "write these keys into its table, or add --site to --mirror-to, because a \
+                      new data directory lacks them";
         findings.push(Finding::ok(&format!("settings {mirror}"), detail).advise(advice));
     }
     findings
