@@ -6,7 +6,7 @@ import time
 from life import setpoints
 from life.field import PUMP, READINGS, STATES, Field
 from life.ordinary import EXPIRY_SECONDS, SCHEDULED, URGENT, VENTS
-from life.plant import MIRROR, ONE
+from life.plant import MIRROR, ONE, warnings
 from life.settings_events import site_file
 from support import PATIENCE_SECONDS, binary, free_port, run_sluice
 from support.secure import PASSWORD
@@ -70,6 +70,11 @@ def mistyped_acl(life, _chance):
     allow_pump(life, "pmup/#", "delete")
     life.plant.skip(MINUTE)
     life.check()
+
+    def has_warned():
+        assert [line for node in life.plant.live() for line in warnings(node) if PUMP in line]
+
+    life.retry(has_warned, "no warning names the pump", "verdict")
     # A dropped message is a warning for a day.
     life.plant.skip(25 * HOUR)
 
