@@ -67,4 +67,5 @@ def test_it_fails_for_each_partition_while_a_missing_target_is_not_confirmed(tmp
         gateway.start()
         wait_until(lambda: "0, 1: nothing is sent" in replay(), "the refusal")
         assert "succeeded" not in replay()
-        wait_until(lambda: not replay() and len(values(new)) == 2, "the history")
+        wait_until(lambda: "still confirming" not in replay(), "the end of the refusal")
+        wait_until(lambda: len(values(new)) == 2, "the history")

@@ -15,6 +15,8 @@ from support.secure import table
 from support.site_settings import reload, reloadable
 
 RECORD_BYTES = 250_000
+# More than the journal and the free space hold together.
+SENT_COUNT = 300
 SETTINGS = {"log.segment.bytes": 1 << 20, "storage.pack": "off", "storage.reserve.bytes": "16M"}
 
 
@@ -84,9 +86,9 @@ def test_only_unchanged_mirrored_records_make_way(tmp_path, loop_disk, shards):
         assert reload(gateway) is None
         fill(disk, 10)
 
-        send(gateway, "t", 100)
+        send(gateway, "t", SENT_COUNT)
 
-        wait_until(lambda: offset(centre, "hq.t", LATEST) >= 100, "all readings")
+        wait_until(lambda: offset(centre, "hq.t", LATEST) >= SENT_COUNT, "all readings")
         assert offset(gateway, "t", EARLIEST) > 50
         assert [topic for topic in [*kept, "mqtt"] if offset(gateway, topic, EARLIEST)] == []
         assert entries(gateway) == set()
@@ -108,9 +110,9 @@ def test_a_full_follower_makes_way_by_the_positions_of_its_leader(tmp_path, loop
             topic = next(name for name in topics if cluster.leader(name) is not small)
             send(cluster.leader("local"), "local", 10)
             fill(disk, 10)
-            send(cluster.leader(topic), topic, 100)
+            send(cluster.leader(topic), topic, SENT_COUNT)
             cluster.wait_until_in_sync(topic)
-            wait_until(lambda: offset(centre, f"hq.{topic}", LATEST) >= 100, "all readings")
+            wait_until(lambda: offset(centre, f"hq.{topic}", LATEST) >= SENT_COUNT, "all readings")
             wait_until(lambda: offset(cluster.leader(topic), topic, EARLIEST) > 30, "the deletion")
             assert offset(cluster.leader("local"), "local", EARLIEST) == 0
             assert entries(cluster.leader(topic)) == set()
