@@ -53,8 +53,8 @@ fn rules<'a>(word: &str, form: &str, text: &'a str) -> Result<&'a str, String> {
 #[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
     Key::new("mqtt.listen", "127.0.0.1:1883", "HOST:PORT|off",
-        "Address of the MQTT listener; 0.0.0.0:1883 accepts other machines. Unless it is set, it \
-         is off if a [[listener]] has a login",
+        "Address of the MQTT listener; 0.0.0.0:1883 accepts other machines; off by default if \
+         a [[listener]] has a login",
         |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, MQTT));
             set(&mut config.mqtt_listen, parsed)

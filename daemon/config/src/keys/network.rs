@@ -11,8 +11,8 @@ use crate::value::{ADMIN, KAFKA, listen_address, users};
 #[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
     Key::new("kafka.listen", "127.0.0.1:9092", "HOST:PORT|off",
-        "Address of the Kafka listener; 0.0.0.0:9092 accepts other machines. Unless it is set, it \
-         is off if a [[listener]] has a login",
+        "Address of the Kafka listener; 0.0.0.0:9092 accepts other machines; off by default if \
+         a [[listener]] has a login",
         |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, KAFKA));
             set(&mut config.kafka_listen, parsed)
@@ -43,7 +43,7 @@ pub(super) static KEYS: &[Key] = &[
         .with_change(Change::Reload),
     Key::new(new_mirror::SITE_KEY, "auto", "NAME",
         "The `site` of mirror.to and of each [[mirror]] without one, which no other site may \
-         have; with auto, each table needs its own",
+         have; auto is none",
         |config, text| set(&mut config.site_name, new_mirror::parse_site(text)))
         .with_flag("site")
         .with_change(Change::Reload),
