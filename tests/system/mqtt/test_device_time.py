@@ -140,7 +140,7 @@ def test_a_time_that_the_centre_refuses_becomes_the_arrival(stack, tmp_path):
 def test_a_message_expires_by_its_arrival_at_the_centre_and_behind_a_downlink(stack, tmp_path):
     centre = Broker(tmp_path / "centre", {"mqtt.rules": "plant/# -> readings"})
     stack.enter_context(centre).cli("topic", "create", "readings")
-    rule = {"mqtt.publish.rules": "readings -> cmd/{key} expiry=1h"}
+    rule = {"mqtt.publish.rules": "readings -> cmd/{key} expiry=1h topic=header"}
     down = downlink_table(centre.bootstrap, topics=[], **{"downlink.topics": ["readings"]})
     other = stack.enter_context(Broker(tmp_path / "other", rule, down))
     keys = {"name": "hq", "bootstrap": centre.bootstrap, "topics": ["readings"]}

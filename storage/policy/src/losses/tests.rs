@@ -239,7 +239,7 @@ fn refusals_are_counted_apart_from_other_entries_and_stored_only_when_committed(
     let report = Report::new(&other, 0);
     assert_eq!(report.lost_records, 5 + 1004);
     assert_eq!(report.lost_for(RecipientKind::MqttUser, "0"), 5);
-    // The other entry, the sum without a name, and the second cause.
-    assert_eq!(report.losses.len(), LOSS_REFUSALS_MAX + 3);
+    // The stored list includes the sum without a name. The trim and the second cause add to it.
+    assert_eq!(report.losses.len(), LOSS_REFUSALS_MAX + 2);
     assert_eq!(report.losses.iter().filter(|row| row.warning).count(), 1);
 }

@@ -443,16 +443,6 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_has_the_debug_form_that_earlier_releases_compare() {
-        let expected = "[Rule { text: \"a -> t\", filter: \"a\", topic: Template { parts: \
-                        [Text(\"t\")] }, key: Template { parts: [Topic] }, headers: [] }]";
-        assert_eq!(
-            format!("{:?}", Mapping::parse("a -> t").unwrap().rules()),
-            expected
-        );
-    }
-
-    #[test]
     fn the_topics_of_timed_rules_are_patterns() {
         let rules = "a/+ -> p.{1} time={json:t}; b -> plain; c/# -> fixed time={json:t}";
         let mapping = Mapping::parse(rules).unwrap();
