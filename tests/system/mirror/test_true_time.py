@@ -369,6 +369,7 @@ def test_what_the_centre_expires_on_arrival_can_be_replayed(stack, tmp_path):
     uplink.mend(gateway)
     wait_until(lambda: advised_commands(gateway), "the warning")
     clock.set(0)
+    uplink.centre.allow("plant", "describe_configs", "--topic", "*")
     follow_advice(gateway)
     assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -240)] * 3
     assert not losses(gateway)

@@ -156,7 +156,9 @@ def test_changed_filters_and_names_neither_linger_nor_loop(tmp_path, make_mosqui
         wait_for_counts(gateway, loops=1)
         assert stored(gateway) == [b"command"]
         change(gateway, table("plant/#", name="renamed"))
+        publish(mosquitto.port, [("plant/valve", b"next")])
         wait_for_counts(gateway, loops=1, messages=0)
+        assert stored(gateway) == [b"command", b"next"]
 
 
 @both_versions
