@@ -148,6 +148,7 @@ def test_a_denied_publish_names_its_user(tmp_path):
     keys = {"name": "sensors", "protocol": "mqtt", "listen": f"127.0.0.1:{port}"}
     with Broker(tmp_path, tables=table("listener", keys | {"authentication": "sasl"})) as broker:
         broker.cli("user", "create", "pump", stdin=PASSWORD + "\n")
+        broker.cli("acl", "create", "--user", "pump", "--allow", "write", "--mqtt", "plant/pump")
         with contextlib.closing(Client(port, user="pump", password=PASSWORD)) as client:
             client.publish("plant/boiler", b"1", qos=1, packet_id=1)
             client.expect(PUBACK, 1)
