@@ -72,7 +72,7 @@ pub use mirror_policy::interruptions::Interruptions;
 pub use mirror_policy::planted;
 pub use mirror_policy::refused_times::RefusedTimes;
 pub use mirror_policy::time::Now;
-pub use mirror_policy::topic_names::{DEAD_LETTER_SUFFIX, TargetName, near_miss};
+pub use mirror_policy::topic_names::{DEAD_LETTER_SUFFIX, REQUESTED_SUFFIX, TargetName, near_miss};
 pub use mirror_policy::warnings::Limit;
 pub use mirror_policy::{
     cleanup, handover, limits, nat, pace, private_topics, rate, refusal, time, topic_names,

@@ -3,6 +3,9 @@
 /// After the name of a topic: where what the other side refuses goes.
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 
+/// After the name of a topic: where the records go that were requested from it.
+pub const REQUESTED_SUFFIX: &str = ".requested";
+
 /// Where a schema registry keeps its state. Records of another registry would corrupt it, so no
 /// wildcard matches it.
 const SCHEMAS_TOPIC: &str = "_schemas";

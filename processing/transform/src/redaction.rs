@@ -9,6 +9,9 @@ use crate::{Builtin, Definition, Place};
 /// The end of the name of every dead-letter topic.
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 
+/// The end of the name of a topic with unchanged copies of records that were requested.
+pub const REQUESTED_SUFFIX: &str = ".requested";
+
 /// A bridge shortens a longer name before it adds the suffix.
 const SOURCE_BYTES_MAX: usize = 249 - DEAD_LETTER_SUFFIX.len();
 
