@@ -6,6 +6,7 @@
 //! Reading order     `main.rs`, then [`start`], [`shard_thread`], [`acceptor`].
 
 mod acceptor;
+pub mod command_line;
 pub mod config_check;
 mod limits;
 mod log;

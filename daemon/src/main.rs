@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use cli::command::{self, Command};
+use daemon::command_line;
 use runtime::sandbox::Invocation;
 
 fn main() -> ExitCode {
@@ -15,10 +15,8 @@ fn main() -> ExitCode {
         }
         Some(_) | None => {}
     }
-    match command::parse(std::env::args_os()) {
-        Ok(Command::Start(flags)) => daemon::start::run(&flags),
-        Ok(Command::ConfigCheck(file)) => daemon::config_check::run(file.as_deref()),
-        Ok(Command::Client(client)) => command::run(&client, daemon::restore::write),
-        Err(not_run) => command::explain(&not_run),
+    match command_line::parse(std::env::args_os()) {
+        Ok(command) => command_line::run(command),
+        Err(not_run) => command_line::explain(&not_run),
     }
 }

@@ -1,7 +1,7 @@
-//! The command line of `sluice`: argument parsing, and every command that is a client of a broker.
+//! The commands of `sluice` that are clients of a broker, except those for a fleet.
 //!
-//! It knows nothing of a running broker's inside. `start` and `config check` are parsed here and
-//! run by the package `sluice`.
+//! It knows nothing of a running broker's inside. The package `sluice` joins these commands and the
+//! others into one command line.
 
 pub mod command;
 

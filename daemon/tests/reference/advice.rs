@@ -112,6 +112,7 @@ const GATEWAY_CRATES: &str = "daemon/access daemon/admin daemon/bridge daemon/co
 fn every_advised_command_has_an_order_or_needs_a_visit() {
     let mut advised = BTreeSet::new();
     let paths = (GATEWAY_CRATES.split(' ')).flat_map(|name| files(name, ".rs"));
+    let paths = paths.filter(|path| !path.starts_with("daemon/src/command_line/"));
     for path in paths.filter(|path| !path.contains("test") && !path.ends_with("advice.rs")) {
         for text in literals(&path) {
             let words = text.split_whitespace().filter(|word| *word != "\\");
@@ -139,7 +140,7 @@ fn every_order_in_the_advice_is_a_command() {
         };
         let is_valid = |arguments: &str| {
             let line = format!("sluice fleet {words} {arguments} --key fleet.key");
-            let parsed = cli::command::tree().try_get_matches_from(line.split_whitespace());
+            let parsed = daemon::command_line::tree().try_get_matches_from(line.split_whitespace());
             parsed.is_ok()
         };
         let mut arguments = ["", "name", "name --from start"].into_iter();

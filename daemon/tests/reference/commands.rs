@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
-use cli::command::overview::GROUPS;
+use daemon::command_line::overview::GROUPS;
 
 use crate::{files, header, keep_current, root, row};
 
@@ -225,7 +225,7 @@ fn index(tree: &Command) -> Vec<String> {
 
 #[test]
 fn the_help_lists_every_command_once_and_the_daily_ones_first() {
-    let mut tree = cli::command::tree();
+    let mut tree = daemon::command_line::tree();
     let help = tree.render_long_help().to_string();
     let (groups, _) = help.split_once("\nOptions:").expect("the options");
     let rows = groups.lines().filter_map(|line| line.strip_prefix("  "));
@@ -240,7 +240,7 @@ fn the_help_lists_every_command_once_and_the_daily_ones_first() {
 
 #[test]
 fn the_pages_of_commands_are_current() {
-    let mut tree = cli::command::tree();
+    let mut tree = daemon::command_line::tree();
     tree.build();
     keep_current("docs/reference/commands.md", "commands", &index(&tree));
     let mut pages = Vec::new();
@@ -263,7 +263,7 @@ fn the_pages_of_commands_are_current() {
 #[test]
 fn the_short_help_of_start_fits_two_screens_and_the_long_one_has_every_key() {
     let help = |flag: &str| {
-        let parsed = cli::command::parse(["sluice", "start", flag].map(Into::into));
+        let parsed = daemon::command_line::parse(["sluice", "start", flag].map(Into::into));
         parsed.expect_err(flag).to_string()
     };
     let (short, long) = (help("-h"), help("--help"));

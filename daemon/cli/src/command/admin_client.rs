@@ -99,7 +99,10 @@ impl AdminOptions {
 }
 
 /// Decodes the body of a response from `source`, which is an address or a site.
-pub(super) fn parse<T: DeserializeOwned>(source: &str, body: &str) -> Result<T, CommandError> {
+///
+/// # Errors
+/// The body is not the expected JSON.
+pub fn parse<T: DeserializeOwned>(source: &str, body: &str) -> Result<T, CommandError> {
     serde_json::from_str(body).map_err(|error| {
         ClientError::Other(format!(
             "{source}: invalid response, is this Sluice? {error}"

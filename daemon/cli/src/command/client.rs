@@ -47,12 +47,12 @@ pub struct TableOptions {
     pub(super) brokers: BrokerOptions,
     /// Output format
     #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
-    pub(super) output: Format,
+    pub output: Format,
 }
 
 /// Why a command did not do what it was asked for.
 #[derive(Debug, Error)]
-pub(super) enum CommandError {
+pub enum CommandError {
     /// A broker refused, or could not be asked.
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -79,11 +79,16 @@ impl BrokerOptions {
 }
 
 impl TableOptions {
-    pub(super) fn connect(&self) -> Result<Cluster, ClientError> {
+    /// Connects to the cluster.
+    ///
+    /// # Errors
+    /// No broker can be reached, or the login is refused.
+    pub fn connect(&self) -> Result<Cluster, ClientError> {
         self.brokers.connect()
     }
 
-    pub(super) fn output(&self) -> Output {
+    /// The printer for the chosen format.
+    pub fn output(&self) -> Output {
         Output::new(self.output)
     }
 
@@ -111,7 +116,10 @@ impl TableOptions {
 }
 
 /// Ends a command that worked on several things.
-pub(super) fn finish(errors: Vec<ClientError>) -> Result<(), CommandError> {
+///
+/// # Errors
+/// Some of them failed.
+pub fn finish(errors: Vec<ClientError>) -> Result<(), CommandError> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -139,7 +147,10 @@ pub(super) fn partition_count(text: &str) -> Result<i32, String> {
 }
 
 /// Reads the name of a topic, which never has spaces or quotes around it; the broker checks it.
-pub(super) fn topic_name(text: &str) -> Result<String, String> {
+///
+/// # Errors
+/// None. Clap's parsers return a `Result`.
+pub fn topic_name(text: &str) -> Result<String, String> {
     Ok(config::value::clean(text).to_owned())
 }
 
@@ -152,7 +163,7 @@ pub(super) fn key_value(text: &str) -> Result<(String, String), String> {
 }
 
 /// The parser of every path. A shell does not expand `--config=~/file`.
-pub(super) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
+pub fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| match path.to_str() {
         Some(text) => config::value::path(text),
         None => Ok(path),

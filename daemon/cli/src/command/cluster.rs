@@ -145,7 +145,11 @@ impl AdminArguments {
         Ok(Output::new(self.output).table(&table)?)
     }
 
-    pub(super) fn show_health(cluster: &Value, output: Format) -> Result<(), CommandError> {
+    /// Prints the body of `GET /cluster`.
+    ///
+    /// # Errors
+    /// The cluster is not healthy, or its health cannot be printed.
+    pub fn show_health(cluster: &Value, output: Format) -> Result<(), CommandError> {
         let mut report = Report::default();
         for (title, pointer) in HEALTH_FIELDS {
             report = report.field(title, cluster.pointer(pointer).cloned());

@@ -36,7 +36,11 @@ pub struct ForgetArguments {
     output: Format,
 }
 
-pub(super) fn reader_name(text: &str) -> Result<String, &'static str> {
+/// Parses the name of a mirror, bridge or transform.
+///
+/// # Errors
+/// The name has an illegal character.
+pub fn reader_name(text: &str) -> Result<String, &'static str> {
     topic_name(text).map_err(|_| "a name has only letters, digits, `.`, `_` and `-`")
 }
 
@@ -47,12 +51,17 @@ impl ForgetArguments {
     }
 }
 
-pub(super) fn path(kind: &str, name: &str, topic: Option<&str>) -> String {
+/// The admin route that forgets a reader.
+pub fn path(kind: &str, name: &str, topic: Option<&str>) -> String {
     let query = topic.map(|topic| format!("?topic={topic}"));
     format!("/readers/{kind}/{name}/forget{}", query.unwrap_or_default())
 }
 
-pub(super) fn show(response: &Forgotten, output: Format) -> Result<(), CommandError> {
+/// Prints the topics that no longer keep records for the reader.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn show(response: &Forgotten, output: Format) -> Result<(), CommandError> {
     let mut table = Table::new(&["TOPIC", "UNDELIVERED-RECORDS"]);
     for row in &response.topics {
         table.push(vec![json!(row.topic), json!(row.undelivered_records)]);

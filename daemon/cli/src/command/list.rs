@@ -12,7 +12,6 @@ use super::client::CommandError;
 use super::cluster::ClusterCommand;
 use super::consume::ConsumeArguments;
 use super::demo::DemoArguments;
-use super::fleet::FleetCommand;
 use super::group::GroupCommand;
 use super::losses::LossesArguments;
 use super::mirror::MirrorCommand;
@@ -56,9 +55,6 @@ pub enum ClientCommand {
     Mirror(MirrorCommand),
     /// List the acknowledged records that did not reach a destination
     Losses(LossesArguments),
-    /// Show, question and change the gateways that report to a central cluster
-    #[command(subcommand)]
-    Fleet(FleetCommand),
     /// Show a mirror through an outage, or with --nodes 3 a cluster through a failover
     Demo(DemoArguments),
     /// Show MQTT clients and rules, and set passwords
@@ -93,33 +89,35 @@ pub enum ClientCommand {
     Tool(ToolCommand),
 }
 
-/// Runs a command; says what failed on standard error.
-pub(super) fn run(
-    command: &ClientCommand,
-    write_restored: WriteDirectory,
-    tree: fn() -> clap::Command,
-) -> ExitCode {
-    let done = match command {
-        ClientCommand::Topic(topic) => topic.run(),
-        ClientCommand::Produce(produce) => produce.run(),
-        ClientCommand::Consume(consume) => consume.run(),
-        ClientCommand::Group(group) => group.run(),
-        ClientCommand::Cluster(cluster) => cluster.run(),
-        ClientCommand::Mirror(mirror) => mirror.run(),
-        ClientCommand::Losses(losses) => losses.run(),
-        ClientCommand::Fleet(fleet) => fleet.run(),
-        ClientCommand::Demo(demo) => demo.run(),
-        ClientCommand::Schema(schema) => schema.run(),
-        ClientCommand::Mqtt(mqtt) => mqtt.run(),
-        ClientCommand::Transform(transform) => transform.run(),
-        ClientCommand::Site(site) => site.run(),
-        ClientCommand::Tls(tls) => tls.run(),
-        ClientCommand::User(user) => user.run(),
-        ClientCommand::Acl(acl) => acl.run(),
-        ClientCommand::Tier(tier) => tier.run(write_restored),
-        ClientCommand::Segment(segment) => segment.run(),
-        ClientCommand::Tool(tool) => tool.run(tree),
-    };
+impl ClientCommand {
+    /// Runs the command. `tree` makes the tree of all commands, for completions and manual pages.
+    pub fn run(&self, write_restored: WriteDirectory, tree: fn() -> clap::Command) -> ExitCode {
+        let done = match self {
+            Self::Topic(topic) => topic.run(),
+            Self::Produce(produce) => produce.run(),
+            Self::Consume(consume) => consume.run(),
+            Self::Group(group) => group.run(),
+            Self::Cluster(cluster) => cluster.run(),
+            Self::Mirror(mirror) => mirror.run(),
+            Self::Losses(losses) => losses.run(),
+            Self::Demo(demo) => demo.run(),
+            Self::Schema(schema) => schema.run(),
+            Self::Mqtt(mqtt) => mqtt.run(),
+            Self::Transform(transform) => transform.run(),
+            Self::Site(site) => site.run(),
+            Self::Tls(tls) => tls.run(),
+            Self::User(user) => user.run(),
+            Self::Acl(acl) => acl.run(),
+            Self::Tier(tier) => tier.run(write_restored),
+            Self::Segment(segment) => segment.run(),
+            Self::Tool(tool) => tool.run(tree),
+        };
+        exit_code(done)
+    }
+}
+
+/// Reports a command's failure on standard error, and returns the code with which it exits.
+pub fn exit_code(done: Result<(), CommandError>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {

@@ -80,14 +80,14 @@ fn all_flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str
 }
 
 /// The values of a profile, by flag.
-pub(super) type Profile = BTreeMap<String, String>;
+pub type Profile = BTreeMap<String, String>;
 
 fn id(flag: &str) -> String {
     format!("login-{flag}")
 }
 
 /// Adds the flags to every command that connects, with the profile's values as defaults.
-pub(super) fn add_flags(command: clap::Command, profile: &Profile) -> clap::Command {
+pub fn add_flags(command: clap::Command, profile: &Profile) -> clap::Command {
     let mut command = command.mut_subcommands(|inner| add_flags(inner, profile));
     let has = |name: &&str| command.get_arguments().any(|one| one.get_id() == *name);
     let addresses: Vec<&str> = ADDRESS_FLAGS.into_iter().filter(has).collect();
@@ -139,14 +139,17 @@ fn file(matches: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, String> {
 }
 
 /// The profile that the call names. Relative paths in it start at its directory.
-pub(super) fn profile(matches: &ArgMatches) -> Result<Option<Profile>, String> {
+///
+/// # Errors
+/// The profile cannot be read, or is invalid.
+pub fn profile(matches: &ArgMatches) -> Result<Option<Profile>, String> {
     let file = file(matches, "profile")?;
     file.as_deref().map(read_profile).transpose()
 }
 
 /// Why the command must not ask the admin listener of this machine: its profile is for another
 /// cluster, and nothing names an admin listener.
-pub(super) fn admin_refusal(matches: &ArgMatches, profile: &Profile) -> Option<String> {
+pub fn admin_refusal(matches: &ArgMatches, profile: &Profile) -> Option<String> {
     let brokers = profile.get("brokers")?;
     let is_given = source(matches, "admin").is_some_and(|from| from != ValueSource::DefaultValue);
     let is_allowed = is_given || profile.contains_key("admin") || names_this_machine(brokers);
@@ -160,7 +163,7 @@ pub(super) fn admin_refusal(matches: &ArgMatches, profile: &Profile) -> Option<S
 }
 
 /// Whether the command takes `--brokers`, and no flag, variable or profile gives it.
-pub(super) fn has_default_brokers(matches: &ArgMatches, profile: &Profile) -> bool {
+pub fn has_default_brokers(matches: &ArgMatches, profile: &Profile) -> bool {
     source(matches, "brokers") == Some(ValueSource::DefaultValue)
         && !profile.contains_key("brokers")
 }
@@ -200,7 +203,10 @@ fn leaf(matches: &ArgMatches) -> &ArgMatches {
 }
 
 /// Connects to a second cluster, which only this profile describes: no flag or variable applies.
-pub(super) fn connect_by_profile(file: &Path) -> Result<Cluster, CommandError> {
+///
+/// # Errors
+/// The profile is invalid, or its cluster cannot be reached.
+pub fn connect_by_profile(file: &Path) -> Result<Cluster, CommandError> {
     let refused = |reason: String| CommandError::Usage(format!("{}: {reason}", file.display()));
     let profile = read_profile(file).map_err(CommandError::Usage)?;
     if !profile.contains_key("brokers") {
@@ -234,7 +240,10 @@ fn read_profile(file: &Path) -> Result<Profile, String> {
 }
 
 /// Reads the files that the call names.
-pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
+///
+/// # Errors
+/// A file cannot be read, or the flags contradict each other.
+pub fn load(matches: &ArgMatches) -> Result<Login, String> {
     let variable = std::env::var(PASSWORD_VARIABLE).ok();
     load_with(matches, variable.filter(|text| !text.is_empty()))
 }

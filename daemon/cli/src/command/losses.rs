@@ -51,7 +51,10 @@ impl LossesArguments {
 }
 
 /// Prints the body of `GET /losses` from `source`.
-pub(super) fn show(source: &str, body: &str, output: Format) -> Result<(), CommandError> {
+///
+/// # Errors
+/// The response lacks a field, or standard output cannot be written.
+pub fn show(source: &str, body: &str, output: Format) -> Result<(), CommandError> {
     let response: Value = parse(source, body)?;
     // JSON also shows the causes that only a newer release knows.
     if output == Format::Json && response.get("losses").is_some_and(Value::is_array) {

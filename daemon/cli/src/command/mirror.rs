@@ -142,7 +142,11 @@ impl RetryArguments {
     }
 }
 
-pub(super) fn show_retried(response: &Retried, output: Format) -> Result<(), CommandError> {
+/// Prints the dead letters that a mirror sends again.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn show_retried(response: &Retried, output: Format) -> Result<(), CommandError> {
     let mut table = Table::new(&["TOPIC", "QUEUED"]);
     for row in &response.topics {
         table.push(vec![json!(row.topic), json!(row.records)]);

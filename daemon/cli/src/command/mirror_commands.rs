@@ -29,7 +29,7 @@ pub struct CommandsArguments {
 
 /// What to do with the held commands of a mirror.
 #[derive(Debug, Args)]
-pub(super) struct CommandsRequest {
+pub struct CommandsRequest {
     /// Name of the mirror
     #[arg(value_parser = mirror_name)]
     name: String,
@@ -50,7 +50,7 @@ impl CommandsArguments {
 
 impl CommandsRequest {
     /// The method and the path.
-    pub(super) fn route(&self) -> (&'static str, String) {
+    pub fn route(&self) -> (&'static str, String) {
         let path = format!("/mirrors/{}/commands", self.name);
         if self.deliver {
             ("POST", path + "/deliver")
@@ -61,7 +61,11 @@ impl CommandsRequest {
         }
     }
 
-    pub(super) fn show(response: &HeldCommands, output: Format) -> Result<(), CommandError> {
+    /// Prints the held commands.
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub fn show(response: &HeldCommands, output: Format) -> Result<(), CommandError> {
         let mut table = Table::new(&["TOPIC", "PARTITION", "FIRST-OFFSET", "COMMANDS"]);
         for held in &response.partitions {
             table.push(vec![

@@ -66,7 +66,10 @@ pub struct ReplayArguments {
 }
 
 /// The query parameter for `--from`.
-pub(super) fn start(text: &str) -> Result<String, String> {
+///
+/// # Errors
+/// The text is neither a time nor an offset.
+pub fn start(text: &str) -> Result<String, String> {
     let text = text.trim();
     if ["start", "earliest", "beginning"].contains(&text) {
         return Ok("offset=0".to_owned());
@@ -92,13 +95,17 @@ pub(super) fn start(text: &str) -> Result<String, String> {
 }
 
 /// The query of a replay. `from` is the result of [`start`].
-pub(super) fn query(from: &str, partition: Option<i32>, is_dry_run: bool) -> String {
+pub fn query(from: &str, partition: Option<i32>, is_dry_run: bool) -> String {
     let partition = partition.map(|index| format!("&partition={index}"));
     let dry_run = if is_dry_run { "&dry_run=true" } else { "" };
     format!("?{from}{}{dry_run}", partition.unwrap_or_default())
 }
 
-pub(super) fn show(response: &Replayed, output: Format) -> Result<(), CommandError> {
+/// Prints what a mirror sends again.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn show(response: &Replayed, output: Format) -> Result<(), CommandError> {
     let mut table = Table::new(HEADINGS);
     for row in &response.partitions {
         table.push(vec![

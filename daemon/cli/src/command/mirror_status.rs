@@ -85,7 +85,10 @@ const DOWNLINK_PARTITION_HEADINGS: &[&str] = &[
 ];
 
 /// Prints the mirrors and their partitions, and each further table that has rows.
-pub(super) fn show(status: &Mirrors, output: Format) -> Result<(), CommandError> {
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn show(status: &Mirrors, output: Format) -> Result<(), CommandError> {
     let (mut report, mirrors) = (Report::default(), status.mirrors.as_slice());
     if let Some(nodes) = status
         .nodes_missing

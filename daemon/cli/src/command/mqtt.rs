@@ -102,7 +102,11 @@ impl StatusArguments {
         Self::show(&self.admin.ask_json("/mqtt")?, self.output)
     }
 
-    pub(super) fn show(status: &Value, output: Format) -> Result<(), CommandError> {
+    /// Prints the body of `GET /mqtt`.
+    ///
+    /// # Errors
+    /// The response lacks a field, or standard output cannot be written.
+    pub fn show(status: &Value, output: Format) -> Result<(), CommandError> {
         // Every release reports these. An older one may lack the other lists.
         read_list(status, "/rules")?;
         read_list(status, "/clients")?;

@@ -67,7 +67,10 @@ fn start(text: &str) -> Result<String, String> {
 }
 
 /// Prints what a bridge sends again, and returns the number of records.
-pub(super) fn show(response: &Resent, output: Format) -> Result<i64, CommandError> {
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn show(response: &Resent, output: Format) -> Result<i64, CommandError> {
     let mut table = Table::new(&[
         "TOPIC",
         "PARTITION",

@@ -2,7 +2,11 @@
 
 use config::mirror::name;
 
-pub(super) fn topic_name(text: &str) -> Result<String, String> {
+/// Parses the name of a topic.
+///
+/// # Errors
+/// The name is empty, or has an illegal character.
+pub fn topic_name(text: &str) -> Result<String, String> {
     let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     match !text.is_empty() && text.chars().all(is_legal) {
         true => Ok(text.to_owned()),

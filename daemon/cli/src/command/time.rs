@@ -15,7 +15,7 @@ use jiff::tz::Offset;
 const NEAR_NOW_MS: u64 = 365 * 86_400_000;
 
 /// Now, in ms since 1970.
-pub(super) fn now_ms() -> i64 {
+pub fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| {
         i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
@@ -53,7 +53,7 @@ pub(super) fn parse_time(text: &str, now: i64) -> Result<i64, String> {
 }
 
 /// Writes a time as `2026-11-23T10:00:00.000Z`; beyond the year 9999, as its number.
-pub(super) fn rfc3339(ms: i64) -> String {
+pub fn rfc3339(ms: i64) -> String {
     Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| format!("{time:.3}"))
 }
 

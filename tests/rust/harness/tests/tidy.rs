@@ -645,7 +645,8 @@ fn commands_print_through_the_escaping_writer() {
             && !line.contains("is_terminal")
     };
     let mut faults = rust_files();
-    faults.retain(|path| path.starts_with("daemon/cli/") || path.starts_with("daemon/console/"));
+    let folders = ["daemon/cli/", "daemon/console/", "daemon/fleet/"];
+    faults.retain(|path| folders.iter().any(|folder| path.starts_with(folder)));
     faults.retain(|path| read(path).lines().any(prints));
     faults.retain(|path| !exempt.iter().any(|name| path.ends_with(name)));
     check("commands print through `command::terminal`", &faults);

@@ -542,7 +542,10 @@ pub(super) fn stored_in(directory: &Path, name: &str) -> PathBuf {
 }
 
 /// Refuses a bundle that lacks a later edit of the site's directory, such as a withdrawn user.
-pub(in crate::command) fn check_current(directory: &Path, bundle: &Bundle) -> Result<(), String> {
+///
+/// # Errors
+/// The bundle is outdated, or a file cannot be read.
+pub fn check_current(directory: &Path, bundle: &Bundle) -> Result<(), String> {
     for name in shared_names() {
         let file = stored_in(directory, name);
         if read_if_present(&file)?.as_deref() != bundle.get(name) {
@@ -557,7 +560,10 @@ pub(in crate::command) fn check_current(directory: &Path, bundle: &Bundle) -> Re
 }
 
 /// The plan in a site's directory.
-pub(in crate::command) fn read_plan(directory: &Path) -> Result<Plan, String> {
+///
+/// # Errors
+/// The plan cannot be read, or is invalid.
+pub fn read_plan(directory: &Path) -> Result<Plan, String> {
     let file = directory.join(PLAN);
     let text = read_text(&file)
         .map_err(|reason| format!("{reason}; expected a directory of `sluice site init`"))?;

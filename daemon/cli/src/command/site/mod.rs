@@ -18,10 +18,10 @@ mod used_image;
 use clap::Subcommand;
 
 use self::init::InitArguments;
-pub(super) use self::init::{check_current, read_plan};
+pub use self::init::{check_current, read_plan};
 use self::join::JoinArguments;
-pub(super) use self::routes::{routes_path, show_accepted, show_routes};
-pub(super) use self::settings::describe_outcome;
+pub use self::routes::{routes_path, show_accepted, show_routes};
+pub use self::settings::describe_outcome;
 use super::client::CommandError;
 use crate::client::ClientError;
 

@@ -61,16 +61,17 @@ impl AcceptArguments {
 }
 
 /// The request for the routes of one name, or of all topics.
-pub(in crate::command) fn routes_path(name: Option<&str>) -> String {
+pub fn routes_path(name: Option<&str>) -> String {
     let bytes = name.unwrap_or_default().bytes();
     let encoded = String::from_iter(bytes.map(|byte| format!("%{byte:02X}")));
     format!("/site/routes?name={encoded}")
 }
 
-pub(in crate::command) fn show_routes(
-    response: &Value,
-    output: Format,
-) -> Result<(), CommandError> {
+/// Prints the routes of a site.
+///
+/// # Errors
+/// The response lacks a field, or standard output cannot be written.
+pub fn show_routes(response: &Value, output: Format) -> Result<(), CommandError> {
     let text = match output {
         Format::Json => response.to_string(),
         Format::Text => texts(response, "lines").join("\n"),
@@ -78,7 +79,11 @@ pub(in crate::command) fn show_routes(
     Ok(writeln!(stdout(), "{text}")?)
 }
 
-pub(in crate::command) fn show_accepted(response: &Value) -> Result<(), CommandError> {
+/// Prints the changes that the owner has accepted.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn show_accepted(response: &Value) -> Result<(), CommandError> {
     let accepted = texts(response, "accepted");
     if accepted.is_empty() {
         writeln!(stdout(), "No change has left readings behind.")?;

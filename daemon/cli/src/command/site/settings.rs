@@ -146,7 +146,7 @@ pub(super) fn texts(object: &Value, field: &str) -> Vec<String> {
 }
 
 /// What an apply or a rollback has done, as lines for a terminal.
-pub(in crate::command) fn describe_outcome(outcome: &Outcome, is_dry: bool) -> Vec<String> {
+pub fn describe_outcome(outcome: &Outcome, is_dry: bool) -> Vec<String> {
     let mut lines = Vec::new();
     let indent = |line: &String| format!("  {}", printable(line));
     for ChangeReport {

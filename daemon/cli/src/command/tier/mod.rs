@@ -135,7 +135,11 @@ impl BrokerArguments {
         Self::show_status(&self.admin.ask_json("/tier")?, self.output)
     }
 
-    pub(super) fn show_status(status: &Value, output: Format) -> Result<(), CommandError> {
+    /// Prints the body of `GET /tier`.
+    ///
+    /// # Errors
+    /// The response lacks a field, or standard output cannot be written.
+    pub fn show_status(status: &Value, output: Format) -> Result<(), CommandError> {
         let mut table = Table::new(&PARTITION_TITLES).fitted(2);
         for partition in read_list(status, "/partitions")? {
             table.push(cells(partition, &PARTITION_NAMES));

@@ -352,7 +352,10 @@ fn append(source: &Path, file: &Path) -> Result<(), String> {
 
 /// Replaces a file in one step, so that a running broker never reads half of it. The owner stays,
 /// and the group keeps its rights, so that the broker can still read it.
-pub(super) fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
+///
+/// # Errors
+/// The file cannot be written.
+pub fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     write_bytes(file, text.as_bytes(), mode)
 }
 

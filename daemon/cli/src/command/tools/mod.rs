@@ -29,7 +29,7 @@ pub use self::doctor::doctor_in_process;
 use self::manual::Shell;
 pub use self::settings::ShowArguments;
 use self::status::StatusArguments;
-pub(super) use self::status::{finding_lines, show_verdict};
+pub use self::status::{finding_lines, show_verdict};
 use super::admin_client::admin_host;
 use super::client::CommandError;
 use super::terminal;

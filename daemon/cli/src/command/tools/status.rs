@@ -75,10 +75,10 @@ impl StatusArguments {
 }
 
 /// Prints the checks that a site has sent in response to an order.
-pub(in crate::command) fn show_verdict(
-    report: &Report,
-    output: Format,
-) -> Result<(), CommandError> {
+///
+/// # Errors
+/// A check has failed, or standard output cannot be written.
+pub fn show_verdict(report: &Report, output: Format) -> Result<(), CommandError> {
     let text = match output {
         Format::Text => screen(&heading(None, &report.checks), &report.checks),
         Format::Json => format!("{}\n", json!(report)),
@@ -128,7 +128,7 @@ fn screen(heading: &str, checks: &[Finding]) -> String {
 }
 
 /// The worst findings come first.
-pub(in crate::command) fn finding_lines(checks: &[Finding]) -> String {
+pub fn finding_lines(checks: &[Finding]) -> String {
     let mut sorted: Vec<&Finding> = checks.iter().collect();
     sorted.stable_sort_by_key(|check| std::cmp::Reverse(check.status));
     let name_width = check::name_width(checks);

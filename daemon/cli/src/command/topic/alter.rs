@@ -172,7 +172,11 @@ impl AlterArguments {
     }
 }
 
-pub(in crate::command) fn create_partitions(
+/// Raises the number of a topic's partitions.
+///
+/// # Errors
+/// The controller refuses, or cannot be reached.
+pub fn create_partitions(
     controller: &mut Connection,
     name: &str,
     count: i32,

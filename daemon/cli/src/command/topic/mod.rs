@@ -12,7 +12,7 @@ mod trim;
 use clap::Subcommand;
 
 use self::alter::AlterArguments;
-pub(super) use self::alter::create_partitions;
+pub use self::alter::create_partitions;
 use self::create::CreateArguments;
 use self::delete::DeleteArguments;
 use self::describe::DescribeArguments;

@@ -219,11 +219,11 @@ impl ListArguments {
         Self::show(&response, self.output, self.detailed)
     }
 
-    pub(super) fn show(
-        response: &Value,
-        output: Format,
-        is_detailed: bool,
-    ) -> Result<(), CommandError> {
+    /// Prints the body of `GET /transforms`.
+    ///
+    /// # Errors
+    /// The response lacks a field, or standard output cannot be written.
+    pub fn show(response: &Value, output: Format, is_detailed: bool) -> Result<(), CommandError> {
         let (mut transforms, mut partitions) =
             (Table::new(HEADINGS), Table::new(PARTITION_HEADINGS));
         for transform in read_list(response, "/transforms")? {

@@ -1,7 +1,7 @@
 //! The dependencies between the crates, as ARCHITECTURE.md describes them.
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
+pub(crate) const ARROWS: [(&str, &[&str]); 55] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -136,7 +136,6 @@ pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
             "daemon-outbound",
             "daemon-runtime",
             "fleet",
-            "fleet-status",
             "health",
             "kafka-lite",
             "mirror",
@@ -146,6 +145,24 @@ pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
             "storage",
             "tier",
             "transform",
+            "web",
+        ],
+    ),
+    (
+        "daemon-fleet",
+        &[
+            "admin-api",
+            "daemon-cli",
+            "daemon-client",
+            "daemon-config",
+            "daemon-console",
+            "daemon-outbound",
+            "daemon-runtime",
+            "fleet",
+            "fleet-status",
+            "health",
+            "kafka-lite",
+            "mirror",
             "web",
         ],
     ),
@@ -394,6 +411,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 54] = [
             "daemon-admin",
             "daemon-bridge",
             "daemon-cli",
+            "daemon-fleet",
             "daemon-config",
             "daemon-http",
             "daemon-kafka",

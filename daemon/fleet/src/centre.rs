@@ -17,16 +17,16 @@ use kafka_lite::record_batch::Compression;
 
 use super::reader::Fleet;
 use super::{failed, key};
-use crate::client::error::check;
-use crate::client::fetch::{Fetcher, Position, Verdict};
-use crate::client::limits::{BATCH_BYTES_MAX, REQUEST_TIMEOUT};
-use crate::client::offsets::{TopicPartition, Wanted, list_same};
-use crate::client::produce::{ProduceOptions, Producer};
-use crate::client::{ClientError, Cluster};
-use crate::command::client::{CommandError, TableOptions, path_parser};
-use crate::command::complain;
-use crate::command::output::Format;
-use crate::command::time::now_ms;
+use cli::command::client::{CommandError, TableOptions, path_parser};
+use cli::command::complain;
+use cli::command::time::now_ms;
+use console::output::Format;
+use kafka_client::error::check;
+use kafka_client::fetch::{Fetcher, Position, Verdict};
+use kafka_client::limits::{BATCH_BYTES_MAX, REQUEST_TIMEOUT};
+use kafka_client::offsets::{TopicPartition, Wanted, list_same};
+use kafka_client::produce::{ProduceOptions, Producer};
+use kafka_client::{ClientError, Cluster};
 
 /// Pause between two reads of the results.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -28,11 +28,11 @@ use serde_json::{Value, json};
 
 use self::reader::Fleet;
 use self::renewals::SentBundles;
-use super::client::{CommandError, TableOptions, topic_name};
-use super::complain;
-use super::output::{Format, Table};
-use super::time::{now_ms, rfc3339};
-use crate::client::ClientError;
+use cli::command::client::{CommandError, TableOptions, topic_name};
+use cli::command::time::{now_ms, rfc3339};
+use cli::command::{complain, show};
+use console::output::{Format, Table};
+use kafka_client::ClientError;
 
 /// What `--serve` takes.
 const EXPORTER: Protocol = Protocol {
@@ -158,7 +158,11 @@ pub struct StatusArguments {
 }
 
 impl FleetCommand {
-    pub(super) fn run(&self) -> Result<(), CommandError> {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The call is wrong, or the centre or a site refuses it or cannot be reached.
+    pub fn run(&self) -> Result<(), CommandError> {
         match self {
             Self::Status(arguments) => match &arguments.serve {
                 Some(address) => serve::run(arguments, address),
@@ -232,16 +236,14 @@ impl StatusArguments {
                 .iter()
                 .any(|gateway| gateway.state(now_ms) != State::Ok)
         {
-            super::show(
-                "\n`sluice fleet status SITE` shows all problems of a site, and what to do.\n",
-            );
+            show("\n`sluice fleet status SITE` shows all problems of a site, and what to do.\n");
         }
         if is_text && !gateways.is_empty() {
             let counts = State::ALL.map(|state| {
                 let count = gateways.iter().filter(|one| one.state(now_ms) == state);
                 format!("{} {}", count.count(), state.name())
             });
-            super::show(format_args!("\n{}\n", counts.join(", ")));
+            show(format_args!("\n{}\n", counts.join(", ")));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use web::pages::Context;
 use web::pages::fleet::{self, Listing};
 use web::query::Query;
 
-use crate::command::time::now_ms;
+use cli::command::time::now_ms;
 
 pub(super) const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 

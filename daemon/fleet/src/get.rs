@@ -14,15 +14,13 @@ use health::Report;
 use serde_json::{Value, json};
 
 use super::centre::{OrderOptions, response_of};
-use crate::client::ClientError;
-use crate::command::admin_client::parse;
-use crate::command::client::{CommandError, finish, topic_name};
-use crate::command::output::{Format, Table};
-use crate::command::terminal::{one_line, stdout};
-use crate::command::time::rfc3339;
-use crate::command::{
-    cluster, complain, losses, mirror_status, mqtt, site, tier, tools, transform,
-};
+use cli::command::admin_client::parse;
+use cli::command::client::{CommandError, finish, topic_name};
+use cli::command::time::rfc3339;
+use cli::command::{cluster, complain, losses, mirror_status, mqtt, site, tier, tools, transform};
+use console::output::{Format, Table};
+use console::terminal::{one_line, stdout};
+use kafka_client::ClientError;
 
 const EXAMPLES: &str = "\
 A site keeps only its newest request. If it is offline, it runs that one when it returns. Of several

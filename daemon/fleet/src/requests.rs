@@ -8,13 +8,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::centre::OrderOptions;
-use crate::command::admin_client::parse;
-use crate::command::client::CommandError;
-use crate::command::forget::reader_name;
-use crate::command::mirror_commands::CommandsRequest;
-use crate::command::names::topic_name;
-use crate::command::output::Format;
-use crate::command::{forget, mirror, mirror_replay, mqtt_resend, site};
+use cli::command::admin_client::parse;
+use cli::command::client::CommandError;
+use cli::command::forget::reader_name;
+use cli::command::mirror_commands::CommandsRequest;
+use cli::command::names::topic_name;
+use cli::command::{forget, mirror, mirror_replay, mqtt_resend, site};
+use console::output::Format;
 
 const EXAMPLES: &str = "\
 A site keeps only its newest request. If it is offline, it runs that one when it returns.

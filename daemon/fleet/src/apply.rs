@@ -15,10 +15,10 @@ use serde_json::json;
 use super::centre::{Centre, NO_RESULT_ADVICE, OrderOptions, REPLACED, body_of, seconds};
 use super::failed;
 use super::rollout::{roll_out, rollout_options};
-use crate::command::client::{CommandError, path_parser, topic_name};
-use crate::command::output::Table;
-use crate::command::site::describe_outcome;
-use crate::command::{complain, show};
+use cli::command::client::{CommandError, path_parser, topic_name};
+use cli::command::site::describe_outcome;
+use cli::command::{complain, show};
+use console::output::Table;
 
 const HELP: &str = "\
 Each file is the export of one site, and is named after it. A site that is offline takes its order

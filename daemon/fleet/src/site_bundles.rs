@@ -13,7 +13,7 @@ use fleet::renewal::{Header, Secret, Target, record_key};
 use fleet::rollout::Stage;
 use fleet::{PublicKey, SigningKey};
 
-use crate::command::site::{check_current, read_plan};
+use cli::command::site::{check_current, read_plan};
 
 /// The files are read again when they are sent, so that a large fleet takes little memory.
 pub(super) struct SiteBundles {

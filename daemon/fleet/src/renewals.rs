@@ -11,9 +11,9 @@ use fleet_status::{Gateway, State};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 
-use crate::client::fetch::{Fetcher, Position, Verdict};
-use crate::client::offsets::{TopicPartition, Wanted, list_same};
-use crate::client::{ClientError, Cluster};
+use kafka_client::fetch::{Fetcher, Position, Verdict};
+use kafka_client::offsets::{TopicPartition, Wanted, list_same};
+use kafka_client::{ClientError, Cluster};
 
 /// The serial of the last bundle that was sent, by topic and record key.
 #[derive(Default)]

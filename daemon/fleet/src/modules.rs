@@ -9,13 +9,13 @@ use fleet::rollout::Site;
 
 use super::centre::Centre;
 use super::failed;
-use crate::client::ClientError;
-use crate::client::offsets::{TopicPartition, Wanted, by_leader, list_same};
-use crate::command::client::CommandError;
-use crate::command::complain;
-use crate::command::progress::write_to_terminal;
-use crate::command::time::now_ms;
-use crate::command::topic::create_partitions;
+use cli::command::client::CommandError;
+use cli::command::complain;
+use cli::command::time::now_ms;
+use cli::command::topic::create_partitions;
+use console::progress::write_to_terminal;
+use kafka_client::ClientError;
+use kafka_client::offsets::{TopicPartition, Wanted, by_leader, list_same};
 
 /// Whether the site has found the centre's copy of a module corrupt or incomplete. Otherwise a new
 /// copy would only make a download repeat its last chunk.

@@ -9,8 +9,8 @@ use config::security::{private_key, random_bytes};
 use fleet::SigningKey;
 
 use super::failed;
-use crate::command::client::{CommandError, path_parser};
-use crate::command::{show, tls};
+use cli::command::client::{CommandError, path_parser};
+use cli::command::{show, tls};
 
 const HELP: &str = "\
 The public key is the last word of the output. Give it to `sluice site init --fleet-key`, or put it

@@ -15,10 +15,10 @@ use super::centre::{Centre, NO_RESULT_ADVICE, OrderOptions, body_of, seconds};
 use super::failed;
 use super::rollout::{Recipients, roll_out, rollout_options};
 use super::site_bundles::SiteBundles;
-use crate::command::client::{CommandError, path_parser, topic_name};
-use crate::command::output::Table;
-use crate::command::time::now_ms;
-use crate::command::{complain, login, show};
+use cli::command::client::{CommandError, path_parser, topic_name};
+use cli::command::time::now_ms;
+use cli::command::{complain, login, show};
+use console::output::Table;
 
 const HELP: &str = "\
 Run `sluice site init` first. A gateway takes the address and login of the centre, its certificate,

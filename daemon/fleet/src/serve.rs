@@ -27,11 +27,11 @@ use web::pages::fleet::Listing;
 use super::page::{self, Guard, PLAIN_TEXT};
 use super::reader::Fleet;
 use super::{StatusArguments, metrics};
-use crate::client::{ClientError, Cluster};
-use crate::command::client::CommandError;
-use crate::command::complain;
-use crate::command::interrupt::Interrupt;
-use crate::command::time::now_ms;
+use cli::command::client::CommandError;
+use cli::command::complain;
+use cli::command::time::now_ms;
+use console::interrupt::Interrupt;
+use kafka_client::{ClientError, Cluster};
 
 /// Time between two reads of the topic, and the steps in which a signal is noticed.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
