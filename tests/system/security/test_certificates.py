@@ -29,7 +29,9 @@ class Authority:
     def __init__(self, directory, key=P256):
         self.directory = directory
         directory.mkdir(exist_ok=True)
-        self.openssl(f"req -x509 -newkey {key} -nodes -keyout ca.key -subj /CN=ca -out ca.pem")
+        line = f"req -x509 -newkey {key} -nodes -keyout ca.key -subj /CN=ca -out ca.pem"
+        # Python's client refuses an authority without a key usage.
+        self.openssl(f"{line} -addext keyUsage=critical,keyCertSign,cRLSign")
         self.file = directory / "ca.pem"
 
     def openssl(self, line):
