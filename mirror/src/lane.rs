@@ -54,6 +54,7 @@ mod due;
 mod durability;
 mod inheritance;
 mod invariants;
+mod linger;
 mod oversize;
 mod receipts;
 mod recovery;
@@ -65,6 +66,7 @@ mod sharing;
 
 pub(crate) use destination::Switch;
 pub(crate) use inheritance::Inheritance;
+pub(crate) use linger::Linger;
 pub(crate) use oversize::Probe;
 pub(crate) use refusal::{Verdict, is_about_the_producer, names_the_record};
 pub(crate) use sharing::Position;
@@ -230,6 +232,7 @@ pub(crate) struct Lane {
     pub(crate) prepared: Option<Box<NewBatch>>,
     /// How many more batches like the last one were waiting with it.
     pub(crate) backlog_batches: i64,
+    pub(crate) linger: Linger,
     pub(crate) linger_until: Option<Duration>,
     pub(crate) retry_at: Option<Duration>,
     pub(crate) refused: refusal::Refused,
@@ -296,6 +299,7 @@ impl Lane {
             sharing: sharing::Sharing::default(),
             prepared: None,
             backlog_batches: 0,
+            linger: Linger::Full,
             linger_until: None,
             retry_at: None,
             refused: refusal::Refused::default(),
@@ -328,7 +332,7 @@ impl Lane {
         }
         self.settle_start(now);
         if self.has_unread() && self.linger_until.is_none() {
-            self.linger_until = Some(now.monotonic + linger);
+            self.linger_until = Some(self.linger.plan_batch(now.monotonic, linger));
         }
     }
 

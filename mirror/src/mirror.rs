@@ -41,7 +41,7 @@ use mirror_policy::warnings::{Kind, Limit};
 use mirror_state::SourceKey;
 use mirror_state::progress::{LaneKey, Progress, Share, StateKey, Usage};
 
-use crate::lane::Lane;
+use crate::lane::{Lane, Linger};
 use crate::options::{Options, PartitionMapping};
 use crate::output::{Output, WriteId};
 use crate::purpose::Purpose;
@@ -343,6 +343,9 @@ impl Mirror {
             lane.durability
                 .configure(self.options.cursor_delay, is_written);
             lane.priority = start.priority;
+            if start.priority < self.options.last_priority {
+                lane.linger = Linger::URGENT;
+            }
             lane.source_partitions = start.partitions;
             lane.kind = start.kind;
             lane.omitted_end = start.omitted_end;

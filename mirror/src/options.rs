@@ -44,6 +44,8 @@ pub struct Options {
     pub batch_bytes: usize,
     /// Time that a record may wait for others.
     pub linger: Duration,
+    /// The priority of the last pattern. A topic of an earlier one is urgent, and rarely lingers.
+    pub last_priority: u8,
     /// Bytes per second on the link; `None` is unlimited.
     pub rate_bytes_per_second: Option<u64>,
     /// Bytes in a calendar month (UTC), sent and received; `None` is unlimited.
@@ -91,6 +93,7 @@ impl Options {
             compression: Compression::Gzip,
             batch_bytes: limits::BATCH_BYTES_DEFAULT,
             linger: Duration::from_millis(500),
+            last_priority: 0,
             rate_bytes_per_second: None,
             month_bytes_max: None,
             keep: limits::KEEP_DEFAULT,

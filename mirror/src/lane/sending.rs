@@ -166,7 +166,7 @@ impl Lane {
             false => None,
             // What waited with this batch has waited enough.
             true if built.end_offset < wanted_end => Some(now.monotonic),
-            true => Some(now.monotonic + linger),
+            true => Some(self.linger.plan_batch(now.monotonic, linger)),
         };
         if built.records == 0 && self.progress.in_flight.is_empty() {
             self.advance_cursor(now, built.end_offset);

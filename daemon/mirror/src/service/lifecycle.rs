@@ -323,6 +323,7 @@ impl MirrorService {
             compression: config.compression,
             batch_bytes: config.batch_bytes,
             linger: config.linger,
+            last_priority: u8::try_from(config.topics.len().saturating_sub(1)).unwrap_or(u8::MAX),
             rate_bytes_per_second: config.rate_bytes_per_second.map(part),
             month_bytes_max: config.month_bytes_max.map(part),
             keep: config.keep_after_mirrored,
