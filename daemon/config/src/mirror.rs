@@ -42,6 +42,9 @@ const KEYS: &[Key] = &[
         "Topics to forward, the highest priority first; `*` matches no internal topic, and no \
          private topic of Kafka Connect or Streams",
         |mirror, values| set(&mut mirror.topics, each(values, pattern))),
+    Key::array("local.topics", UNSET, "PATTERNS",
+        "Topics that it neither forwards nor keeps records of, even if `topics` matches them",
+        |mirror, values| set(&mut mirror.local_topics, each(values, pattern))),
     Key::new("start", "earliest", "earliest|latest",
         "latest leaves out what was stored before the mirror was first configured",
         |mirror, text| set(&mut mirror.start, start(text))),
@@ -232,6 +235,8 @@ pub struct MirrorConfig {
     pub tls_files: TlsFiles,
     /// `topics`: patterns with `*`, the more urgent first.
     pub topics: Vec<String>,
+    /// `local.topics`: patterns that override `topics`.
+    pub local_topics: Vec<String>,
     /// `target`
     pub target: TargetName,
     /// Whether `target` is set; see [`Self::is_complete`].
@@ -343,6 +348,7 @@ impl Default for MirrorConfig {
             proxy: ProxyConfig::default(),
             tls_files: TlsFiles::default(),
             topics: vec!["*".to_owned()],
+            local_topics: Vec::new(),
             target: TargetName::default(),
             has_target: false,
             mapping: PartitionMapping::Sticky,
@@ -503,14 +509,17 @@ impl MirrorConfig {
         self.site.clone().unwrap_or_else(machine_name)
     }
 
+    /// Whether `local.topics` matches a topic.
+    pub fn keeps_local(&self, topic: &str) -> bool {
+        let mut patterns = self.local_topics.iter();
+        patterns.any(|pattern| matches(pattern, topic))
+    }
+
     /// Whether the patterns match a topic, and its place in `topics`: the lower, the more urgent.
     /// The mirror's `selection::select` also leaves out the private topics of programs.
     pub fn priority_of(&self, topic: &str) -> Option<u8> {
-        if self
-            .brought
-            .iter()
-            .any(|brought| brought.centre_of(topic).is_some())
-        {
+        let mut brought = self.brought.iter();
+        if self.keeps_local(topic) || brought.any(|topics| topics.centre_of(topic).is_some()) {
             return None;
         }
         let mut patterns = self.topics.iter();
@@ -650,6 +659,14 @@ fn window(value: &str) -> Result<(u16, u16), String> {
 mod tests {
     use super::MirrorConfig;
     use crate::tables::Table as _;
+
+    #[test]
+    fn local_topics_override_the_patterns() {
+        let mut config = MirrorConfig::default();
+        config.apply("local.topics", &["raw".to_owned()]).unwrap();
+        assert_eq!(config.priority_of("raw"), None);
+        assert_eq!(config.priority_of("raw.requested"), Some(0));
+    }
 
     #[test]
     fn the_order_of_the_patterns_is_the_priority() {

@@ -156,18 +156,7 @@ fn of_changed(old: &MirrorConfig, new: &MirrorConfig) -> Vec<String> {
             new.name
         ));
     }
-    if let Some(added) = difference(&new.topics, &old.topics) {
-        all.push(format!(
-            "sends all stored records of {added} that it has not sent before"
-        ));
-    }
-    if let Some(dropped) = difference(&old.topics, &new.topics) {
-        all.push(format!(
-            "stops forwarding {dropped}, unless another pattern matches. Their waiting records are \
-             kept until `sluice mirror forget {}`",
-            new.name
-        ));
-    }
+    all.extend(of_topics(old, new));
     if old.start != new.start {
         all.push("continues where it is: `start` applies only to a new mirror".to_owned());
     } else if new.start == LogEnd::Latest && (from != to || old.topics != new.topics) {
@@ -182,6 +171,39 @@ fn of_changed(old: &MirrorConfig, new: &MirrorConfig) -> Vec<String> {
     all.extend(of_downlink(old, new));
     if all.is_empty() {
         all.push("reconnects and continues. No record is skipped or repeated".to_owned());
+    }
+    all
+}
+
+fn of_topics(old: &MirrorConfig, new: &MirrorConfig) -> Vec<String> {
+    let mut all = Vec::new();
+    let may_forward = |patterns: &[String]| {
+        let mut patterns = patterns.to_vec();
+        patterns.retain(|pattern| !new.keeps_local(pattern));
+        patterns
+    };
+    if let Some(added) = difference(&may_forward(&new.topics), &old.topics) {
+        all.push(format!(
+            "sends all stored records of {added} that it has not sent before"
+        ));
+    }
+    if let Some(dropped) = difference(&may_forward(&old.topics), &new.topics) {
+        all.push(format!(
+            "stops forwarding {dropped}, unless another pattern matches. Their waiting records are \
+             kept until `sluice mirror forget {}`",
+            new.name
+        ));
+    }
+    if let Some(local) = difference(&new.local_topics, &old.local_topics) {
+        all.push(format!(
+            "does not forward {local}, and gives up their waiting records"
+        ));
+    }
+    if let Some(released) = difference(&may_forward(&old.local_topics), &new.local_topics) {
+        all.push(format!(
+            "no longer keeps {released} local. If `topics` matches them, it sends all their stored \
+             records that it has not sent before"
+        ));
     }
     all
 }

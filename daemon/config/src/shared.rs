@@ -111,7 +111,7 @@ fn shared_mirror(mirror: &MirrorConfig) -> Value {
     };
     let schemas = mirror.schemas.options();
     let downlink = &mirror.downlink;
-    json!([
+    let shared = json!([
         mirror.name,
         centre,
         mirror.site,
@@ -127,7 +127,12 @@ fn shared_mirror(mirror: &MirrorConfig) -> Value {
         downlink.target.pattern(),
         downlink.start == Start::Latest,
         schemas.map(|options| (options.registry, options.topics)),
-    ])
+    ]);
+    // Without the key, the checksum is that of release 0.8.0.
+    match mirror.local_topics.is_empty() {
+        true => shared,
+        false => json!([shared, mirror.local_topics]),
+    }
 }
 
 fn shared_bridge(bridge: &BridgeConfig) -> Value {

@@ -23,6 +23,7 @@ mod opening;
 mod prepare;
 mod read_only;
 mod reload;
+mod rollback_guard;
 mod served;
 mod site_checks;
 mod site_settings;

@@ -1,5 +1,6 @@
 //! Whether the running node can take other site settings. Nothing is changed here.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use config::uplink::Uplink;
 use config::warnings::warnings_of_change;
 use config::{Config, load};
 use kafka_lite::order::StableSort;
+use mirror_service::selection;
 use node::shard::{Process, Shard};
 use node::site::routes::{self, Review};
 use site_service::apply::PROBE_TIMEOUT;
@@ -68,7 +70,26 @@ pub(super) async fn check(
         on_shard.await.map_err(|error| error.to_string())??;
     let mut review = blocking(check_routes).await?;
     review.warnings = [warnings, of_transforms, review.warnings, bypasses].concat();
+    review.warnings.extend(given_up_records(admin, &next).await);
     Ok((next, review))
+}
+
+/// A line for each topic whose waiting records on this node `local.topics` would give up.
+async fn given_up_records(admin: &Admin, next: &Arc<Config>) -> Vec<String> {
+    let mut totals: BTreeMap<(String, String), u64> = BTreeMap::new();
+    for id in admin.control.shards() {
+        let next = Arc::clone(next);
+        let count = move |shard: &Rc<Shard>| selection::given_up(shard, &next.mirrors);
+        for (mirror, topic, records) in admin.control.execute(id, count).await.unwrap_or_default() {
+            *totals.entry((mirror, topic)).or_default() += records;
+        }
+    }
+    let node = next.cluster.as_ref().map(|_| next.node_id);
+    let place = node.map_or_else(String::new, |node| format!(" on node {node}"));
+    let line = |((mirror, topic), records)| {
+        format!("mirror {mirror} gives up {records} waiting records of topic {topic}{place}")
+    };
+    totals.into_iter().map(line).collect()
 }
 
 fn check_on_disk(

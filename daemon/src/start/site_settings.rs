@@ -20,6 +20,7 @@ use tracing::{error, info, warn};
 
 use super::file_watch::FileWatch;
 use super::reload::ConfigFiles;
+use super::rollback_guard::RollbackGuard;
 use super::site_checks::{self, blocking};
 
 /// Requests that are handled at once. Each may hold connections to uplinks.
@@ -48,6 +49,7 @@ struct State {
     /// The node's own settings, as they were last accepted.
     own: Arc<Config>,
     watch: FileWatch,
+    rollback_guard: RollbackGuard,
 }
 
 impl SiteSettings {
@@ -63,7 +65,11 @@ impl SiteSettings {
         }
         let own = Arc::new(files.at_start.clone());
         note_overridden(&admin.process).unwrap_or_else(|line| warn!("{line}"));
-        let state = Mutex::new(State { own, watch });
+        let state = Mutex::new(State {
+            own,
+            watch,
+            rollback_guard: RollbackGuard::new(&admin.process),
+        });
         Arc::new(Self {
             admin,
             files,
@@ -80,7 +86,8 @@ impl SiteSettings {
                     error!(reason, "failed to take the applied settings");
                 }
                 let changed = site.admin.process.site.catalog_changed.notified();
-                if site.store_base().await {
+                let is_guarded = site.guard_against_rollback().await;
+                if site.store_base().await && is_guarded {
                     changed.await;
                 } else {
                     let _elapsed = tokio::time::timeout(BASE_RETRY_INTERVAL, changed).await;
@@ -230,6 +237,16 @@ impl SiteSettings {
         self.admin.control.run(0, store).await.unwrap_or(false)
     }
 
+    /// See [`RollbackGuard::update`].
+    async fn guard_against_rollback(&self) -> bool {
+        let mut state = self.state.lock().await;
+        let Ok(catalog) = self.catalog().await else {
+            return false;
+        };
+        let process = &self.admin.process;
+        state.rollback_guard.update(process, catalog).await
+    }
+
     /// What the node's files say now.
     fn own_settings(&self, state: &State) -> Result<Arc<Config>, String> {
         let loaded = self.files.load()?;
@@ -317,6 +334,7 @@ impl SiteSettings {
                 drop(state);
                 // The files may be edited as soon as the command ends. A failure is retried.
                 self.store_base().await;
+                self.guard_against_rollback().await;
                 return self.wait_for_rules().await.map(|()| Response::default());
             }
             (Request::Export, None) => return Ok(export(&current, source.applied)),

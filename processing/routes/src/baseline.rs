@@ -15,7 +15,7 @@ use crate::gap::{self, Delivery, Gap};
 use crate::keys::{self, CopiedField};
 use crate::limits::PART_BYTES;
 use crate::protection::{self, Origin, Protection, Redacted};
-use crate::site::{Destination, Site, Subscription, Uplink, is_within};
+use crate::site::{Destination, LOCAL_MARK, Site, Subscription, Uplink, is_within};
 
 /// The catalog's space of the baseline.
 pub const SPACE: &str = "routes";
@@ -105,7 +105,7 @@ impl Baseline {
             .iter()
             .filter(|uplink| is_included(uplink));
         let selections =
-            uplinks.map(|uplink| (uplink.destination.clone(), uplink.selection.clone()));
+            uplinks.map(|uplink| (uplink.destination.clone(), uplink.stored_selection()));
         Self {
             rules: rules.clone(),
             subscriptions: site.settings.subscriptions.clone(),
@@ -231,9 +231,13 @@ impl Baseline {
         let earlier = selections.find(|(destination, _)| *destination == uplink.destination);
         earlier.is_some_and(|(destination, earlier)| match destination {
             _ if *earlier == uplink.selection => true,
-            Destination::Mirror(_) => earlier
-                .iter()
-                .any(|pattern| matches_pattern(pattern, topic)),
+            Destination::Mirror(_) => {
+                let mut local = earlier.iter().filter_map(|it| it.strip_prefix(LOCAL_MARK));
+                earlier
+                    .iter()
+                    .any(|pattern| matches_pattern(pattern, topic))
+                    && !local.any(|pattern| matches_pattern(pattern, topic))
+            }
             Destination::Bridge(_) | Destination::Bucket | Destination::RetainedBackup => {
                 let mut filters = uplink.selection.iter();
                 filters.all(|filter| earlier.iter().any(|wide| covers(wide, filter)))

@@ -61,7 +61,7 @@ impl Gap {
                 .any(|target| overlaps(&target.topic, &self.topic))
         };
         let uplink = site.uplink(&self.destination);
-        uplink.is_some_and(|uplink| !site.reaches(uplink, &self.topic))
+        uplink.is_some_and(|it| !it.keeps_local(&self.topic) && !site.reaches(it, &self.topic))
             && (site.has_topic(&self.topic) || self.moved.as_ref().is_some_and(is_fed))
     }
 }

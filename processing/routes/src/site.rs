@@ -68,11 +68,26 @@ pub struct Uplink {
     pub addresses: Vec<String>,
     /// The `topics` of a mirror, or the `forward` filters of a bridge.
     pub selection: Vec<String>,
+    /// The `local.topics` of a mirror: patterns of the topics that it lacks on purpose.
+    pub local: Vec<String>,
     /// The key `unredacted`: patterns of the topics that it may get with redacted fields.
     pub unredacted: Vec<String>,
 }
 
+/// Begins a pattern of `local.topics` in a stored selection. No topic has it in its name.
+pub(crate) const LOCAL_MARK: char = '!';
+
 impl Uplink {
+    pub(crate) fn stored_selection(&self) -> Vec<String> {
+        let local = self.local.iter().map(|it| format!("{LOCAL_MARK}{it}"));
+        self.selection.iter().cloned().chain(local).collect()
+    }
+
+    pub(crate) fn keeps_local(&self, topic: &str) -> bool {
+        let mut patterns = self.local.iter();
+        patterns.any(|pattern| matches_pattern(pattern, topic))
+    }
+
     pub(crate) fn allows(&self, topic: &str) -> bool {
         let mut patterns = self.unredacted.iter();
         patterns.any(|pattern| is_within(topic, pattern))

@@ -125,6 +125,7 @@ impl Gateway {
             destination,
             addresses: Vec::new(),
             selection,
+            local: Vec::new(),
             unredacted,
         });
         let selector = wanted.clone();

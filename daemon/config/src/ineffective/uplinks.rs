@@ -93,6 +93,8 @@ fn of_patterns(mirror: &MirrorConfig) -> Vec<String> {
         let needs_full_name = pattern == AUDIT_TOPIC || PrivateTopic::may_have_name(pattern);
         if is_internal(pattern) && pattern != AUDIT_TOPIC {
             add("topics", pattern, "internal topics are never forwarded");
+        } else if pattern.ends_with(mirror::REQUESTED_SUFFIX) && mirror.keeps_local(pattern) {
+            add("topics", pattern, "local.topics matches it too");
         } else if !needs_full_name
             && let Some(earlier) = mirror
                 .topics

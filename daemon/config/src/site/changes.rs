@@ -12,7 +12,7 @@ use crate::transform::TransformConfig;
 use crate::uplink::Uplink;
 
 /// Beginnings of the keys of a mirror or bridge that have no part in connecting and logging in.
-const OFFLINE_KEYS: [&str; 24] = [
+const OFFLINE_KEYS: [&str; 25] = [
     "batch.",
     "compression",
     "create.",
@@ -21,6 +21,7 @@ const OFFLINE_KEYS: [&str; 24] = [
     "forward",
     "keep.",
     "linger.",
+    "local.",
     "month.",
     "name",
     "partitions",

@@ -43,6 +43,11 @@ pub fn is_site_key(key: &str) -> bool {
 }
 
 impl SiteText {
+    /// Whether any table has this key.
+    pub fn has_table_key(&self, key: &str) -> bool {
+        self.sections.iter().any(|table| table.entry(key).is_some())
+    }
+
     /// Adds the tables of a file, which have been checked.
     pub(crate) fn add_tables(&mut self, source: &Source<'_>, root: &DeTable<'_>) {
         for table in TABLES {

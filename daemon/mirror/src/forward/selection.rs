@@ -90,6 +90,29 @@ fn was_selected(shard: &Shard, config: &MirrorConfig, name: &str) -> bool {
         .any(|partition| partition.position(&reader).is_some())
 }
 
+/// The waiting records on this shard that `local.topics` in the `next` settings would give up: the
+/// mirror, the topic and their number, for each partition.
+pub fn given_up(shard: &Shard, next: &[MirrorConfig]) -> Vec<(String, String, u64)> {
+    let mut rows = Vec::new();
+    for config in next.iter().filter(|it| !it.local_topics.is_empty()) {
+        let reader = Reader::new(ReaderKind::Mirror, &config.name);
+        for partition in shard.state().partitions().all() {
+            if !partition.is_ready() || !config.keeps_local(partition.topic()) {
+                continue;
+            }
+            let state = partition
+                .readers()
+                .into_iter()
+                .find(|it| it.reader == reader);
+            let records = state.map_or(0, |state| partition.lag_records(&state));
+            if records > 0 {
+                rows.push((config.name.clone(), partition.topic().to_string(), records));
+            }
+        }
+    }
+    rows
+}
+
 /// The topics that a mirror leaves out, as `GET /mirrors` lists them.
 pub(crate) fn left_out(shard: &Shard, mirror: &str) -> Vec<LeftOut> {
     let (settings, catalog) = (shard.settings(), shard.catalog());

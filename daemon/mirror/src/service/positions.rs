@@ -46,6 +46,12 @@ impl PositionStore for MirrorService {
         shard.settings().mirrors.iter().filter_map(select).collect()
     }
 
+    fn excludes(&self, shard: &Shard, name: &str, topic: &str) -> bool {
+        let settings = shard.settings();
+        let mut mirrors = settings.mirrors.iter();
+        mirrors.any(|config| config.name == name && config.keeps_local(topic))
+    }
+
     fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>> {
         let names = names::load(&shard);
         Box::pin(state::with_keeper(shard, move |keeper| {

@@ -50,6 +50,12 @@ pub trait PositionStore {
     /// The readers that this node's settings give a topic.
     fn selected(&self, shard: &Shard, topic: &str) -> Vec<Selection>;
 
+    /// Whether the settings of a reader exclude a topic on purpose. Its position there stays
+    /// stored, but is no orphan and holds nothing.
+    fn excludes(&self, _shard: &Shard, _name: &str, _topic: &str) -> bool {
+        false
+    }
+
     /// On the leader of the state topic: all positions in these partitions, which are sorted.
     fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>>;
 
@@ -159,6 +165,10 @@ impl Partition {
         let log = (self.role(), self.first_offset());
         let positions = self.registered.positions.borrow();
         let mut readers = positions.resolve(log, &Vec::from_iter(selected), running);
+        readers.retain(|ReaderState { reader, .. }| {
+            let store = store_of(&shard, reader.kind);
+            !store.is_some_and(|store| store.excludes(&shard, &reader.name, self.topic()))
+        });
         readers.extend(self.upload(&shard));
         readers
     }

@@ -51,18 +51,17 @@ fn settings_of(config: &Arc<Config>) -> Settings {
         destination,
         addresses,
         selection: selection.to_vec(),
+        local: Vec::new(),
         unredacted: unredacted.to_vec(),
     };
     let (mut uplinks, mut subscriptions) = (Vec::new(), Vec::new());
     for mirror in &config.mirrors {
         let destination = Destination::Mirror(mirror.name.clone());
         let addresses = Vec::from_iter(mirror.bootstrap.iter().map(ToString::to_string));
-        uplinks.push(uplink(
-            destination,
-            addresses,
-            &mirror.topics,
-            &mirror.unredacted,
-        ));
+        uplinks.push(Uplink {
+            local: mirror.local_topics.clone(),
+            ..uplink(destination, addresses, &mirror.topics, &mirror.unredacted)
+        });
     }
     for bridge in &config.mqtt_bridges {
         if bridge.forward.is_enabled() {
