@@ -21,6 +21,7 @@ mod local_socket;
 mod losses;
 mod mirror_commands;
 mod mirror_replay;
+mod mirror_request;
 mod mirror_verify;
 mod mirrors;
 mod moves;
@@ -233,6 +234,10 @@ fn api_routes() -> Router<Arc<Admin>> {
         .route(
             "/mirrors/{name}/replay/{topic}",
             post(mirror_replay::replay),
+        )
+        .route(
+            "/mirrors/{name}/request/{topic}",
+            post(mirror_request::request),
         )
         .route(
             "/transforms",

@@ -24,6 +24,10 @@ pub(crate) const ADMIN_PLACES_MAX: usize = 256;
 /// closed. Longer than a page may take.
 pub(crate) const ADMIN_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Time after which a call of `sluice mirror request` returns its progress. With the retries of its
+/// last read or write, it stays below the 15 s for which the command waits.
+pub(crate) const REQUEST_STEP_TIME: Duration = Duration::from_secs(4);
+
 /// Clients that one answer of `sluice mqtt status` shows. The others are only counted.
 pub(crate) const MQTT_STATUS_CLIENTS_MAX: usize = 1_000;
 

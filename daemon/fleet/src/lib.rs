@@ -132,6 +132,8 @@ pub enum FleetCommand {
     Retry(requests::RetryArguments),
     /// Let a mirror or bridge of a site send records again from a time or offset
     Replay(requests::ReplayArguments),
+    /// Let a mirror of a site send a past interval of a topic that it does not forward
+    Request(requests::RequestArguments),
     /// Let a site stop keeping records for a mirror, bridge or transform that was removed
     Forget(requests::ForgetArguments),
 }
@@ -178,6 +180,7 @@ impl FleetCommand {
             Self::Commands(arguments) => arguments.run(),
             Self::Retry(arguments) => arguments.run(),
             Self::Replay(arguments) => arguments.run(),
+            Self::Request(arguments) => arguments.run(),
             Self::Forget(arguments) => arguments.run(),
         }
     }

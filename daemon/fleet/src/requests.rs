@@ -12,6 +12,7 @@ use cli::command::admin_client::parse;
 use cli::command::client::CommandError;
 use cli::command::forget::reader_name;
 use cli::command::mirror_commands::CommandsRequest;
+use cli::command::mirror_request::RequestedRecords;
 use cli::command::names::topic_name;
 use cli::command::{forget, mirror, mirror_replay, mqtt_resend, site};
 use console::output::Format;
@@ -23,6 +24,7 @@ Examples:
   sluice fleet accept plant-7 debug --key fleet.key
   sluice fleet pause plant-7 headquarters --key fleet.key
   sluice fleet replay plant-7 headquarters --topic mqtt --from lost --key fleet.key
+  sluice fleet request plant-7 headquarters --topic raw --from -10m --to -9m --key fleet.key
   sluice fleet forget plant-7 cloud --kind bridge --key fleet.key";
 
 /// Arguments of a command for one mirror, bridge or transform of a site.
@@ -116,6 +118,16 @@ pub struct ReplayArguments {
     /// Only say how much would be sent
     #[arg(long)]
     dry_run: bool,
+}
+
+/// Arguments of `sluice fleet request`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RequestArguments {
+    #[command(flatten)]
+    target: TargetArguments,
+    #[command(flatten)]
+    records: RequestedRecords,
 }
 
 /// Arguments of `sluice fleet forget`.
@@ -212,6 +224,13 @@ impl ReplayArguments {
             ));
         }
         mirror_replay::show(&target.post(&format!("/mirrors/{route}"))?, target.output())
+    }
+}
+
+impl RequestArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let result = self.target.post(&self.records.path(&self.target.name)?)?;
+        self.records.show(&result, self.target.output())
     }
 }
 

@@ -27,6 +27,7 @@ pub mod pinned;
 mod positions;
 mod progress;
 mod redaction;
+pub mod request;
 mod routes;
 mod running;
 pub mod sandbox;

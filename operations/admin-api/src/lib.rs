@@ -9,6 +9,7 @@
 pub mod bridges;
 pub mod log;
 pub mod mirror_merge;
+pub mod mirror_request;
 pub mod mirror_status;
 pub mod mirrors;
 pub mod moves;

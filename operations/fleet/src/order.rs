@@ -255,7 +255,13 @@ impl Order {
             | ["", "site", "routes"]
             | ["", "mirrors", _, "commands"] => self.is_read(),
             ["", "mirrors", _, "pause" | "resume" | "retry"]
-            | ["", "mirrors", _, "retry" | "replay" | "commands", _]
+            | [
+                "",
+                "mirrors",
+                _,
+                "retry" | "replay" | "request" | "commands",
+                _,
+            ]
             | ["", "mqtt", "bridges", _, "retry" | "replay"]
             | ["", "mqtt", "bridges", _, "retry" | "replay", _]
             | ["", "site", "accept"]

@@ -287,7 +287,7 @@ impl<'a> Delivery<'a> {
     }
 
     /// Halves the next offer; gives up the records of the last one if it had a single input.
-    fn take_refused(&mut self) -> Option<Vec<Record<'a>>> {
+    pub fn take_refused(&mut self) -> Option<Vec<Record<'a>>> {
         let (inputs, end_offset) = self.offered;
         self.inputs_max = (inputs >> 1).max(1);
         if inputs > 1 {

@@ -30,6 +30,7 @@ mod pass;
 mod processor;
 pub mod progress;
 pub mod redaction;
+pub mod request;
 pub mod state;
 pub mod takeover;
 

@@ -11,6 +11,7 @@ use super::complain;
 use super::forget::ForgetArguments;
 use super::mirror_commands::CommandsArguments;
 use super::mirror_replay::ReplayArguments;
+use super::mirror_request::RequestArguments;
 use super::mirror_verify::VerifyArguments;
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Table};
@@ -42,6 +43,8 @@ pub enum MirrorCommand {
     Retry(RetryArguments),
     /// Send a topic again from a time or offset, after the remote cluster has lost records
     Replay(ReplayArguments),
+    /// Send a past interval of a topic that the mirror does not forward
+    Request(RequestArguments),
     /// List, deliver or discard the commands that a new or restored gateway holds
     Commands(CommandsArguments),
 }
@@ -100,6 +103,7 @@ impl MirrorCommand {
             Self::Retry(arguments) => arguments.retry(),
             Self::Commands(arguments) => arguments.run(),
             Self::Replay(arguments) => arguments.run(),
+            Self::Request(arguments) => arguments.run(),
         }
     }
 }

@@ -17,6 +17,7 @@ pub mod losses;
 pub mod mirror;
 pub mod mirror_commands;
 pub mod mirror_replay;
+pub mod mirror_request;
 pub mod mirror_status;
 mod mirror_verify;
 pub mod mqtt;

@@ -81,6 +81,11 @@ fn only_the_listed_routes_are_allowed() {
             "/mirrors/hq/replay/mqtt?offset=lost&dry_run=true",
             true,
         ),
+        (
+            "POST",
+            "/mirrors/hq/request/raw?from=1&to=2&key=a%2Fb",
+            true,
+        ),
         ("POST", "/mqtt/bridges/cloud/retry", true),
         ("POST", "/readers/mirror/hq/forget?topic=a", true),
         ("GET", "/config", false),

@@ -91,6 +91,14 @@ pub fn is_shared(filter: &str) -> bool {
 #[error("a shared subscription is $share/GROUP/FILTER")]
 pub struct MalformedShare;
 
+/// Returns whether `wanted` is this record key, or a filter that matches it.
+#[must_use]
+pub fn selects_key(wanted: &str, key: &[u8]) -> bool {
+    key == wanted.as_bytes()
+        || (std::str::from_utf8(key).is_ok_and(|key| matches(wanted, key))
+            && is_topic_filter(wanted))
+}
+
 /// Returns whether the filter matches the name. Wildcards do not match a first level that begins
 /// with `$` [MQTT-4.7.2-1].
 #[must_use]

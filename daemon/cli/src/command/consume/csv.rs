@@ -9,7 +9,7 @@ use kafka_lite::record_batch::Record;
 use kafka_lite::wall_clock::{CORRECTIONS_CONFIG, ClockTag, Corrections};
 use web::csv::{Entry, Selection, Sheet, Span};
 
-use super::key::{self, NO_MATCH};
+use super::key::NO_MATCH;
 use super::range::{OffsetRange, StartAt, StopAt};
 use super::{Cluster, Fetcher, Position, TopicPartition, Verdict};
 use super::{CommandError, ConsumeArguments, Decoder, complain, has_raw_records, with_decoded};
@@ -60,7 +60,7 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
         from_ms: range.start_time(),
         to_ms: range.stop_time(),
     })
-    .with_key_matcher(key::selects);
+    .with_key_matcher(mqtt::filter::selects_key);
     let (rows_max, mut spans) = (arguments.num.unwrap_or(u64::MAX), Vec::new());
     for (partition, position) in positions {
         let mut span = Span::default();

@@ -17,11 +17,13 @@ use std::time::Instant;
 
 use clap::{Args, ValueEnum};
 use kafka_lite::record_batch::Record;
+use mqtt::filter::selects_key;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use self::format::RecordFormat;
 pub(super) use self::format::write_record_json;
 use self::group::GroupReader;
+pub(super) use self::key::warn_of_pattern;
 use self::range::{OffsetRange, StartAt};
 use self::writer::Writer;
 use super::client::{BrokerOptions, CommandError, no_partition, partition_number, topic_name};
@@ -164,7 +166,7 @@ impl ConsumeArguments {
             };
         }
         if let Some(wanted) = &self.key {
-            key::warn_of_pattern(wanted);
+            warn_of_pattern(wanted);
         }
         let interrupt = Interrupt::watch()?;
         let mut cluster = self.brokers.connect()?;
@@ -338,7 +340,7 @@ impl<'a> Printer<'a> {
     fn add(&mut self, delivery: &Delivery<'_>) -> Result<(), CommandError> {
         with_decoded(self.decoder.as_mut(), delivery.record, |record| {
             if let Some(wanted) = self.key
-                && !record.key.is_some_and(|found| key::selects(wanted, found))
+                && !record.key.is_some_and(|found| selects_key(wanted, found))
             {
                 return Ok(());
             }

@@ -1,0 +1,165 @@
+//! Reads and copies the records of `sluice mirror request`, on the shard that has the command.
+//!
+//! It uses the calls that transforms make to the leaders of partitions, so it follows a failover.
+//! Nothing is stored but the copies. The rules are in [`transform::request`].
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_lite::catalog::Topic;
+use kafka_lite::record_batch::BatchError;
+use node::shard::Shard;
+use storage::disk::Clock;
+use transform::delivery::Delivery;
+use transform::limits::PASS_OUTPUT_BYTES;
+use transform::request::{Found, Scan, Selection};
+use transform::{Output, StartOffset};
+
+use super::calls::{self, Request, Response};
+use super::running::Backoff;
+use super::writer;
+
+/// Time for which a failed call is repeated. It covers a failover, and a new topic's first leader.
+const RETRY_TIME: Duration = Duration::from_secs(8);
+
+/// Why a request has ended early. What it has copied stays.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// A leader did not read or write.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A stored batch is corrupt.
+    #[error("failed to read offset {0}: {1}")]
+    Corrupt(i64, BatchError),
+    /// The target does not accept a record.
+    #[error("the record at offset {0} was not copied: {1}")]
+    Refused(i64, String),
+}
+
+/// One partition of a request.
+pub struct PartitionRequest<'a> {
+    /// The shard that does the work.
+    pub shard: &'a Rc<Shard>,
+    /// The topic that has the records.
+    pub topic: &'a Topic,
+    /// The index of the partition.
+    pub partition: i32,
+    /// The wanted records.
+    pub selection: &'a Selection,
+}
+
+impl PartitionRequest<'_> {
+    /// The offsets that may hold selected records, and whether earlier ones may have been deleted.
+    ///
+    /// # Errors
+    /// [`RequestError::Unavailable`].
+    pub async fn locate(&self) -> Result<(Range<i64>, bool), RequestError> {
+        let clock = self.shard.clock_status();
+        let lowest_ms = (clock.corrections).lowest_stored_ms(self.selection.times_ms.start);
+        let start = self.offset_of(StartOffset::Time(lowest_ms)).await?;
+        let end = self.offset_of(StartOffset::BeforeEnd(0)).await?;
+        let log_start = self.offset_of(StartOffset::AfterStart(0)).await?;
+        Ok((start..end, log_start > 0 && start <= log_start))
+    }
+
+    /// Scans `offsets` until the shard's clock reaches `deadline`, and copies the selected records
+    /// to `target`, if there is one. Returns them with the offset from which to continue.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn scan(
+        &self,
+        offsets: Range<i64>,
+        target: Option<&str>,
+        deadline: Duration,
+    ) -> Result<(Found, i64), RequestError> {
+        let limits = super::lane::pass_options(self.shard).decompress_limits;
+        let mut scan = Scan::new(self.selection, offsets.clone(), limits);
+        let mut next_offset = offsets.start;
+        while next_offset < offsets.end && self.shard.clock().now() < deadline {
+            let (batches, clock) = (self.read(next_offset).await?, self.shard.clock_status());
+            if self.selection.ends_before(&batches, &clock.corrections) {
+                next_offset = offsets.end;
+                break;
+            }
+            scan.handle_batches(batches);
+            let corrupt = |error| RequestError::Corrupt(next_offset, error);
+            let mut has_more = true;
+            while has_more {
+                has_more = scan.run(&clock.corrections).map_err(corrupt)?;
+                if scan.output_bytes() >= PASS_OUTPUT_BYTES {
+                    self.copy(&scan.take_output(), target).await?;
+                }
+                self.shard.yield_if_due().await;
+            }
+            if scan.remaining().start == next_offset {
+                let reason = format!("the log has no batch at offset {next_offset}");
+                return Err(RequestError::Unavailable(reason));
+            }
+            next_offset = scan.remaining().start;
+        }
+        self.copy(&scan.take_output(), target).await?;
+        Ok((scan.finish(), next_offset))
+    }
+
+    async fn offset_of(&self, place: StartOffset) -> Result<i64, RequestError> {
+        match self.ask(Request::Locate(place)).await? {
+            (Response::Offset(offset), _) => Ok(offset),
+            _ => Err(RequestError::Unavailable(calls::UNEXPECTED.to_owned())),
+        }
+    }
+
+    /// Committed batches from `offset` on, as they may be passed on; none at the end of the log.
+    async fn read(&self, offset: i64) -> Result<Vec<Bytes>, RequestError> {
+        let (_, batches) = self.ask(Request::Batches(offset)).await?;
+        node::site::exit::redact_early(self.shard, &self.topic.name, vec![batches])
+            .map_err(RequestError::Unavailable)
+    }
+
+    async fn ask(&self, request: Request) -> Result<(Response, Bytes), RequestError> {
+        let source = (self.topic, self.partition);
+        self.retry(async || calls::ask(self.shard, source, request.clone(), Bytes::new()).await)
+            .await
+    }
+
+    async fn copy(&self, records: &Output, target: Option<&str>) -> Result<(), RequestError> {
+        let Some(name) = target.filter(|_| !records.is_empty()) else {
+            return Ok(());
+        };
+        let producer_id = (self.selection).producer_id(self.topic.topic_id, self.partition);
+        let mut delivery = Delivery::new(records, 0, producer_id);
+        loop {
+            let sent = self.retry(async || {
+                let topic = writer::output_topic(self.shard, &self.topic.name, name).await?;
+                let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+                let partition = self.partition % count.max(1);
+                writer::send(self.shard, (&topic, partition), &mut delivery).await
+            });
+            let Some(reason) = sent.await? else {
+                return Ok(());
+            };
+            // Smaller batches follow, until a single record is refused.
+            if let Some(record) = delivery.take_refused().unwrap_or_default().first() {
+                return Err(RequestError::Refused(record.offset, reason));
+            }
+        }
+    }
+
+    async fn retry<T>(
+        &self,
+        mut attempt: impl AsyncFnMut() -> Result<T, String>,
+    ) -> Result<T, RequestError> {
+        let (deadline, mut backoff) = (self.shard.clock().now() + RETRY_TIME, Backoff::new());
+        loop {
+            match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(reason) if self.shard.clock().now() >= deadline || self.shard.is_stopping() => {
+                    return Err(RequestError::Unavailable(reason));
+                }
+                Err(_) => backoff.wait().await,
+            }
+        }
+    }
+}
