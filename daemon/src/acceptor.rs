@@ -152,9 +152,9 @@ async fn place(
     let ticket = match admission::issue_ticket(shard, address, (protocol, transport), target).await
     {
         Ok(ticket) => ticket,
-        Err((limit, value)) => {
-            limit.reached(format_args!("client {address}, limit {value}"));
-            return shard.metrics().count_connection_refused();
+        Err(refusal) => {
+            let client = format_args!("client {address}");
+            return ticket::report_refusal(shard, client, protocol, refusal);
         }
     };
     // Answers are small and waited for; a failure only makes them slower.

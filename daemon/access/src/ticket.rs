@@ -1,5 +1,6 @@
 //! The limits on connections, and the ticket that counts one against them.
 
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -118,6 +119,23 @@ pub fn anonymous_mqtt_bytes() -> u64 {
     super::admission::anonymous_mqtt_count() * price(Protocol::Mqtt, Transport::Tls).1
 }
 
+/// Reports a connection that [`ConnectionTicket::issue`] has refused.
+pub fn report_refusal(
+    shard: &Shard,
+    client: impl Display,
+    protocol: Protocol,
+    (limit, value): (&'static Limit, u64),
+) {
+    let is_configured = shard.process().connections_max(protocol) == Some(value);
+    if limit.name == total_limit(protocol).name && !is_configured {
+        let largest_user = shard.pool().largest_user();
+        limit.reached(format_args!("{client}, limit {value}{largest_user}"));
+    } else {
+        limit.reached(format_args!("{client}, limit {value}"));
+    }
+    shard.metrics().count_connection_refused();
+}
+
 impl ConnectionTicket {
     /// Counts a client whose bytes pass between this shard and another node; `None` at a limit.
     pub async fn for_relayed(
@@ -126,9 +144,13 @@ impl ConnectionTicket {
         way: (Protocol, Transport),
     ) -> Option<Self> {
         let issued = super::admission::issue_ticket(shard, address, way, shard.id()).await;
-        let reported = issued.inspect_err(|(limit, value)| {
-            limit.reached(format_args!("relayed client {address}, limit {value}"));
-            shard.metrics().count_connection_refused();
+        let reported = issued.inspect_err(|refusal| {
+            report_refusal(
+                shard,
+                format_args!("relayed client {address}"),
+                way.0,
+                *refusal,
+            );
         });
         reported.ok()
     }

@@ -107,10 +107,13 @@ async fn commit(
     random: [u8; 32],
 ) -> Result<(), String> {
     let memory_bytes = shard.process().memory_bytes;
+    let check_bytes_max = shard.pool().ledger().password_check_bytes_max();
     let changed = controller::change(&shard, move |catalog, context| {
         let node = Node {
             random: &random,
             memory_bytes,
+            check_bytes_max,
+            memory_advice: &context.memory_advice,
         };
         let view = catalog.view();
         let layers = view.layers(context.node_id, &context.static_configs);

@@ -9,6 +9,7 @@ use kafka_coordinator::group::{Coordinator, Now, Options};
 use kafka_lite::catalog::{Catalog, OFFSETS_TOPIC, Topic, TopicId};
 use kafka_lite::primitive::Uuid;
 use node::controller;
+use node::memory::Kind;
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service};
@@ -19,6 +20,9 @@ use storage::disk::Clock;
 
 use crate::limits::CATCH_UP_PAUSE;
 use crate::refusals;
+
+/// The charge to the pool moves in these steps, so that a commit takes no lock.
+const CHARGE_STEP_BYTES: usize = 16 * 1024;
 
 /// The groups of one shard.
 #[derive(Default)]
@@ -39,6 +43,11 @@ pub(crate) fn offsets_partition(shard: &Shard, index: i32) -> Option<Rc<Partitio
     shard.state().partitions().get(topic_id, index)
 }
 
+/// To be called before a request that may add a member.
+pub(crate) fn prepare_join(shard: &Shard, coordinator: &mut Coordinator) {
+    coordinator.set_full(shard.pool().ledger().is_exhausted_for(Kind::Groups));
+}
+
 struct Host(Rc<Shard>);
 
 impl GroupHost for Host {
@@ -52,11 +61,14 @@ impl GroupHost for Host {
 
     /// Responses to group requests carry only an error code, so the cause goes to the log.
     fn handle_input(&self, coordinator: &mut Coordinator) {
+        let bytes = (coordinator.allocated_bytes()).next_multiple_of(CHARGE_STEP_BYTES);
+        self.0.set_table_bytes(Kind::Groups, bytes as u64);
         if let Some((limit, group_id)) = coordinator.poll_limit_reached() {
             let used = coordinator.memory_bytes();
             let budget = memory_bytes_max(&self.0);
             refusals::of_group(limit).reached(format_args!(
-                "groups use {used} of {budget} bytes; group '{group_id}'"
+                "groups use {used} of {budget} bytes{}; group '{group_id}'",
+                self.0.pool().largest_user()
             ));
         }
         self.0.service::<GroupService>().timer_changed.notify();

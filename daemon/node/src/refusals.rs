@@ -47,7 +47,7 @@ pub static PACKING: Limit = Limit::new(
 static PARTITIONS: Limit = Limit::new(
     "partitions",
     "new partitions refused: too many in total",
-    "delete topics or raise `memory`",
+    "raise `memory`, or reduce the largest user of the memory pool",
 );
 static PARTITIONS_PER_TOPIC: Limit = Limit::new(
     "partitions_per_topic",

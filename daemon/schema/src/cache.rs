@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use node::memory::Kind;
 use node::shard::Shard;
 use schema::{Bundle, Error};
 use storage::disk::Clock;
@@ -111,6 +112,7 @@ async fn get(shard: &Rc<Shard>, key: Key, must_ask: bool) -> Result<Value, Error
         used_at: now,
     };
     cache.insert(key, entry, cache_bytes_max(shard));
+    shard.set_table_bytes(Kind::Schemas, cache.bytes.get() as u64);
     Ok(value)
 }
 

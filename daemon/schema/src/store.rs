@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use cluster::{OnCorruption, StateError, StateRecord};
+use node::memory::{self, Charge};
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
@@ -37,6 +38,7 @@ pub(crate) struct Store {
     /// Shared with the helper thread only while `lock` is held, so only a commit that has timed
     /// out may copy it.
     index: RefCell<Arc<Index>>,
+    index_memory: Charge,
     lock: Rc<MemoryBudget>,
     /// Stays set after [`COMMIT_TIMEOUT`], when `lock` is released for requests that store nothing.
     is_committing: Cell<bool>,
@@ -101,6 +103,7 @@ impl Store {
             partition: Rc::clone(partition),
             log: state::open(shard, partition, leadership, Acks::Majority),
             index: RefCell::default(),
+            index_memory: shard.pool().charge(memory::Kind::Schemas, 0),
             lock: MemoryBudget::new("schema_registry", 1),
             is_committing: Cell::new(false),
             other_keys: RefCell::default(),
@@ -134,6 +137,7 @@ impl Store {
         });
         if loaded.await.is_err() {
             self.index.take();
+            self.index_memory.set(0);
             self.other_keys.take();
         }
     }
@@ -151,6 +155,7 @@ impl Store {
         for record in records {
             Arc::make_mut(&mut index).apply(record);
         }
+        self.index_memory.set(index.bytes() as u64);
     }
 
     /// Looks at the index once it is loaded.

@@ -30,8 +30,12 @@ pub struct User {
     pub used_bytes: u64,
     /// With what is kept for clients that reconnect, or for a failover.
     pub claimed_bytes: u64,
+    /// How to reduce it, such as "delete topics".
+    pub remedy: &'static str,
     /// The kind is MQTT clients.
     pub is_of_clients: bool,
+    /// It is shown even if it is small, or the pool is nearly empty.
+    pub is_always_named: bool,
 }
 
 /// What one uplink does not forward.
@@ -64,7 +68,15 @@ impl Pool {
             }
         };
         let largest = self.users.iter().take(NAMED_USERS_MAX);
-        Vec::from_iter(largest.map(describe)).join(", ")
+        let others = self.users.iter().skip(NAMED_USERS_MAX);
+        let named = largest.chain(others.filter(|user| user.is_always_named));
+        Vec::from_iter(named.map(describe)).join(", ")
+    }
+
+    /// How to reduce its largest user.
+    fn remedy(&self) -> &'static str {
+        let largest = self.users.first();
+        largest.map_or("remove what the site does not need", |user| user.remedy)
     }
 }
 
@@ -96,21 +108,20 @@ pub(crate) fn examine(facts: &Facts) -> Finding {
         if !pool.left_out.is_empty() {
             let uplinks = Vec::from_iter(pool.left_out.iter().map(LeftOut::describe)).join("; ");
             let detail = format!("the site does not fit into memory: {uplinks}; {users}");
-            let advice = "raise `memory`, delete topics, or forward fewer of them";
+            let advice = format!("raise `memory`, or {}", pool.remedy());
             return Finding::warning("memory", detail).advise(advice);
         }
         if pool.free_bytes < pool.bytes >> 8 {
             let detail = format!("memory is full, so new topics and clients are refused: {users}");
             let is_for_absent = |user: &User| user.is_of_clients && pool.has_reserve(user);
-            let advice = match pool.users.iter().any(is_for_absent) {
-                true => {
-                    "raise `memory`; if MQTT clients are gone for good, lower mqtt.connections.max"
-                }
-                false => "raise `memory`, or remove what the site does not need",
-            };
+            let mut advice = format!("raise `memory`, or {}", pool.remedy());
+            if pool.users.iter().any(is_for_absent) {
+                advice.push_str("; if MQTT clients are gone for good, lower mqtt.connections.max");
+            }
             return Finding::warning("memory", detail).advise(advice);
         }
-        if pool.free_bytes < pool.bytes - (pool.bytes >> 2) {
+        let has_named_user = pool.users.iter().any(|user| user.is_always_named);
+        if has_named_user || pool.free_bytes < pool.bytes - (pool.bytes >> 2) {
             detail = format!("{detail}; {users}, {} free", size(pool.free_bytes));
         }
     }

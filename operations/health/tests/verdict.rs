@@ -4,6 +4,7 @@ use health::certificates::Files;
 use health::disk::Volume;
 use health::flows::Flows;
 use health::links::{Mqtt, Transforms};
+use health::memory::{Pool, User};
 use health::watch::Watch;
 use health::{Facts, Finding, Process, ShardFacts, SiteFacts, Status, examine};
 use serde_json::{from_value, json};
@@ -12,6 +13,10 @@ use storage::readers::{Reader, ReaderKind};
 type Change = fn(&mut Facts, &mut ShardFacts, &mut SiteFacts);
 
 fn verdict(change: Change) -> Status {
+    Status::of_all(&findings(change))
+}
+
+fn findings(change: Change) -> Vec<Finding> {
     let mut facts = Facts {
         process: Process::default(),
         shards: vec![ShardFacts::default()],
@@ -42,7 +47,7 @@ fn verdict(change: Change) -> Status {
     change(&mut facts, &mut shard, &mut site);
     facts.shards.push(shard);
     facts.site = Some(site);
-    Status::of_all(&examine(&facts))
+    examine(&facts)
 }
 
 fn assert_none_is_well(changes: &[Change]) {
@@ -69,6 +74,43 @@ fn unknown_is_never_healthy() {
     assert!(from_value::<Mqtt>(json!({"connections": 0, "sessions": 0})).is_err());
     let later = json!({"name": "x", "status": "new", "detail": ""});
     assert!(from_value::<Finding>(later).unwrap().needs_attention());
+}
+
+/// A pool of 100 MB whose smallest user is the check of a password.
+fn pool(free_bytes: u64) -> Pool {
+    let user = |name, bytes, remedy| User {
+        name,
+        used_bytes: bytes,
+        claimed_bytes: bytes,
+        remedy,
+        is_of_clients: false,
+        is_always_named: name == "argon2id logins",
+    };
+    Pool {
+        bytes: 100_000_000,
+        free_bytes,
+        users: vec![
+            user("MQTT sessions", 4_000_000, "use clean sessions"),
+            user("partitions", 3_000_000, "delete topics"),
+            user("schemas", 2_000_000, "delete schemas"),
+            user("argon2id logins", 1_000_000, "set passwords"),
+        ],
+        left_out: Vec::new(),
+    }
+}
+
+#[test]
+fn the_memory_names_a_password_check_and_advises_on_the_largest_user() {
+    let memory = |change: Change| {
+        let mut all = findings(change).into_iter();
+        all.find(|finding| finding.name == "memory").unwrap()
+    };
+    let nearly_empty = memory(|_, shard, _| shard.pool = Some(pool(90_000_000)));
+    assert_eq!(nearly_empty.status, Status::Ok);
+    assert!(nearly_empty.detail.contains("1.0 MB for argon2id logins"));
+    let full = memory(|_, shard, _| shard.pool = Some(pool(0)));
+    assert!(full.detail.contains("refused: 4.0 MB for MQTT sessions"));
+    assert!(full.advice.unwrap().contains("or use clean sessions"));
 }
 
 #[test]

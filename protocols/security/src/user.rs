@@ -319,6 +319,13 @@ pub fn password_kinds(stored: &[u8]) -> Vec<&'static str> {
     scram.chain(is_imported.then_some("imported")).collect()
 }
 
+/// The most memory that the check of any user's password allocates.
+#[must_use]
+pub fn check_bytes_max(catalog: &CatalogSnapshot) -> u64 {
+    let hashes = (catalog.entries(SPACE)).filter_map(|(_, stored)| imported(stored));
+    hashes.map(|hash| hash.memory_bytes()).max().unwrap_or(0)
+}
+
 /// The imported hash of a stored user.
 pub(crate) fn imported(stored: &[u8]) -> Option<ImportedHash> {
     let text = std::str::from_utf8(stored.strip_prefix(&[IMPORTED_FORMAT])?).ok()?;

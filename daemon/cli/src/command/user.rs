@@ -10,6 +10,7 @@ use config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
 use config::security::random_bytes;
 use config::text_file;
 use config::value::number;
+use health::text::size;
 use kafka_lite::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ScramCredentialDeletion,
     ScramCredentialUpsertion,
@@ -23,7 +24,7 @@ use kafka_lite::api::describe_user_scram_credentials::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::sasl::Mechanism;
-use security::imported;
+use security::imported::{self, ImportedHash};
 use security::limits::ITERATIONS;
 use security::user::{DISCONNECT_CODE, Hash, IMPORTED_CODE, UNKNOWN_CODE};
 use serde_json::json;
@@ -259,12 +260,13 @@ impl ImportArguments {
         let existing = describe(&mut cluster, None)?.into_iter();
         let existing: BTreeSet<String> = existing.map(|(name, _)| name).collect_by_insert();
         let (mut table, mut errors) = (Table::new(COLUMNS), Vec::new());
+        let mut check_bytes = 0;
         for part in users.chunks(USERS_PER_REQUEST) {
             let failures = match self.dry_run {
                 true => Vec::new(),
                 false => alter(&mut cluster, &import_request(part))?,
             };
-            for (name, _) in part {
+            for (name, hash) in part {
                 let status = match (self.dry_run, existing.contains(*name)) {
                     _ if failures.iter().any(|one| one.user == *name) => "failed",
                     (true, true) => "exists",
@@ -273,10 +275,22 @@ impl ImportArguments {
                     (false, false) => "imported",
                 };
                 table.push(vec![json!(name), json!(status)]);
+                if status != "failed"
+                    && let Ok(hash) = ImportedHash::parse(hash)
+                {
+                    check_bytes = hash.memory_bytes().max(check_bytes);
+                }
             }
             errors.extend(failures.into_iter().map(|one| one.error));
         }
         self.options.output().table(&table)?;
+        if check_bytes > 0 {
+            complain(format_args!(
+                "while a user has an argon2id hash, the broker keeps {} of its `memory` for \
+                 logins. To free that, set those passwords again with `sluice user create`",
+                size(check_bytes)
+            ));
+        }
         // The imported users are usually those of the password file.
         let unused = password_stores(&mut cluster).filter(|stores| !stores.has_users);
         if let Some(warning) = unused.and_then(PasswordStores::warning) {

@@ -5,10 +5,12 @@
 //! home stores so that its memory is kept while it does not run.
 //!
 //! Invariants        1. a reservation never makes the claims of all kinds exceed the pool. Only
-//!                      charges for what exists already can.
+//!                      charges for what exists already can, and clients that may be returning.
 //!                   2. a kind can always use what is kept for it, whatever the others have.
+//!                   3. auxiliary kinds change nothing about what is forwarded or loaded.
 
 pub mod forwarding;
+mod kind;
 pub mod prices;
 pub mod record;
 #[cfg(test)]
@@ -16,102 +18,7 @@ mod tests;
 
 use kafka_lite::order::StableSort;
 
-use self::prices::HTTP_CONNECTION_BYTES;
-
-/// HTTP connections that any pool keeps memory for.
-const HTTP_CONNECTIONS_MIN: u64 = 16;
-
-/// What memory is reserved for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The topics of users, and their partitions on this node.
-    Partitions,
-    /// The broker's own topics.
-    InternalTopics,
-    /// The lanes of mirrors and downlinks and the cursors of bridges, one for each partition.
-    Readers,
-    /// The queues of mirrors and bridges, and further lanes for the keys of a partition.
-    Uplinks,
-    /// Code, instances and lanes.
-    Transforms,
-    /// MQTT connections with their sockets, wills and subscriptions.
-    MqttClients,
-    /// With their sockets.
-    KafkaConnections,
-    /// With their sockets.
-    HttpConnections,
-    /// The Kafka connections of the owner's commands.
-    Administration,
-    /// Persistent MQTT sessions.
-    Sessions,
-    /// The index of retained topics, and its cache.
-    Retained,
-    /// The index of desired values, and its cache.
-    Desired,
-    /// The kernel's pages in the sockets of MQTT clients that do not read.
-    Unsent,
-}
-
-impl Kind {
-    /// In the order of the declaration.
-    pub const ALL: [Self; 13] = [
-        Self::Partitions,
-        Self::InternalTopics,
-        Self::Readers,
-        Self::Uplinks,
-        Self::Transforms,
-        Self::MqttClients,
-        Self::KafkaConnections,
-        Self::HttpConnections,
-        Self::Administration,
-        Self::Sessions,
-        Self::Retained,
-        Self::Desired,
-        Self::Unsent,
-    ];
-
-    /// Its label in the metrics, and its name in a sentence.
-    pub const fn names(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Partitions => ("partitions", "partitions"),
-            Self::InternalTopics => ("internal_topics", "internal topics"),
-            Self::Readers => ("readers", "the forwarding of partitions"),
-            Self::Uplinks => ("uplinks", "mirrors and bridges"),
-            Self::Transforms => ("transforms", "transforms"),
-            Self::MqttClients => ("mqtt_clients", "MQTT clients"),
-            Self::KafkaConnections => ("kafka_connections", "Kafka connections"),
-            Self::HttpConnections => ("http_connections", "HTTP connections"),
-            Self::Administration => ("administration", "administration"),
-            Self::Sessions => ("sessions", "MQTT sessions"),
-            Self::Retained => ("retained", "retained topics"),
-            Self::Desired => ("desired", "desired values"),
-            Self::Unsent => ("unsent", "unsent MQTT messages"),
-        }
-    }
-
-    /// What no other kind can take from it, in a pool of this size.
-    fn minimum_bytes(self, pool_bytes: u64) -> u64 {
-        match self {
-            Self::MqttClients => pool_bytes >> 5,
-            Self::KafkaConnections => pool_bytes >> 7,
-            Self::HttpConnections => HTTP_CONNECTIONS_MIN * HTTP_CONNECTION_BYTES,
-            Self::InternalTopics
-            | Self::Administration
-            | Self::Sessions
-            | Self::Retained
-            | Self::Desired => pool_bytes >> 8,
-            Self::Partitions | Self::Readers | Self::Uplinks | Self::Transforms | Self::Unsent => 0,
-        }
-    }
-
-    /// Whether it may take the memory that partitions which are not forwarded have left free.
-    const fn serves_clients(self) -> bool {
-        !matches!(
-            self,
-            Self::Partitions | Self::Readers | Self::Uplinks | Self::Transforms | Self::Retained
-        )
-    }
-}
+pub use self::kind::Kind;
 
 /// A value for each [`Kind`].
 #[derive(Clone, Debug, Default)]
@@ -170,10 +77,16 @@ impl Ledger {
         (self.used_bytes[kind].max(self.kept_bytes[kind])).max(minimum_bytes)
     }
 
+    /// The claims of all kinds, or of all but the auxiliary ones.
+    fn total_claimed_bytes(&self, counts_auxiliary: bool) -> u64 {
+        let counts = |kind: &Kind| counts_auxiliary || !kind.is_auxiliary();
+        let kinds = Kind::ALL.into_iter().filter(counts);
+        kinds.map(|kind| self.claimed_bytes(kind)).sum()
+    }
+
     /// What no kind has claimed.
     pub fn unclaimed_bytes(&self) -> u64 {
-        let claims = Kind::ALL.map(|kind| self.claimed_bytes(kind));
-        self.pool_bytes.saturating_sub(claims.iter().sum())
+        (self.pool_bytes).saturating_sub(self.total_claimed_bytes(true))
     }
 
     /// What no kind uses now. Bytes that wait in sockets for a moment may borrow it.
@@ -183,12 +96,60 @@ impl Ledger {
     }
 
     /// What a kind may still reserve.
+    ///
+    /// Auxiliary kinds can fill the pool of a site that was working, as after an upgrade. Clients
+    /// that cannot be recognised on their return then still get up to a sixteenth of it.
     pub fn free_bytes(&self, kind: Kind) -> u64 {
+        let free_bytes = self.free_bytes_with(kind, self.unclaimed_bytes());
+        if !kind.has_unrecorded_clients() {
+            return free_bytes;
+        }
+        let allowance_bytes = (self.pool_bytes >> 4).saturating_sub(self.used_bytes[kind]);
+        free_bytes.max(allowance_bytes.min(self.free_bytes_for_existing(kind)))
+    }
+
+    /// What a kind may take for objects that the site has already, which auxiliary kinds do not
+    /// reduce.
+    pub fn free_bytes_for_existing(&self, kind: Kind) -> u64 {
+        let unclaimed_bytes = (self.pool_bytes).saturating_sub(self.total_claimed_bytes(false));
+        self.free_bytes_with(kind, unclaimed_bytes)
+    }
+
+    /// What new sessions or retained topics may take. One client can create any number of them,
+    /// so beyond an eighth of the pool they must leave an eighth free.
+    pub fn free_bytes_for_new(&self, kind: Kind) -> u64 {
+        let eighth_bytes = self.pool_bytes >> 3;
+        let within_bytes = eighth_bytes.saturating_sub(self.used_bytes[kind]);
+        let spare_bytes = self.unclaimed_bytes().saturating_sub(eighth_bytes);
+        let beyond_bytes = self.free_bytes_with(kind, spare_bytes);
+        within_bytes.min(self.free_bytes(kind)).max(beyond_bytes)
+    }
+
+    /// The unused reserve of a kind, and `shared_bytes` if it may have those.
+    fn free_bytes_with(&self, kind: Kind, shared_bytes: u64) -> u64 {
         let own_bytes = self.claimed_bytes(kind) - self.used_bytes[kind];
         match self.is_forwarding_limited && !kind.serves_clients() {
             true => own_bytes,
-            false => own_bytes + self.unclaimed_bytes(),
+            false => own_bytes + shared_bytes,
         }
+    }
+
+    /// Whether groups or topic aliases must take no new entry. They may use the tolerance, and a
+    /// few always fit.
+    pub fn is_exhausted_for(&self, kind: Kind) -> bool {
+        self.used_bytes[kind] >= self.pool_bytes >> 7
+            && self.total_claimed_bytes(true) >= self.pool_bytes + self.tolerance_bytes()
+    }
+
+    /// Whether a client that connects is offered topic aliases. That ends well before
+    /// [`Self::is_exhausted_for`], so that one which was disconnected for them returns without.
+    pub fn offers_topic_aliases(&self) -> bool {
+        self.used_bytes[Kind::TopicAliases] < self.pool_bytes >> 8 || self.unclaimed_bytes() > 0
+    }
+
+    /// The most memory that the check of a newly imported password hash may take.
+    pub fn password_check_bytes_max(&self) -> u64 {
+        self.used_bytes[Kind::PasswordCheck] + self.free_bytes(Kind::PasswordCheck)
     }
 
     /// Reserves for a new object. False if that does not fit; nothing has changed then.
@@ -244,14 +205,15 @@ impl Ledger {
 
     /// Whether half of that tolerance is left for what the broker needs to keep records moving.
     pub fn has_tolerance_left(&self) -> bool {
-        let claims = Kind::ALL.map(|kind| self.claimed_bytes(kind));
-        claims.iter().sum::<u64>() <= self.pool_bytes + (self.tolerance_bytes() >> 1)
+        self.total_claimed_bytes(false) <= self.pool_bytes + (self.tolerance_bytes() >> 1)
     }
 
-    /// What the kinds need that cannot give way, except for `own`. Without `counts_kept`, that
-    /// leaves out the memory for a failover.
+    /// What the kinds need that cannot give way, except for `own` and the auxiliary ones. Without
+    /// `counts_kept`, that leaves out the memory for a failover.
     pub fn needed_bytes_beside(&self, own: Kind, counts_kept: bool) -> u64 {
-        let counts = |kind: &Kind| ![own, Kind::Readers, Kind::Unsent].contains(kind);
+        let counts = |kind: &Kind| {
+            !kind.is_auxiliary() && ![own, Kind::Readers, Kind::Unsent].contains(kind)
+        };
         let bytes = |kind| match counts_kept {
             true => self.claimed_bytes(kind),
             false => self.used_bytes[kind],

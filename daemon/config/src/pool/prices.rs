@@ -71,6 +71,14 @@ pub const MQTT_FEED_BYTES: u64 = 2_500;
 pub const MQTT_DEVICE_BYTES: u64 =
     SOCKET_BYTES + MQTT_CONNECTION_BYTES + MQTT_SUBSCRIBER_BYTES + MQTT_PARTITION_READER_BYTES;
 
+/// An idempotent producer in one partition, with its copy in a checkpoint.
+pub const PRODUCER_BYTES: u64 = 400;
+
+/// Transactional ids that their coordinators count as `counted_bytes`.
+pub const fn transactional_id_bytes(counted_bytes: u64) -> u64 {
+    counted_bytes + (counted_bytes >> 2)
+}
+
 /// A mirror, downlink or bridge that reads or fills each partition of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicReader<'a> {

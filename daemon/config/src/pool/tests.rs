@@ -27,6 +27,8 @@ fn each_documented_capacity_fits_on_its_own() {
     let count = |kind, bytes, uplink_bytes| {
         let mut ledger = Ledger::new(pool_bytes(130 * MB, 1));
         ledger.replace(Kind::Uplinks, 0, uplink_bytes);
+        // Any site may fill these.
+        ledger.replace(Kind::Activity, 0, 6_100_000);
         fill(&mut ledger, kind, bytes)
     };
     let partition_bytes = TOPIC_BYTES + PARTITION_BYTES;
@@ -37,7 +39,72 @@ fn each_documented_capacity_fits_on_its_own() {
     assert!(count(Kind::Partitions, mirrored_bytes, kept_bytes) >= 7_700);
     let two_connections_bytes = MQTT_DEVICE_BYTES + SOCKET_BYTES + MQTT_CONNECTION_BYTES;
     assert!(count(Kind::MqttClients, two_connections_bytes, 0) >= 5_000);
+    assert!(count(Kind::MqttClients, MQTT_DEVICE_BYTES + 250, 0) >= 8_000);
     assert!(count(Kind::KafkaConnections, kafka_bytes, 0) >= 2_200);
+    let ledger = Ledger::new(pool_bytes(130 * MB, 1));
+    assert!(ledger.free_bytes_for_new(Kind::Retained) >= 100_000 * 500);
+    assert!(ledger.free_bytes_for_new(Kind::Sessions) >= 10_000 * 5_000);
+}
+
+#[test]
+fn new_sessions_and_retained_topics_leave_an_eighth_once_they_hold_one() {
+    for kind in [Kind::Sessions, Kind::Retained] {
+        // What the kind ends with, and what is left for others, in whole MB.
+        let fill_beside = |partition_bytes| {
+            let mut ledger = Ledger::new(128 * MB);
+            ledger.replace(Kind::Partitions, 0, partition_bytes);
+            while ledger.free_bytes_for_new(kind) >= 1_000 {
+                assert!(ledger.try_reserve(kind, 1_000));
+            }
+            let left_bytes = ledger.unclaimed_bytes();
+            assert_eq!(ledger.free_bytes_for_existing(kind), left_bytes);
+            [ledger.used_bytes(kind), left_bytes].map(|bytes| bytes.div_euclid(MB))
+        };
+        assert_eq!(fill_beside(0), [104, 16]);
+        assert_eq!(fill_beside(100 * MB), [16, 4]);
+        assert_eq!(fill_beside(110 * MB), [10, 0]);
+    }
+}
+
+#[test]
+fn auxiliary_kinds_refuse_only_newcomers() {
+    let mut before = Ledger::new(128 * MB);
+    before.replace(Kind::Partitions, 0, 40 * MB);
+    before.replace(Kind::Readers, 0, 30 * MB);
+    before.keep(Kind::MqttClients, 30 * MB);
+    for auxiliary in Kind::ALL.into_iter().filter(|kind| kind.is_auxiliary()) {
+        let mut ledger = before.clone();
+        ledger.replace(auxiliary, 0, 48 * MB);
+        assert!(!ledger.try_reserve(Kind::Partitions, 1));
+        assert_eq!(budget_bytes(&ledger, 30 * MB, None, true), None);
+        assert!(ledger.has_tolerance_left());
+        for kind in HomeRecord::STORED_KINDS.into_iter().chain([Kind::Uplinks]) {
+            assert_eq!(ledger.load_bytes_max(kind), before.load_bytes_max(kind));
+            let free_bytes = ledger.free_bytes_for_existing(kind);
+            assert_eq!(free_bytes, before.free_bytes(kind));
+        }
+        assert_eq!(fill(&mut ledger.clone(), Kind::MqttClients, MB), 30);
+        for kind in [
+            Kind::KafkaConnections,
+            Kind::HttpConnections,
+            Kind::Sessions,
+        ] {
+            assert_eq!(fill(&mut ledger.clone(), kind, MB), 8);
+        }
+    }
+}
+
+#[test]
+fn groups_and_aliases_end_with_the_tolerance_but_a_few_always_fit() {
+    let mut ledger = Ledger::new(128 * MB);
+    ledger.replace(Kind::Partitions, 0, ledger.unclaimed_bytes());
+    assert!(ledger.offers_topic_aliases());
+    ledger.replace(Kind::TopicAliases, 0, 8 * MB - 1);
+    assert!(!ledger.offers_topic_aliases() && !ledger.is_exhausted_for(Kind::TopicAliases));
+    ledger.replace(Kind::Groups, 0, MB - 1);
+    assert!(ledger.is_exhausted_for(Kind::TopicAliases) && !ledger.is_exhausted_for(Kind::Groups));
+    ledger.replace(Kind::Groups, 0, 1);
+    assert!(ledger.is_exhausted_for(Kind::Groups));
 }
 
 #[test]
@@ -53,7 +120,7 @@ fn reservations_stay_within_the_pool_and_clients_can_always_return() {
         let (mut ledger, mut held) = (Ledger::new(100 * MB), Vec::new());
         let mut peak_bytes = 0;
         for _ in 0..2_000 {
-            let kind = Kind::ALL[usize::try_from(below(13)).unwrap()];
+            let kind = Kind::ALL[usize::try_from(below(Kind::ALL.len() as u64)).unwrap()];
             let bytes = below(MB);
             if below(3) > 0 && ledger.try_reserve(kind, bytes) {
                 held.push((kind, bytes));
@@ -66,7 +133,14 @@ fn reservations_stay_within_the_pool_and_clients_can_always_return() {
             let used_bytes = ledger.used_bytes(Kind::MqttClients);
             peak_bytes = used_bytes.max(peak_bytes);
             let claims = Kind::ALL.map(|kind| ledger.claimed_bytes(kind));
-            assert!(claims.iter().sum::<u64>() <= 100 * MB, "seed {seed}");
+            let unrecorded = Kind::ALL
+                .into_iter()
+                .filter(|it| it.has_unrecorded_clients());
+            let allowance = |kind| ledger.used_bytes(kind).min((100 * MB) >> 4);
+            let allowances_bytes: u64 = unrecorded.map(allowance).sum();
+            assert!(ledger.total_claimed_bytes(false) <= 100 * MB, "seed {seed}");
+            let claimed_bytes: u64 = claims.iter().sum();
+            assert!(claimed_bytes <= 100 * MB + allowances_bytes, "seed {seed}");
             let free_bytes = ledger.free_bytes(Kind::MqttClients);
             assert!(used_bytes + free_bytes >= peak_bytes, "seed {seed}");
         }

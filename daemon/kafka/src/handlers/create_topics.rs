@@ -257,6 +257,7 @@ mod tests {
                 node_id: 1,
                 static_configs,
                 partitions_max: usize::MAX,
+                memory_advice: String::new(),
                 metadata_scale: usize::MAX,
                 nodes_down: Vec::new(),
             },

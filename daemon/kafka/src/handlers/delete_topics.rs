@@ -239,6 +239,7 @@ mod tests {
             node_id: 1,
             static_configs,
             partitions_max: usize::MAX,
+            memory_advice: String::new(),
             metadata_scale: usize::MAX,
             nodes_down: Vec::new(),
         };
@@ -299,6 +300,7 @@ mod tests {
             node_id: 1,
             static_configs,
             partitions_max: usize::MAX,
+            memory_advice: String::new(),
             metadata_scale: usize::MAX,
             nodes_down: Vec::new(),
         };

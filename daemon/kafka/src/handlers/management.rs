@@ -48,10 +48,13 @@ pub(super) fn alter(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
         .map(uuid::Uuid::into_bytes)
         .concat();
     let memory_bytes = shard.process().memory_bytes;
+    let check_bytes_max = shard.pool().ledger().password_check_bytes_max();
     let changed = controller::change(shard, move |catalog, context| {
         let node = management::Node {
             random: &random,
             memory_bytes,
+            check_bytes_max,
+            memory_advice: &context.memory_advice,
         };
         let layers = catalog
             .view()

@@ -19,6 +19,7 @@ use kafka_coordinator::transaction::{Options, TransactionError};
 use kafka_lite::catalog::{CatalogSnapshot, TRANSACTIONS_TOPIC};
 use kafka_lite::error_code::ErrorCode;
 use node::controller;
+use node::memory::{Kind, prices};
 use node::partition::{Leadership, Partition};
 use node::shard::service::{Loading, Service};
 use node::shard::{Shard, ShardId};
@@ -136,7 +137,17 @@ fn options(shard: &Shard, leadership: Leadership) -> Options {
     }
 }
 
-/// Checks the open transactions of this shard's partitions, once transactions are in use.
+/// Charges the pool for the transactional ids of this shard as they are now.
+fn charge(shard: &Shard) {
+    let coordinators = shard.service::<TransactionService>().coordinators.borrow();
+    let coordinators = coordinators.values();
+    let counted = coordinators.map(|it| it.inspect(|core| core.memory_bytes() as u64));
+    let bytes = prices::transactional_id_bytes(counted.sum());
+    shard.set_table_bytes(Kind::TransactionalIds, bytes);
+}
+
+/// Checks the open transactions of this shard's partitions, and updates the charge for its ids,
+/// once transactions are in use.
 async fn abort_orphans(shard: Rc<Shard>) {
     let service = shard.service::<TransactionService>();
     while shard.catalog().topic(TRANSACTIONS_TOPIC).is_none() && service.verifier.get().is_none() {
@@ -145,6 +156,7 @@ async fn abort_orphans(shard: Rc<Shard>) {
     let divisor = shard.config().timeout_divisor();
     loop {
         task::sleep(ORPHAN_CHECK_INTERVAL / divisor).await;
+        charge(&shard);
         let partitions = shard.state().partitions().all().into_iter();
         let open = partitions.filter(|one| one.oldest_open_transaction().is_some());
         let open = open.map(|one| (one.state_replica(), one.topic().to_string()));

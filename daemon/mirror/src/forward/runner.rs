@@ -215,7 +215,7 @@ impl Runner {
         self.counts.set((lane_count, source_count));
         let further_count = lane_count.saturating_sub(source_count);
         (self.further_lanes).set(further_count as u64 * prices::LANE_BYTES);
-        let free_bytes = self.shard.pool().free_bytes(Kind::Uplinks);
+        let free_bytes = (self.shard.pool().ledger()).free_bytes_for_existing(Kind::Uplinks);
         let free_bytes = free_bytes.div_euclid(self.shard.shard_count().into());
         let free_count = usize::try_from(free_bytes.div_euclid(prices::LANE_BYTES)).unwrap_or(0);
         let lanes_max = source_count + further_count + free_count;

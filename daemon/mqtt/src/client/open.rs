@@ -53,6 +53,9 @@ pub(crate) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut conn
             stores_session,
         );
         connection.session_urgency.set(urgency);
+        if !shard.pool().ledger().offers_topic_aliases() {
+            connection.core.borrow_mut().offer_no_aliases();
+        }
         let requested_expiry = connect.session_expiry_seconds;
         let opened = open(&shard, &connection, &mut connect).await;
         drop(opening);
@@ -351,7 +354,8 @@ pub(crate) async fn free_bytes(shard: &Rc<Shard>, connection: &MqttConnection) -
     }
     let client_id = connection.client_id();
     let free_bytes = shard.call(owner_of(shard, &client_id), move |there| {
-        let available_bytes = usize::try_from(there.pool().free_bytes(Kind::Sessions));
+        let available_bytes = (there.pool().ledger()).free_bytes_for_existing(Kind::Sessions);
+        let available_bytes = usize::try_from(available_bytes);
         let store = StoredState::of(there).sessions.store.borrow();
         store.free_bytes(&client_id, available_bytes.unwrap_or(usize::MAX))
     });

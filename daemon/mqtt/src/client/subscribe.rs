@@ -224,7 +224,7 @@ impl Request {
         }
         let earlier = self.deliveries.subscription(filter);
         if !self.put(request, earlier.as_ref()) {
-            refusals::SUBSCRIPTIONS.reached(self.describe(filter));
+            self.report_too_many(filter);
             return ReasonCode::QuotaExceeded;
         }
         if earlier.is_none() {
@@ -258,6 +258,12 @@ impl Request {
         let user = user.as_deref().unwrap_or_default();
         refused.handle_subscribe(self.shard.clock().now(), user, unshared, is_allowed);
         is_allowed
+    }
+
+    fn report_too_many(&self, filter: &str) {
+        let (subscription, largest_user) =
+            (self.describe(filter), self.shard.pool().largest_user());
+        refusals::SUBSCRIPTIONS.reached(format_args!("{subscription}{largest_user}"));
     }
 
     fn describe(&self, filter: &str) -> String {
@@ -378,7 +384,7 @@ impl Request {
         let mut free_bytes = open::free_bytes(&self.shard, &self.connection).await;
         for (index, filter) in self.added.clone() {
             if free_bytes == 0 {
-                refusals::SUBSCRIPTIONS.reached(self.describe(&filter));
+                self.report_too_many(&filter);
                 self.refuse(index, ReasonCode::QuotaExceeded);
                 member::unsubscribe(&self.shard, &self.deliveries, &filter).await;
                 self.shard.yield_if_due().await;

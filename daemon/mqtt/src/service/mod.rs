@@ -308,6 +308,7 @@ async fn record_memory(shard: Rc<Shard>) {
         if shard.id() != 0 {
             continue;
         }
+        activity::charge(&shard);
         let has_sessions = !sessions::exist(&shard) || sessions::is_loaded(&shard);
         let is_loaded =
             role::is_here(&shard) && has_sessions && retained::wait_until_loaded(&shard).await;

@@ -1,9 +1,11 @@
 //! The pool of a process, which all threads share, and its metrics. The rules are [`Ledger`]'s.
 
 use std::cell::Cell;
+use std::fmt::{self, Display};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use config::pool::{Kind, Ledger};
+use health::text::size;
 use runtime::lock::lock;
 use runtime::metrics::{self, Collector, Family};
 
@@ -53,6 +55,40 @@ impl Pool {
             kind,
             bytes: Cell::new(bytes),
         }
+    }
+
+    /// The kind that has claimed most, with its bytes, unless that is too little to matter.
+    fn largest_claim(&self) -> Option<(Kind, u64)> {
+        let ledger = self.ledger();
+        let kind = *ledger.largest_users().first()?;
+        let bytes = ledger.claimed_bytes(kind);
+        (bytes > ledger.pool_bytes() >> 5).then_some((kind, bytes))
+    }
+
+    /// The end of a refusal, such as "; the memory pool has 80.0 MB for MQTT sessions, its largest
+    /// user". It takes the lock only when it is formatted.
+    pub fn largest_user(&self) -> impl Display {
+        fmt::from_fn(move |formatter| {
+            let Some((kind, bytes)) = self.largest_claim() else {
+                return Ok(());
+            };
+            let (bytes, name) = (size(bytes), kind.names().1);
+            write!(
+                formatter,
+                "; the memory pool has {bytes} for {name}, its largest user"
+            )
+        })
+    }
+
+    /// What to do when the pool is full, as a sentence for a client.
+    pub fn advice(&self) -> String {
+        let Some((kind, bytes)) = self.largest_claim() else {
+            return "Raise `memory`.".to_owned();
+        };
+        let (bytes, name, remedy) = (size(bytes), kind.names().1, kind.remedy());
+        format!(
+            "The memory pool has {bytes} for {name}, its largest user. Raise `memory`, or {remedy}."
+        )
     }
 
     /// Adds its size, and what each kind has.

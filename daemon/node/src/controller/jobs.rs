@@ -95,6 +95,7 @@ impl Controller {
     async fn commit_alone(&self, shard: &Rc<Shard>, job: &Job) -> Result<Vec<Command>, ErrorCode> {
         let context = PlanContext {
             partitions_max: partitions_max(shard),
+            memory_advice: shard.pool().advice(),
             ..self.context.clone()
         };
         let commands = (job.plan)(&self.log.catalog(), &context);
@@ -136,6 +137,7 @@ impl Controller {
         PlanContext {
             nodes_down: nodes.filter(|node| !peers::is_up(shard, *node)).collect(),
             partitions_max: partitions_max(shard),
+            memory_advice: shard.pool().advice(),
             ..self.context.clone()
         }
     }

@@ -67,6 +67,8 @@ pub struct PlanContext {
     pub static_configs: Arc<ConfigMap>,
     /// Partitions that the memory allows; more are refused. The broker's own topics do not ask.
     pub partitions_max: usize,
+    /// See [`Planner::with_memory_advice`].
+    pub memory_advice: String,
     /// See [`Planner::with_metadata_scale`].
     pub metadata_scale: usize,
     /// The nodes of the catalog that this one cannot reach.
@@ -78,6 +80,7 @@ impl PlanContext {
     pub fn planner<'a>(&self, catalog: &'a Catalog, layers: ConfigLayers<'a>) -> Planner<'a> {
         Planner::new(catalog, layers)
             .with_partitions_max(self.partitions_max)
+            .with_memory_advice(&self.memory_advice)
             .with_metadata_scale(self.metadata_scale)
             .with_nodes_down(&self.nodes_down)
             .with_limit_observer(refusals::report_catalog)

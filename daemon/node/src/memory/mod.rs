@@ -53,6 +53,8 @@ pub(crate) struct ShardMemory {
     topics: Cell<TopicCosts>,
     /// On shard 0: what readers may have, while not all of them fit.
     reader_budget_bytes: Cell<Option<u64>>,
+    /// On shard 0: the version of the catalog whose users are charged for.
+    users_changed_at: Cell<Option<u64>>,
 }
 
 /// What some topics take on this node.
@@ -180,6 +182,7 @@ pub(crate) fn partitions_max(shard: &Shard) -> usize {
 /// Charges for the stored site, on shard 0, before its partitions open and its uplinks start.
 pub(crate) fn load(shard: &Rc<Shard>) {
     home::keep_recorded(shard);
+    charge_password_check(shard);
     handle_settings_changed(shard);
     let pool = Arc::clone(shard.pool());
     shard.register_collector(move |collector| pool.collect(collector));
@@ -220,6 +223,24 @@ pub(crate) fn handle_catalog_changed(shard: &Shard, applied: &[Applied]) {
         }
     }
     charge_topics(shard, costs);
+    charge_password_check(shard);
+}
+
+/// The process checks one argon2id hash at a time, so it needs the memory of the largest.
+fn charge_password_check(shard: &Shard) {
+    let catalog = shard.catalog();
+    let version = Some(catalog.entries_changed_at(security::user::SPACE));
+    if shard.memory.users_changed_at.replace(version) != version {
+        let bytes = security::user::check_bytes_max(&catalog);
+        shard.set_table_bytes(Kind::PasswordCheck, bytes);
+    }
+}
+
+/// The price of a partition includes one producer.
+fn charge_producers(shard: &Shard) {
+    let stats = shard.storage().stats();
+    let further_count = stats.producers.saturating_sub(stats.logs) as u64;
+    shard.set_table_bytes(Kind::Producers, further_count * prices::PRODUCER_BYTES);
 }
 
 fn charge_topics(shard: &Shard, costs: TopicCosts) {
@@ -233,19 +254,20 @@ fn charge_topics(shard: &Shard, costs: TopicCosts) {
     replica_count.store(costs.replica_count, Ordering::Relaxed);
 }
 
-/// Starts the reviews, on shard 0.
+/// Starts the reviews of a shard.
 pub(crate) fn start(shard: &Rc<Shard>) {
-    if shard.id() != CONTROLLER_SHARD {
-        return;
-    }
-    if shard.is_clustered() {
+    let is_controller = shard.id() == CONTROLLER_SHARD;
+    if is_controller && shard.is_clustered() {
         task::spawn(publish_replicas_max(Rc::clone(shard)));
     }
     let shard = Rc::clone(shard);
     task::spawn(async move {
         let mut pause = FIRST_REVIEW_PAUSE;
         while !shard.is_stopping() {
-            forwarding::review(&shard);
+            charge_producers(&shard);
+            if is_controller {
+                forwarding::review(&shard);
+            }
             task::sleep(pause).await;
             pause = (pause + pause / 2).min(REVIEW_INTERVAL);
         }
@@ -293,7 +315,9 @@ pub(crate) fn facts(shard: &Shard) -> health::memory::Pool {
         name: kind.names().1,
         used_bytes: ledger.used_bytes(kind),
         claimed_bytes: ledger.claimed_bytes(kind),
+        remedy: kind.remedy(),
         is_of_clients: kind == Kind::MqttClients,
+        is_always_named: kind == Kind::PasswordCheck,
     };
     health::memory::Pool {
         bytes: ledger.pool_bytes(),

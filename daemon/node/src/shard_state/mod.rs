@@ -224,6 +224,7 @@ impl ShardState {
             node_id: shard.node_id(),
             static_configs: Arc::clone(&self.static_configs),
             partitions_max: partitions_max(shard),
+            memory_advice: shard.pool().advice(),
             metadata_scale: metadata_scale(shard),
             nodes_down: Vec::new(),
         };

@@ -86,6 +86,15 @@ pub const CONSUMER_MEMBER_OVERHEAD_BYTES: usize = 1_536;
 /// Bytes counted for each topic name of such a member besides its text.
 pub const TOPIC_NAME_OVERHEAD_BYTES: usize = 64;
 
+/// Bytes of the unused slots in the maps of any group. No limit counts these or the next two.
+pub const GROUP_MAPS_BYTES: usize = 900;
+
+/// The same for the maps of its members, if it has any.
+pub const MEMBER_MAPS_BYTES: usize = 2_700;
+
+/// The same for the offsets of each topic in a group.
+pub const OFFSET_MAP_BYTES: usize = 400;
+
 /// Bytes counted for each partition that a consumer group subscribes to: its places in the target
 /// and current assignments. A heartbeat that would exceed the memory is answered
 /// GROUP_MAX_SIZE_REACHED.

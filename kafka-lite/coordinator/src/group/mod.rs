@@ -110,6 +110,9 @@ pub struct Coordinator {
     eviction_at_ms: u64,
     memory_bytes: usize,
     member_count: usize,
+    allocated_bytes: usize,
+    /// No member may create a group.
+    is_full: bool,
 }
 
 impl Coordinator {
@@ -129,6 +132,8 @@ impl Coordinator {
             eviction_at_ms: 0,
             memory_bytes: 0,
             member_count: 0,
+            allocated_bytes: 0,
+            is_full: false,
         }
     }
 
@@ -166,6 +171,18 @@ impl Coordinator {
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         self.memory_bytes + self.effects.in_flight_bytes
+    }
+
+    /// Returns what all that takes of the process's memory, with the allocator's overhead.
+    #[must_use]
+    pub const fn allocated_bytes(&self) -> usize {
+        self.allocated_bytes + self.effects.in_flight_bytes
+    }
+
+    /// While the process lacks memory, a join that would create a group is refused. Commits and
+    /// the groups that exist are not affected.
+    pub const fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
     }
 
     /// Returns the number of groups, loading ones included.
@@ -264,6 +281,10 @@ impl Coordinator {
         let members = group.member_count();
         self.memory_bytes = self.memory_bytes + bytes - group.charged_bytes;
         self.member_count = self.member_count + members - group.charged_members;
+        let allocated_bytes = group.allocated_bytes(bytes);
+        self.allocated_bytes =
+            self.allocated_bytes + allocated_bytes - group.charged_allocated_bytes;
+        group.charged_allocated_bytes = allocated_bytes;
         group.charged_bytes = bytes;
         group.charged_members = members;
     }
@@ -272,6 +293,7 @@ impl Coordinator {
         let group = self.groups.remove(group_id)?;
         self.memory_bytes -= group.charged_bytes;
         self.member_count -= group.charged_members;
+        self.allocated_bytes -= group.charged_allocated_bytes;
         if let Some(wake_ms) = group.wake_ms {
             self.timers.remove(&(wake_ms, Arc::clone(&group.id)));
         }
@@ -297,6 +319,9 @@ impl Coordinator {
         }
         let bytes: usize = self.groups.values().map(Group::memory_bytes).sum();
         assert_eq!(bytes, self.memory_bytes, "3");
+        let allocated = |group: &Group| group.allocated_bytes(group.memory_bytes());
+        let bytes: usize = self.groups.values().map(allocated).sum();
+        assert_eq!(bytes, self.allocated_bytes, "3");
         assert_eq!(
             self.groups.values().map(Group::member_count).sum::<usize>(),
             self.member_count,

@@ -55,6 +55,10 @@ impl Offsets {
         self.count
     }
 
+    pub(super) fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
     pub(super) const fn memory_bytes(&self) -> usize {
         self.bytes
     }

@@ -68,6 +68,7 @@ impl Coordinator {
                 (GroupLimit::RequestSize, is_small),
                 (GroupLimit::Count, is_few),
                 (GroupLimit::Memory, self.fits(growth_bytes, bytes_max)),
+                (GroupLimit::Memory, self.may_join(&request.group_id)),
             ],
         )
     }
@@ -99,6 +100,7 @@ impl Coordinator {
                 (GroupLimit::RequestSize, is_small),
                 (GroupLimit::Count, is_few),
                 (GroupLimit::Memory, fits),
+                (GroupLimit::Memory, self.may_join(group_id)),
             ],
         )
     }
@@ -166,6 +168,10 @@ impl Coordinator {
         exceeded.is_none()
     }
 
+    fn may_join(&self, group_id: &str) -> bool {
+        !self.is_full || self.groups.contains_key(group_id)
+    }
+
     fn fits(&self, growth_bytes: usize, bytes_max: usize) -> bool {
         growth_bytes == 0 || self.memory_bytes.saturating_add(growth_bytes) <= bytes_max
     }
@@ -204,17 +210,22 @@ impl Coordinator {
 mod tests {
     use super::super::request::{CommitPartition, CommitTopic, Output, Reply, ReplyToken};
     use super::super::{GroupError, Now, Options};
-    use super::{Coordinator, OffsetCommitRequest, limits};
+    use super::{Coordinator, JoinGroupRequest, OffsetCommitRequest, limits};
 
-    /// What a commit of so many partitions by the group with the longest name leads to.
-    fn commit(partitions_count: i32) -> Output {
-        let now = Now {
-            monotonic_ms: 0,
-            timestamp_ms: 0,
-        };
+    const NOW: Now = Now {
+        monotonic_ms: 0,
+        timestamp_ms: 0,
+    };
+
+    fn loaded() -> Coordinator {
         let mut coordinator = Coordinator::new(Options::default());
         coordinator.start_loading(0, 1);
-        coordinator.finish_loading(now, 0);
+        coordinator.finish_loading(NOW, 0);
+        coordinator
+    }
+
+    /// What a commit of so many partitions by the group with the longest name leads to.
+    fn commit(coordinator: &mut Coordinator, partitions_count: i32) -> Output {
         let partitions = (0..partitions_count).map(|partition| CommitPartition {
             partition,
             offset: 1,
@@ -234,14 +245,42 @@ mod tests {
                 partitions: partitions.collect(),
             }],
         };
-        coordinator.handle_offset_commit(now, ReplyToken(0), &request);
+        coordinator.handle_offset_commit(NOW, ReplyToken(0), &request);
         coordinator.poll_output().unwrap()
     }
 
     #[test]
+    fn a_full_process_refuses_only_a_join_that_creates_a_group() {
+        let join = JoinGroupRequest {
+            api_version: 3,
+            group_id: "g".repeat(limits::NAME_BYTES_MAX),
+            session_timeout_ms: 30_000,
+            rebalance_timeout_ms: None,
+            member_id: String::new(),
+            group_instance_id: None,
+            protocol_type: "consumer".to_owned(),
+            protocols: Vec::new(),
+            client_id: String::new(),
+            client_host: String::new(),
+        };
+        let may_join = |coordinator: &Coordinator| {
+            let is_classic_accepted = coordinator.fits_join(&join, None, true);
+            let is_accepted = coordinator.fits_consumer(&join.group_id, Some(1), 0, 1);
+            [is_classic_accepted, is_accepted]
+        };
+        let mut coordinator = loaded();
+        assert_eq!(may_join(&coordinator), [true; 2]);
+        coordinator.set_full(true);
+        assert_eq!(may_join(&coordinator), [false; 2]);
+        assert!(matches!(commit(&mut coordinator, 1), Output::Append { .. }));
+        assert_eq!(may_join(&coordinator), [true; 2]);
+    }
+
+    #[test]
     fn a_commit_whose_records_fit_no_batch_is_refused_before_they_are_built() {
-        assert!(matches!(commit(1_000), Output::Append { records, .. } if records.len() == 1_000));
-        let Output::Reply { reply, .. } = commit(1_100) else {
+        let fitting = commit(&mut loaded(), 1_000);
+        assert!(matches!(fitting, Output::Append { records, .. } if records.len() == 1_000));
+        let Output::Reply { reply, .. } = commit(&mut loaded(), 1_100) else {
             panic!("the records were built");
         };
         let Reply::OffsetCommit(reply) = reply else {

@@ -125,6 +125,7 @@ pub(super) struct Group {
     pub(super) wake_ms: Option<u64>,
     pub(super) charged_bytes: usize,
     pub(super) charged_members: usize,
+    pub(super) charged_allocated_bytes: usize,
 }
 
 impl Group {
@@ -154,6 +155,7 @@ impl Group {
             wake_ms: None,
             charged_bytes: 0,
             charged_members: 0,
+            charged_allocated_bytes: 0,
         }
     }
 
@@ -340,6 +342,16 @@ impl Group {
             + members
             + self.consumer.as_ref().map_or(0, |one| one.memory_bytes())
             + self.offsets.memory_bytes()
+    }
+
+    /// What it takes of the process's memory, if [`Self::memory_bytes`] is `counted_bytes`. That
+    /// count leaves out the allocator's rounding, and the unused slots of small maps.
+    pub(super) fn allocated_bytes(&self, counted_bytes: usize) -> usize {
+        counted_bytes
+            + counted_bytes.div_euclid(3)
+            + limits::GROUP_MAPS_BYTES
+            + self.member_count().min(1) * limits::MEMBER_MAPS_BYTES
+            + self.offsets.topic_count() * limits::OFFSET_MAP_BYTES
     }
 
     /// Asserts what the module promises; the numbers are those of its documentation.

@@ -78,6 +78,7 @@ pub struct Planner<'a> {
     planned_entry_bytes: usize,
     planned_access_bytes: usize,
     partitions_max: usize,
+    memory_advice: String,
     quota: Option<PartitionQuota>,
     metadata_scale: Option<usize>,
     on_limit: fn(CatalogLimit, &str),
@@ -115,6 +116,7 @@ impl<'a> Planner<'a> {
             planned_entry_bytes: 0,
             planned_access_bytes: 0,
             partitions_max: limits::PARTITIONS_MAX,
+            memory_advice: "Raise `memory`.".to_owned(),
             quota: None,
             metadata_scale: None,
             on_limit: |_, _| {},
@@ -128,6 +130,13 @@ impl<'a> Planner<'a> {
     pub fn with_partitions_max(mut self, partitions_max: usize) -> Self {
         self.partitions_max = partitions_max.min(limits::PARTITIONS_MAX);
         self.enforces_node_limits = true;
+        self
+    }
+
+    /// Sets the sentences that end a refusal at that limit.
+    #[must_use]
+    pub fn with_memory_advice(mut self, advice: &str) -> Self {
+        advice.clone_into(&mut self.memory_advice);
         self
     }
 
@@ -553,7 +562,8 @@ impl<'a> Planner<'a> {
         }
         let message = format!(
             "The cluster is limited to {partitions_max} partitions; it has {present} and {added} \
-             more were requested. Delete topics or raise the broker's `memory`."
+             more were requested. {}",
+            self.memory_advice
         );
         (self.on_limit)(CatalogLimit::Partitions, &message);
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))

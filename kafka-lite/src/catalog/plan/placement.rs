@@ -160,7 +160,8 @@ impl Planner<'_> {
         };
         let message = format!(
             "Broker {node_id} is limited to {limit} partition replicas, and the request needs \
-             more. Delete topics or raise that broker's `memory`."
+             more. {}",
+            self.memory_advice
         );
         (self.on_limit)(CatalogLimit::Partitions, &message);
         Err(CatalogFault::new(ErrorCode::InvalidPartitions, message))

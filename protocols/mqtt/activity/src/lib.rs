@@ -142,6 +142,12 @@ impl Activity {
         }
     }
 
+    /// The memory of both tables.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.topics.bytes + self.clients.bytes
+    }
+
     /// When a table last left something out for lack of space.
     #[must_use]
     pub fn full_at_ms(&self, part: Part) -> Option<i64> {

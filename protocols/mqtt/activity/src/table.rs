@@ -108,7 +108,7 @@ pub(super) struct Table<V> {
     pub(super) changes: u64,
     pub(super) full_at_ms: Option<i64>,
     pub(super) dropped: Dropped,
-    bytes: usize,
+    pub(super) bytes: usize,
     bytes_max: usize,
     /// Insertions before the next search for entries to evict, which visits all.
     eviction_pause: usize,

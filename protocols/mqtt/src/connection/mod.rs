@@ -136,6 +136,8 @@ pub struct Connection {
     is_accepted: bool,
     inbound: Inbound,
     aliases: Vec<Option<Arc<str>>>,
+    /// The Topic Alias Maximum of its CONNACK.
+    offered_alias_count: u16,
     keep_alive_ms: u64,
     last_heard_ms: u64,
     requests: Requests,
@@ -169,6 +171,7 @@ impl Connection {
             is_accepted: false,
             inbound: Inbound::default(),
             aliases: Vec::new(),
+            offered_alias_count: crate::limits::TOPIC_ALIAS_MAX,
             keep_alive_ms: 0,
             last_heard_ms: now_ms,
             requests: Requests::default(),

@@ -9,9 +9,7 @@ use std::sync::Arc;
 use super::{Connection, OpenedSession, Output, State};
 use crate::encode::{self, ConnackProperties};
 use crate::inbound::Inbound;
-use crate::limits::{
-    ASSIGNED_CLIENT_ID_BYTES, CLIENT_ID_BYTES_MAX, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAX,
-};
+use crate::limits::{ASSIGNED_CLIENT_ID_BYTES, CLIENT_ID_BYTES_MAX, RECEIVE_MAXIMUM};
 use crate::packet::{Connect, Version};
 use crate::reason::ReasonCode;
 use crate::sys::is_reserved;
@@ -75,6 +73,11 @@ impl Connection {
         }
     }
 
+    /// CONNACK will offer no topic aliases. Those of a client that ignores this still work.
+    pub fn offer_no_aliases(&mut self) {
+        self.offered_alias_count = 0;
+    }
+
     /// The session is open: CONNACK leaves, and packets are taken.
     pub fn handle_opened(&mut self, now_ms: u64, connect: &Connect, opened: OpenedSession) {
         if self.state != State::Opening {
@@ -102,7 +105,7 @@ impl Connection {
             qos_max: Some(self.options.qos_max),
             packet_bytes_max: u32::try_from(self.options.packet_bytes_max).ok(),
             assigned_client_id: assigned,
-            topic_alias_maximum: Some(TOPIC_ALIAS_MAX),
+            topic_alias_maximum: Some(self.offered_alias_count),
             server_keep_alive_seconds: (keep_alive != connect.keep_alive_seconds)
                 .then_some(keep_alive),
             ..ConnackProperties::default()

@@ -156,7 +156,9 @@ struct Subscriber {
     is_online: bool,
 }
 
-fn subscription_bytes(filter: &str) -> usize {
+/// Memory of one subscription, in the router and at its subscriber.
+#[must_use]
+pub fn subscription_bytes(filter: &str) -> usize {
     SUBSCRIPTION_BYTES + 2 * filter.len()
 }
 
@@ -180,7 +182,7 @@ impl Router {
             return Vec::new();
         };
         for filter in subscriber.filters.keys() {
-            self.remove_filter(id, Arc::clone(filter));
+            self.remove_filter(id, Arc::clone(filter), subscriber.is_online);
         }
         let detach = |name| {
             let partition = self.partitions.get_mut(&name)?;
@@ -213,7 +215,7 @@ impl Router {
                 changes.push(FilterChange::Added(Arc::clone(&shared)));
             }
             subscriber.filters.insert(shared, ());
-            self.filter_bytes += subscription_bytes(filter);
+            self.filter_bytes += usize::from(subscriber.is_online) * subscription_bytes(filter);
         }
     }
 
@@ -222,13 +224,14 @@ impl Router {
         if let Some(subscriber) = self.subscribers.get_mut(&id)
             && let Some((filter, ())) = subscriber.filters.remove(filter)
         {
-            self.remove_filter(id, filter);
+            let is_online = subscriber.is_online;
+            self.remove_filter(id, filter, is_online);
         }
     }
 
-    fn remove_filter(&mut self, id: SubscriberId, filter: Arc<str>) {
+    fn remove_filter(&mut self, id: SubscriberId, filter: Arc<str>, is_online: bool) {
         self.index.remove(&filter, id);
-        self.filter_bytes -= subscription_bytes(&filter);
+        self.filter_bytes -= usize::from(is_online) * subscription_bytes(&filter);
         if let Some(changes) = &mut self.filter_changes
             && !self.index.contains(&filter)
         {
@@ -255,7 +258,7 @@ impl Router {
             .unwrap_or_default()
     }
 
-    /// Memory of all subscriptions, here and at their subscribers.
+    /// Memory of the subscriptions of all online subscribers.
     #[must_use]
     pub fn subscription_bytes(&self) -> usize {
         self.filter_bytes

@@ -482,3 +482,17 @@ fn a_catch_up_does_not_pay_for_the_live_subscribers_of_its_topic() {
     });
     assert_eq!(steps[0], steps[1]);
 }
+
+#[test]
+fn the_filters_of_offline_sessions_do_not_count_as_those_of_clients() {
+    let (mut router, filter) = (Router::default(), Arc::from("cmd/a"));
+    let (online, offline) = (router.add(true), router.add(false));
+    router.subscribe(online, &filter);
+    router.subscribe(offline, &filter);
+    let bytes = super::subscription_bytes(&filter);
+    assert_eq!(router.subscription_bytes(), bytes);
+    router.remove(offline);
+    assert_eq!(router.subscription_bytes(), bytes);
+    router.unsubscribe(online, &filter);
+    assert_eq!(router.subscription_bytes(), 0);
+}

@@ -82,6 +82,7 @@ pub(crate) fn consumer_group_heartbeat(shard: &Rc<Shard>, request: &RequestConte
         &body.group_id,
         reply,
         move |there, coordinator, now, token| {
+            crate::group_service::prepare_join(there, coordinator);
             coordinator.handle_consumer_heartbeat(now, token, &heartbeat, &view(there));
         },
         |reply| {

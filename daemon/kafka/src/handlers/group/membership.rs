@@ -56,6 +56,7 @@ pub(crate) fn join_group(shard: &Rc<Shard>, request: &RequestContext, reply: Rep
         &body.group_id,
         reply,
         move |there, coordinator, now, token| {
+            crate::group_service::prepare_join(there, coordinator);
             coordinator.handle_join_any_group(now, token, (&join, uuid), &view(there));
         },
         |reply| {

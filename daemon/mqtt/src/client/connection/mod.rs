@@ -337,10 +337,19 @@ impl MqttConnection {
         if self.is_closed() { bytes.len() } else { used }
     }
 
-    fn charge_aliases(&self, shard: &Shard) {
-        if let bytes @ 1.. = self.core.borrow().alias_bytes() {
-            let empty = || shard.pool().charge(Kind::MqttClients, 0);
-            self.alias_memory.get_or_init(empty).set(bytes as u64);
+    /// An alias cannot be refused, so a client whose new one does not fit is disconnected.
+    fn charge_aliases(self: &Rc<Self>, shard: &Rc<Shard>) {
+        let bytes @ 1.. = self.core.borrow().alias_bytes() as u64 else {
+            return;
+        };
+        let pool = shard.pool();
+        let memory = (self.alias_memory).get_or_init(|| pool.charge(Kind::TopicAliases, 0));
+        let has_grown = bytes > memory.bytes();
+        memory.set(bytes);
+        if has_grown && pool.ledger().is_exhausted_for(Kind::TopicAliases) {
+            let (client_id, largest_user) = (self.client_id(), pool.largest_user());
+            refusals::TOPIC_ALIASES.reached(format_args!("client {client_id:?}{largest_user}"));
+            self.end(shard, ReasonCode::QuotaExceeded);
         }
     }
 

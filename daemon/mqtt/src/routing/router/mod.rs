@@ -143,7 +143,7 @@ impl Router {
         }
     }
 
-    /// Charges the pool for the subscriptions as they are now.
+    /// Charges the pool for the subscriptions of connected clients as they are now.
     pub(crate) fn charge_subscriptions(&self, shard: &Shard) {
         let bytes = self.core.borrow().subscription_bytes();
         shard.set_table_bytes(Kind::MqttClients, bytes as u64);

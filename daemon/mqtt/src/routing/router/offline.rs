@@ -15,7 +15,7 @@ use std::sync::Arc;
 use kafka_lite::catalog::Topic;
 use kafka_lite::order::CollectByInsert;
 use mqtt::gaps::Gap;
-use mqtt::routing::{Progress, SubscriberId};
+use mqtt::routing::{Progress, SubscriberId, subscription_bytes};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::losses::Cause;
 use node::memory::{Charge, Kind, prices};
@@ -55,6 +55,8 @@ struct Entry {
     /// The partitions that its filters reach, until it is a member of the scan.
     reached_count: usize,
     memory: Charge,
+    /// Outside the ceiling of the cache.
+    _filter_memory: Charge,
 }
 
 impl OfflineSessions {
@@ -212,7 +214,11 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
     if session.ended_at_ms.is_none() || own_filters(session).next().is_none() {
         return;
     }
-    // The router charges for the filters.
+    let filter_bytes: usize = own_filters(session).map(subscription_bytes).sum();
+    let Some(filter_memory) = (shard.pool()).try_reserve(Kind::Sessions, filter_bytes as u64)
+    else {
+        return;
+    };
     let memory = shard.pool().charge(Kind::Sessions, 0);
     if !offline.reserve(shard, &memory, MQTT_OFFLINE_ENTRY_BYTES) {
         return;
@@ -223,6 +229,7 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
         starts: Vec::new(),
         reached_count: session.cursors.len(),
         memory,
+        _filter_memory: filter_memory,
     };
     if session.subscriptions.iter().any(|one| one.qos > 0) {
         let mut client_ids = offline.client_ids.borrow_mut();

@@ -14,6 +14,7 @@ use std::time::Duration;
 use kafka_lite::wall_clock::elapsed_ms;
 use mqtt::activity::{Activity, Client, Departure, Part, Saver, Starts, TABLE_BYTES_MAX};
 use mqtt::reason::ReasonCode;
+use node::memory::Kind;
 use node::shard::{Shard, ShardId};
 use runtime::activity_files;
 use runtime::memory_budget::MemoryBudget;
@@ -75,6 +76,12 @@ impl ActivityState {
 fn state(shard: &Shard) -> &ActivityState {
     debug_assert_eq!(shard.id(), SHARD, "only one shard has the tables");
     &shard.service::<MqttService>().activity
+}
+
+/// Charges the pool for the tables as they are now.
+pub(crate) fn charge(shard: &Shard) {
+    let bytes = state(shard).tables.borrow().memory_bytes();
+    shard.set_table_bytes(Kind::Activity, bytes as u64);
 }
 
 /// The age of a timestamp; `None` if the clock was set since.

@@ -75,6 +75,9 @@ limits! {
         "publish it again under a valid name, or raise memory if the index is full";
     TOPICS = "mqtt_topics", "sending messages for a new topic to the topic mqtt",
         "raise mqtt.topics.max or memory";
+    TOPIC_ALIASES = "mqtt_topic_aliases",
+        "disconnecting an MQTT client: no memory for its topic aliases",
+        "it can reconnect without them; raise `memory` to keep them";
     SHARD_FILTERS = "mqtt_shard_filters",
         "too many MQTT filters to index for other shards: messages cost more CPU",
         "raise memory, or lower shards";

@@ -88,7 +88,8 @@ fn has_room(shard: &Rc<Shard>) -> bool {
     if let Some(limit) = limit.filter(|_| !was_told) {
         warn!(
             "{limit} is reached: the broker has {topics} topics, and messages for further ones go \
-             to the topic {CATCH_ALL_TOPIC}"
+             to the topic {CATCH_ALL_TOPIC}{}",
+            shard.pool().largest_user()
         );
     }
     if limit.is_some() {

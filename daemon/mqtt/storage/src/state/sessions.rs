@@ -268,7 +268,8 @@ pub async fn open(
     let open = |store: &mut SessionStore| {
         // With its first subscriptions.
         let bytes = 2 * SESSION_BYTES + client_id.len();
-        store.set_full(shard.pool().free_bytes(Kind::Sessions) < bytes as u64);
+        let free_bytes = shard.pool().ledger().free_bytes_for_new(Kind::Sessions);
+        store.set_full(free_bytes < bytes as u64);
         let opened = store.open(
             (client_id, user),
             clean_start,
@@ -276,7 +277,8 @@ pub async fn open(
             shard.expiry_clock(),
         );
         let (mut resumed, mut change) = opened.map_err(|TooManySessions| {
-            refusals::SESSIONS.reached(format_args!("client {client_id:?}: the memory is full"));
+            let largest_user = shard.pool().largest_user();
+            refusals::SESSIONS.reached(format_args!("client {client_id:?}{largest_user}"));
             ErrorCode::PolicyViolation
         })?;
         if let Some((evicted, session)) = resumed.evicted.take().as_deref() {

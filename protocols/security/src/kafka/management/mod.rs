@@ -25,6 +25,10 @@ pub struct Node<'a> {
     pub random: &'a [u8],
     /// Its memory limit.
     pub memory_bytes: u64,
+    /// What its memory pool has, or could keep, for one check of a password.
+    pub check_bytes_max: u64,
+    /// The sentences that end a refusal for lack of that memory.
+    pub memory_advice: &'a str,
 }
 
 /// The commands of one request.

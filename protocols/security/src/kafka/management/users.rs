@@ -194,6 +194,14 @@ fn import(text: &[u8], node: Node<'_>) -> Result<Vec<u8>, Fault> {
             needed >> 20
         )));
     }
+    if needed > node.check_bytes_max {
+        return Err(unacceptable(format!(
+            "The argon2id hash takes {} MiB, but only {} MiB of the broker's memory are free. {}",
+            needed >> 20,
+            node.check_bytes_max >> 20,
+            node.memory_advice
+        )));
+    }
     Ok([&[IMPORTED_FORMAT], text].concat())
 }
 

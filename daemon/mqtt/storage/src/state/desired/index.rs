@@ -166,13 +166,18 @@ impl DesiredIndex {
             // The log has lost its end.
             from = 0;
         }
+        let is_loading = from == 0;
         while from < end {
             shard.yield_if_due().await;
             let read = messages::read_downloaded(shard, place, from).await?;
             if read.end <= from {
                 break;
             }
-            let free_bytes = self.settle(shard);
+            let mut free_bytes = self.settle(shard);
+            if is_loading {
+                let bytes = shard.pool().ledger().free_bytes_for_existing(Kind::Desired);
+                free_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+            }
             let mut core = self.core.borrow_mut();
             let bytes_max = core.bytes().saturating_add(free_bytes);
             for (offset, message) in read.range(from..read.end) {
@@ -191,8 +196,10 @@ impl DesiredIndex {
                     self.cache.borrow_mut().offer(topic, value, message);
                 } else {
                     self.is_incomplete.set(true);
-                    refusals::DESIRED
-                        .reached(format_args!("limit {bytes_max} bytes; topic {topic:?}"));
+                    refusals::DESIRED.reached(format_args!(
+                        "limit {bytes_max} bytes{}; topic {topic:?}",
+                        shard.pool().largest_user()
+                    ));
                 }
             }
             from = read.end;

@@ -32,14 +32,14 @@ pub(super) fn charge(shard: &Shard, core: &mut Retained) {
     }
 }
 
-/// Charges for the index as it is, and lets it grow into what is free.
+/// Charges for the index as it is, and lets it grow into what new topics may take.
 pub(super) fn settle(shard: &Shard, core: &mut Retained) {
     let charged_bytes = price(core);
     shard.set_table_bytes(Kind::Retained, charged_bytes);
     let ledger = shard.pool().ledger().clone();
     let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
     // Whole steps only, so that the charge for them stays within what is free.
-    let free_bytes = ledger.free_bytes(Kind::Retained);
+    let free_bytes = ledger.free_bytes_for_new(Kind::Retained);
     let free_bytes = free_bytes - free_bytes % STEP_BYTES as u64;
     let bytes_max = match index(shard).is_loaded.get() {
         true => size(charged_bytes + free_bytes),

@@ -293,7 +293,8 @@ fn decide(shard: &Shard, ticket: Ticket, topic: &Bytes, clears: bool) -> bool {
     if admitted.is_err() {
         let topic = String::from_utf8_lossy(topic);
         refusals::RETAINED.reached(format_args!(
-            "{count} topics fill the index of {limit} bytes; topic {topic:?}"
+            "{count} topics fill the index of {limit} bytes{}; topic {topic:?}",
+            shard.pool().largest_user()
         ));
     }
     admitted.is_ok()
