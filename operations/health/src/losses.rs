@@ -44,6 +44,16 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
         let advice = "`sluice losses` has the topics, and the log the schema ids";
         return Some(Finding::warning("losses", detail).advise(advice));
     }
+    if rows.iter().all(|row| row.cause == Cause::Rejected) {
+        let detail = format!(
+            "{reader} has skipped {} that a redaction cannot read as JSON; last in {partition} \
+             ({cause})",
+            count(records, "record")
+        );
+        let advice = "see `sluice losses`; if such values may leave, set the redaction's NOT_JSON \
+                      to pass or name the topic in `unredacted`, and then replay them";
+        return Some(Finding::warning("losses", detail).advise(advice));
+    }
     let loss = match last.reader_kind {
         RecipientKind::All
         | RecipientKind::Nobody
@@ -67,4 +77,27 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
         false => "see `sluice losses`",
     };
     Some(Finding::warning("losses", detail).advise(advice))
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::LogKey;
+    use storage::losses::{Cause, Ledger, Loss, LostFrom, Recipient, RecipientKind, Report};
+
+    #[test]
+    fn rejected_records_are_explained_by_their_redaction() {
+        let key = LogKey {
+            topic_id: [7; 16],
+            partition: 0,
+        };
+        let topic = "mqtt".to_owned();
+        let bridge = Recipient::new(RecipientKind::Bridge, "cloud");
+        let mut ledger = Ledger::from_cursors(&[], 1);
+        let loss = Loss::new(LostFrom { key, topic }, bridge, 3..5, Cause::Rejected);
+        ledger.record(loss, 0, 0);
+        let report = Report::new(&ledger, 0);
+        let finding = super::of_reader(&Vec::from_iter(&report.losses)).unwrap();
+        let expected = "bridge cloud has skipped 2 records that a redaction cannot read as JSON";
+        assert!(finding.detail.starts_with(expected), "{}", finding.detail);
+    }
 }

@@ -185,6 +185,27 @@ pub fn record_delivery(
     }
 }
 
+/// Lists the offsets of a read that a redaction has rejected, which ascend. Takes its other offsets
+/// off the list, if an earlier read has rejected them.
+pub fn record_rejections(
+    shard: &Rc<Shard>,
+    (source, reader): (LostFrom, Recipient),
+    read_offsets: Range<i64>,
+    rejected_offsets: &[i64],
+) {
+    let loss = |offsets| Loss::new(source.clone(), reader.clone(), offsets, Cause::Rejected);
+    let was_listed = shard.process().losses.generation() > 0
+        && (locked(shard).0.ledger).revoke_except(&loss(read_offsets), rejected_offsets);
+    if was_listed {
+        handle_changed(shard);
+    }
+    for run in rejected_offsets.chunk_by(|offset, next| offset + 1 == *next) {
+        if let Some((first, last)) = run.first().zip(run.last()) {
+            record(shard, loss(*first..last + 1));
+        }
+    }
+}
+
 /// The losses of the site.
 pub fn report(shard: &Shard) -> Report {
     if shard.process().losses.generation() == 0 {

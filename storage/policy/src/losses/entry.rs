@@ -46,7 +46,8 @@ pub enum Cause {
     Denied,
     /// Acknowledged but not stored: they exceed a limit on size.
     TooLarge,
-    /// Acknowledged but not stored: a schema or a transform on ingest rejects them.
+    /// Acknowledged but not stored: a schema or a transform on ingest rejects them. Or a reader has
+    /// skipped them, because a redaction rejects them.
     Rejected,
     /// Acknowledged but not stored: the packet or its topic name is not allowed.
     Invalid,

@@ -147,7 +147,11 @@ impl Ledger {
                 )
                 && !matches!(
                     one.cause,
-                    Cause::Forgotten | Cause::Refused | Cause::CentreLost | Cause::CentreDeleted
+                    Cause::Forgotten
+                        | Cause::Refused
+                        | Cause::Rejected
+                        | Cause::CentreLost
+                        | Cause::CentreDeleted
                 )
         };
         let mut added = Vec::new();
@@ -196,10 +200,34 @@ impl Ledger {
 
     /// Removes offsets that the recipient has got after all; returns whether any were listed.
     pub fn withdraw(&mut self, key: LogKey, recipient: &Recipient, offsets: &Range<i64>) -> bool {
-        // A reader passes a refused record along with those that it delivers.
+        // A reader passes a refused or rejected record along with those that it delivers.
         self.withdraw_if(offsets, |one| {
-            one.stream() == (Some(key), recipient) && one.cause != Cause::Refused
+            one.stream() == (Some(key), recipient)
+                && !matches!(one.cause, Cause::Refused | Cause::Rejected)
         })
+    }
+
+    /// Removes what a reader had lost for the cause of `read`, and has now read without that loss,
+    /// as in a replay. `lost_again` ascends. Returns whether any offsets were listed.
+    pub fn revoke_except(&mut self, read: &Loss, lost_again: &[i64]) -> bool {
+        let Some(key) = read.key() else { return false };
+        let is_affected = |entry: &Loss| entry.cause == read.cause && entry.touches(read);
+        let mut was_listed = false;
+        for entry in self.entries(|list| list.of_stream(read.stream()), is_affected) {
+            let shared = intersection(&entry.offsets, &read.offsets);
+            let kept = lost_again.iter().filter(|offset| shared.contains(*offset));
+            // The gaps of a merged entry were never lost, and removing them would lower its count.
+            if entry.records < length(&entry.offsets) && kept.clone().next().is_some() {
+                continue;
+            }
+            let mut start = shared.start;
+            for &end in kept.chain([&shared.end]) {
+                let stream = (key, &read.recipient);
+                was_listed |= start < end && self.revoke(stream, read.cause, &(start..end));
+                start = end.saturating_add(1);
+            }
+        }
+        was_listed
     }
 
     /// Removes offsets that a recipient had lost for `cause`, and can have again.

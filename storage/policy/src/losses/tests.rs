@@ -243,3 +243,16 @@ fn refusals_are_counted_apart_from_other_entries_and_stored_only_when_committed(
     assert_eq!(report.losses.len(), LOSS_REFUSALS_MAX + 2);
     assert_eq!(report.losses.iter().filter(|row| row.warning).count(), 1);
 }
+
+#[test]
+fn a_rejected_record_stays_listed_until_a_read_accepts_it() {
+    let mut ledger = node(1);
+    for offsets in [2..5, 8..9] {
+        ledger.record(loss(0, offsets, Cause::Rejected), 0, 0);
+    }
+    ledger.record(loss(0, 6..7, Cause::Damage), 0, 0);
+    assert!(!ledger.withdraw(key(0), &mirror(), &(0..5)));
+    assert!(!ledger.revoke_except(&loss(0, 0..10, Cause::Rejected), &[2, 3, 4, 8]));
+    assert!(ledger.revoke_except(&loss(0, 0..8, Cause::Rejected), &[3]));
+    assert_eq!(ranges(&ledger), [(3, 4), (6, 7), (8, 9)]);
+}
