@@ -123,6 +123,7 @@ pub struct Fingerprints {
 
 /// A source partition at the start of its comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Plan {
     /// Which one.
     pub source: SourceId,
@@ -136,6 +137,9 @@ pub struct Plan {
     pub target_topic: String,
     /// A transform decides which records are sent.
     pub is_transformed: bool,
+    /// The mirror redacts values as it reads, and may have sent them before it did.
+    #[serde(default)]
+    pub is_redacted: bool,
     /// Some receipt has not been checked yet.
     pub is_checking: bool,
     /// The leader epoch, and the number of rewinds and losses in it.

@@ -19,14 +19,15 @@ use mqtt::record::RETAIN;
 use mqtt_server::bridging::desired;
 use mqtt_server::refusals;
 use node::dead_letter;
-use node::losses::Cause;
+use node::losses::{Cause, LostFrom, Recipient, RecipientKind, record_rejections};
 use node::shard::Shard;
 use node::shard::control::Control;
-use node::site::exit::Permit;
+use node::site::exit::{Permit, ReadRedaction, Redaction};
 use serde::{Deserialize, Serialize};
 
 use super::BridgeTask;
 use super::inbound::{has_payload, retained_of};
+use super::state::log_key;
 use super::{reads, rename};
 use crate::limits::MQTT_FORWARD_READ_BYTES;
 
@@ -155,41 +156,11 @@ pub(super) async fn read(
     shard: &Rc<Shard>,
     permit: &Permit<'_>,
     bridge: &BridgeConfig,
-    (key, offset): (SourceKey, i64),
+    next: (SourceKey, i64),
     monotonic: Duration,
 ) -> Result<Chunk, String> {
-    let (budgets, selection) = (shard.budgets(), &bridge.forward.selection);
-    let stored_name = rename::stored_name(shard, &bridge.name);
-    let (mut chunk, mut bytes) = (Chunk::default(), 0);
-    {
-        let _memory = budgets
-            .mqtt_reads
-            .reserve(MQTT_FORWARD_READ_BYTES as u64)
-            .await;
-        let _first_batch = budgets
-            .reserve_first_batch(MQTT_FORWARD_READ_BYTES as u64, 2)
-            .await;
-        let (bounds, pieces) = reads::records(shard, permit, key, offset).await?;
-        chunk.bounds = bounds;
-        chunk.end_offset =
-            reads::visit(&pieces, offset.max(bounds.log_start_offset), |_, record| {
-                if let Some(mut message) = message_of(bridge, &stored_name, record) {
-                    let properties = message.properties.as_deref();
-                    if let Some(seconds) =
-                        properties.and_then(|properties| properties.expiry_seconds)
-                    {
-                        let age_ms = shard.expiry_clock().message_age_ms(record.timestamp);
-                        let age = Duration::from_millis(age_ms.unwrap_or(0).max(0).unsigned_abs());
-                        let left = Duration::from_secs(seconds.into()).saturating_sub(age);
-                        message.expires_at = Some(monotonic + left);
-                    }
-                    let refusal = selection.refusal(message.payload.len());
-                    bytes += message.size_bytes();
-                    chunk.messages.push((message, refusal));
-                }
-                bytes < BRIDGE_CHUNK_BYTES
-            })?;
-    }
+    let selection = &bridge.forward.selection;
+    let (mut chunk, mut redaction) = read_records(shard, permit, bridge, next, monotonic).await?;
     let is_of_rule = desired::ownership(shard);
     for (mut message, refusal) in std::mem::take(&mut chunk.messages) {
         let topic = message.topic.get(selection.prefix.len()..);
@@ -198,7 +169,11 @@ pub(super) async fn read(
         if message.is_retained || (selection.clears_retain && is_of_rule(topic)) {
             let current = retained_of(shard, topic).await;
             let is_current = match &current {
-                Some(current) => has_payload(current, &message.payload),
+                Some(current) => {
+                    let redacted = redaction.redact(Some(topic), &current.stored.message.payload);
+                    has_payload(current, &message.payload)
+                        || matches!(redacted, Redaction::Replaced(new) if message.payload == new)
+                }
                 None => message.payload.is_empty(),
             };
             if !is_current && current.is_some_and(|value| value.stored.is_desired()) {
@@ -210,6 +185,62 @@ pub(super) async fn read(
         chunk.messages.push((message, refusal));
     }
     Ok(chunk)
+}
+
+/// Also returns the redaction that the messages have passed.
+async fn read_records(
+    shard: &Rc<Shard>,
+    permit: &Permit<'_>,
+    bridge: &BridgeConfig,
+    (key, offset): (SourceKey, i64),
+    monotonic: Duration,
+) -> Result<(Chunk, ReadRedaction), String> {
+    let (budgets, read_bytes) = (shard.budgets(), MQTT_FORWARD_READ_BYTES as u64);
+    let _memory = budgets.mqtt_reads.reserve(read_bytes).await;
+    let _first_batch = budgets.reserve_first_batch(read_bytes, 2).await;
+    let (bounds, pieces, mut redaction) = reads::records(shard, permit, key, offset).await?;
+    let selection = &bridge.forward.selection;
+    let stored_name = rename::stored_name(shard, &bridge.name);
+    let (mut chunk, mut bytes, mut rejected) = (Chunk::default(), 0, Vec::new());
+    let first_offset = offset.max(bounds.log_start_offset);
+    chunk.bounds = bounds;
+    chunk.end_offset = reads::visit(&pieces, first_offset, |_, record| {
+        let Some(mut message) = message_of(bridge, &stored_name, record) else {
+            return true;
+        };
+        let topic = message.topic.get(selection.prefix.len()..);
+        let redacted = redaction.redact(topic, &message.payload);
+        if !reads::replace_payload(
+            redacted,
+            (record.offset, &mut message.payload),
+            &mut rejected,
+        ) {
+            return true;
+        }
+        let properties = message.properties.as_deref();
+        if let Some(seconds) = properties.and_then(|properties| properties.expiry_seconds) {
+            let age_ms = shard.expiry_clock().message_age_ms(record.timestamp);
+            let age = Duration::from_millis(age_ms.unwrap_or(0).max(0).unsigned_abs());
+            let left = Duration::from_secs(seconds.into()).saturating_sub(age);
+            message.expires_at = Some(monotonic + left);
+        }
+        let refusal = selection.refusal(message.payload.len());
+        bytes += message.size_bytes();
+        chunk.messages.push((message, refusal));
+        bytes < BRIDGE_CHUNK_BYTES
+    })?;
+    if let Some(topic) = shard.catalog().topic_by_id(&key.topic_id.0) {
+        let source = LostFrom {
+            key: log_key(SourceKey {
+                partition: 0,
+                ..key
+            }),
+            topic: topic.name.to_string(),
+        };
+        let stream = (source, Recipient::new(RecipientKind::Bridge, &bridge.name));
+        record_rejections(shard, stream, first_offset..chunk.end_offset, &rejected);
+    }
+    Ok((chunk, redaction))
 }
 
 /// `None` for the letters of others, and for a topic that the bridge does not forward.

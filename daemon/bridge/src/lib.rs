@@ -326,6 +326,7 @@ impl BridgeTask {
         tokio::select! {
             () = self.run_link(control) => {}
             () = forward.run(control) => {}
+            () = forward.queue_outdated.notified() => {}
         }
         let _late: Result<(), _> = tokio::time::timeout(
             MQTT_FORWARD_STOP_WAIT,

@@ -333,6 +333,7 @@ impl BridgeTask {
             forward.handle_connected(terms);
             forward.refresh_clock(control).await;
             forward.skip_replaced(control).await;
+            forward.follow_redactions(control).await;
         }
         self.handle_accepted();
         let (bridge, address, protocol) = (

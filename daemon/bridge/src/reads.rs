@@ -27,7 +27,7 @@ use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::repair;
 use node::shard::Shard;
-use node::site::exit::Permit;
+use node::site::exit::{Permit, ReadRedaction, Redaction};
 use serde::{Deserialize, Serialize};
 
 use super::sources::name_of;
@@ -155,15 +155,16 @@ pub(super) async fn ask(
     response.map(|(bounds, offset)| (bounds, offset, pieces))
 }
 
-/// The bounds of a partition, and its batches from `offset` on as they may leave.
+/// The bounds of a partition, its stored batches from `offset` on, and what must run on each
+/// message that is sent.
 pub(super) async fn records(
     shard: &Rc<Shard>,
     permit: &Permit<'_>,
     key: SourceKey,
     offset: i64,
-) -> Result<(LogBounds, Vec<Bytes>), String> {
+) -> Result<(LogBounds, Vec<Bytes>, ReadRedaction), String> {
     let (bounds, _, stored) = ask(Rc::clone(shard), key, Query::Records(offset)).await?;
-    Ok((bounds, permit.release(stored)?))
+    Ok((bounds, stored, permit.redaction()))
 }
 
 /// What decides which records of a bridge's partitions are sent.
@@ -219,6 +220,24 @@ impl Selector {
             && withhold_restored(shard, (name_of(key), offset), stored)
     }
 
+    /// Redacts a message that this bridge would send. Returns false if it must be left out, and
+    /// adds its offset to `rejected_offsets` if that is a loss.
+    fn redact(
+        &self,
+        redaction: &mut ReadRedaction,
+        (offset, stored): (i64, &mut StoredMessage),
+        clock: &dyn ExpiryClock,
+        rejected_offsets: &mut Vec<i64>,
+    ) -> bool {
+        let selected = || self.selection.select(stored, &self.own_clients, clock);
+        if redaction.is_empty() || !matches!(selected(), Selected::Forward(..)) {
+            return true;
+        }
+        let message = &mut stored.message;
+        let redacted = redaction.redact(Some(&message.topic), &message.payload);
+        replace_payload(redacted, (offset, &mut message.payload), rejected_offsets)
+    }
+
     /// Adds a message to a chunk if it is to be sent; returns the bytes that this takes.
     pub(super) fn add(
         &self,
@@ -259,6 +278,24 @@ impl Selector {
     }
 }
 
+/// Takes the result of a redaction. Returns whether the message may be sent.
+pub(super) fn replace_payload(
+    redacted: Redaction,
+    (offset, payload): (i64, &mut Bytes),
+    rejected_offsets: &mut Vec<i64>,
+) -> bool {
+    match redacted {
+        Redaction::Unchanged => return true,
+        Redaction::Replaced(value) => {
+            *payload = value.into();
+            return true;
+        }
+        Redaction::Dropped => {}
+        Redaction::Rejected => rejected_offsets.push(offset),
+    }
+    false
+}
+
 /// The next messages of a partition, up to the `sendable_end` of the first offset that exists.
 pub(super) async fn read(
     shard: Rc<Shard>,
@@ -270,7 +307,7 @@ pub(super) async fn read(
     let bytes = MQTT_FORWARD_READ_BYTES as u64;
     let _memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
-    let (bounds, pieces) = records(&shard, permit, key, offset).await?;
+    let (bounds, pieces, mut redaction) = records(&shard, permit, key, offset).await?;
     rules::settled(&shard).await;
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&key.topic_id.0);
@@ -282,13 +319,13 @@ pub(super) async fn read(
     let decoder = rules::decoder(&history, topic, name_of(key)).for_bridge(is_downlink);
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
-    let mut unnamed = Vec::new();
+    let (mut unnamed, mut rejected) = (Vec::new(), Vec::new());
     let mut end = sendable_end(first_offset).max(first_offset);
     let visited = visit(&pieces, first_offset, |batch, record| {
         if record.offset >= end {
             return false;
         }
-        let Some(stored) = message_of(topic, &decoder, (batch, record), &mut unnamed) else {
+        let Some(mut stored) = message_of(topic, &decoder, (batch, record), &mut unnamed) else {
             return true;
         };
         if selector.awaits_time(&shard, (key, record.offset), &stored) {
@@ -296,29 +333,34 @@ pub(super) async fn read(
             end = record.offset;
             return false;
         }
-        if !selector.withholds(&shard, (key, record.offset), &stored) {
-            let stored_at = (batch.clock_tag(), record.timestamp);
-            bytes += selector.add(
-                &mut chunk,
-                record.offset,
-                (stored_at, Arrival::of(record)),
-                stored,
-                clock,
-            );
+        let offset = record.offset;
+        if !selector.withholds(&shard, (key, offset), &stored)
+            && selector.redact(&mut redaction, (offset, &mut stored), clock, &mut rejected)
+        {
+            let times = ((batch.clock_tag(), record.timestamp), Arrival::of(record));
+            bytes += selector.add(&mut chunk, offset, times, stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;
     chunk.end_offset = visited.min(end);
+    let source = LostFrom {
+        key: log_key(key),
+        topic: topic.to_owned(),
+    };
     for offsets in unnamed {
-        let source = LostFrom {
-            key: log_key(key),
-            topic: topic.to_owned(),
-        };
-        losses::record(
-            &shard,
-            Loss::new(source, selector.bridge.clone(), offsets, Cause::Refused),
+        let loss = Loss::new(
+            source.clone(),
+            selector.bridge.clone(),
+            offsets,
+            Cause::Refused,
         );
+        losses::record(&shard, loss);
     }
+    let (stream, offsets) = (
+        (source, selector.bridge.clone()),
+        first_offset..chunk.end_offset,
+    );
+    losses::record_rejections(&shard, stream, offsets, &rejected);
     chunk.bounds = bounds;
     let lost = batch_headers(&pieces).filter(BatchHeader::is_placeholder);
     let lost =

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bridge::limits::BRIDGE_CHUNK_BYTES;
-use bridge::{Chunk, LogBounds, RETRY_PARTITION};
+use bridge::{Chunk, LogBounds, Message, RETRY_PARTITION};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::primitive::Uuid;
@@ -69,14 +69,16 @@ pub(super) async fn read(
         if current.is_none_or(|current| current.offset != message.offset) || is_of_rule(topic) {
             continue;
         }
-        match permit.allows_retained(topic, &message.payload) {
-            true => chunk.messages.push((message, defect)),
-            false => withheld += 1,
+        match permit.release_retained(topic, &message.payload) {
+            Some(payload) => chunk
+                .messages
+                .push((Message { payload, ..message }, defect)),
+            None => withheld += 1,
         }
     }
     if withheld > 0 {
         let bridge = &bridge.name;
-        warn!(%bridge, withheld, "not resending retained messages that may lack a redaction");
+        warn!(%bridge, withheld, "not resending retained messages that cannot be redacted");
     }
     Ok(chunk)
 }
@@ -90,7 +92,8 @@ async fn read_records(
     let (budgets, read_bytes) = (shard.budgets(), MQTT_FORWARD_READ_BYTES as u64);
     let _memory = budgets.mqtt_reads.reserve(read_bytes).await;
     let _first_batch = budgets.reserve_first_batch(read_bytes, 2).await;
-    let (bounds, pieces) = reads::records(shard, permit, key, offset).await?;
+    // Each message has a redaction of its own, which `read` applies.
+    let (bounds, pieces, _) = reads::records(shard, permit, key, offset).await?;
     let (mut found, mut bytes) = (Chunk::default(), 0);
     let end_offset = reads::visit(&pieces, offset.max(bounds.log_start_offset), |_, record| {
         if let Some(mut stored) = StoredMessage::read(record) {

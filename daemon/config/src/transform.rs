@@ -39,8 +39,8 @@ const KEYS: &[Key] = &[
     Key::new("on", "topic", "topic|ingest|mirror",
         "Where it runs: between topics, before records are stored, or before a mirror sends them",
         |table, text| set(&mut table.definition.on, Place::parse(clean(text)))),
-    Key::new("input.topic", REQUIRED, "TOPIC",
-        "The topic whose records it gets",
+    Key::new("input.topic", UNSET, "TOPIC",
+        "The topic whose records it gets. Without it, `redact` on a mirror gets all topics",
         |table, text| set(&mut table.definition.input_topic, Ok(clean(text).to_owned()))),
     Key::array("output.topics", UNSET, "TOPICS",
         "Between topics: 1 to 8 outputs, the default first",
@@ -107,7 +107,7 @@ impl Table for TransformConfig {
     fn check(&self) -> Result<(), String> {
         let required = [
             ("name", self.definition.name.is_empty()),
-            ("input.topic", self.definition.input_topic.is_empty()),
+            ("input.topic", self.definition.lacks_input()),
         ];
         if let Some((key, _)) = required.into_iter().find(|(_, is_missing)| *is_missing) {
             return Err(format!("transform.{key} is missing"));
@@ -217,9 +217,17 @@ pub fn check_mirror(config: &Config, definition: &Definition) -> Result<(), Stri
         return Ok(());
     };
     let shown = super::value::printable(name);
+    // The requested records of a local topic inherit its transforms.
+    let requested = format!("{topic}{}", transform::redaction::REQUESTED_SUFFIX);
     match config.mirrors.iter().find(|mirror| mirror.name == *name) {
         None => Err(format!("no mirror named `{shown}` is configured")),
-        Some(mirror) if mirror.priority_of(topic).is_none() => {
+        Some(_) if definition.reads_all_topics() => Ok(()),
+        Some(mirror)
+            if mirror
+                .priority_of(topic)
+                .or_else(|| mirror.priority_of(&requested))
+                .is_none() =>
+        {
             Err(format!("mirror `{shown}` does not forward topic `{topic}`"))
         }
         Some(_) => Ok(()),

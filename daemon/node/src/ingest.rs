@@ -55,6 +55,8 @@ pub struct TopicTransform {
     pub topic: String,
     /// The topics with a transform that does at least the same.
     pub covered_topics: Vec<String>,
+    /// It also applies to the messages that a change moves to another topic.
+    pub follows_messages: bool,
 }
 
 /// Those that are deployed, or that `settings` declare.

@@ -66,5 +66,8 @@ fn features_of(applied: &Config) -> Vec<String> {
     if applied.site_text.has_table_key("local.topics") {
         names.push("local-topics".to_owned());
     }
+    if (applied.transforms.iter()).any(|table| table.definition.reads_all_topics()) {
+        names.push("redact-all-topics".to_owned());
+    }
     names
 }

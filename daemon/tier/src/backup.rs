@@ -145,7 +145,7 @@ impl Logs for Leaders<'_> {
         let catalog = self.0.catalog();
         let topic = catalog.topic_by_id(&log.topic_id);
         topic.is_some_and(|topic| &*topic.name != MQTT_RETAINED_TOPIC)
-            || self.1.allows_retained(&String::from_utf8_lossy(key), &[])
+            || self.1.allows_backup(&String::from_utf8_lossy(key))
     }
 }
 

@@ -21,7 +21,10 @@ pub(super) fn report(shard: &Shard, transforms: &[Rc<Running>], facts: &mut Forw
                 Some(mirror) => Rejecter::MirrorTransform {
                     name,
                     mirror,
-                    input_topic: definition.input_topic.clone(),
+                    input_topic: match definition.reads_all_topics() {
+                        true => "TOPIC".to_owned(),
+                        false => definition.input_topic.clone(),
+                    },
                 },
                 None => Rejecter::Transform(name),
             };

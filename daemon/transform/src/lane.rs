@@ -13,7 +13,7 @@ use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::DecompressLimits;
 use node::limits::TIER_READ_TIMEOUT;
-use node::losses::Cause;
+use node::losses::{Cause, Recipient};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::readers::{Position, Reader, ReaderKind};
 use node::shard::Shard;
@@ -73,13 +73,14 @@ pub(super) async fn wait_for_input(partition: &Partition, offset: i64) -> Result
 /// A pass over the next committed records of a partition, from `offset` to at most `end`.
 pub(super) async fn read_pass(
     shard: &Shard,
+    reader: Recipient,
     partition: &Partition,
     (offset, end): (i64, i64),
 ) -> Result<Pass, String> {
     let read = partition.try_read_stable(offset..end, READ_BYTES).await;
     let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
     let pieces = pieces.ok_or("the input is being downloaded from the bucket")?;
-    let pieces = node::site::exit::redact_early(shard, partition.topic(), pieces)?;
+    let pieces = node::site::exit::release(shard, reader, (partition, offset..end), pieces).await?;
     let mut pass = Pass::new(pieces, offset..end, pass_options(shard));
     pass.set_partition(partition.index());
     Ok(pass)
@@ -268,7 +269,7 @@ impl Lane {
         self.check().map_err(|Stopped| STOPPED)?;
         let first = offset.max(partition.first_offset());
         let end = partition.readable_end(Isolation::ReadCommitted).max(first);
-        let mut pass = read_pass(&self.shard, partition, (first, end)).await?;
+        let mut pass = read_pass(&self.shard, running.recipient(), partition, (first, end)).await?;
         let result = running.run(&self.shard, &lock, &mut pass, || self.check().is_err());
         let result = result.await.ok_or(STOPPED)?;
         if pass.range().is_empty() && first < end {

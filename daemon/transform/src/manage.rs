@@ -85,6 +85,7 @@ pub async fn deploy(
         .and_then(|()| memory::check(shard, &settings, &sizes))
         .map_err(Refusal::Invalid)?;
 
+    routes::check_members(shard, &definition).map_err(Refusal::Invalid)?;
     let warnings = routes::check(shard, &name, Some(&definition)).map_err(Refusal::Invalid)?;
 
     let hashed = bytes.clone();
@@ -213,7 +214,7 @@ fn added_warnings(
              {name}`"
         ));
     }
-    if catalog.topic(input).is_none() {
+    if catalog.topic(input).is_none() && !added.reads_all_topics() {
         warnings.push(format!(
             "transform {name}: topic {input} does not exist yet"
         ));
@@ -314,7 +315,7 @@ async fn store_module_and_topics(
         }
     }
     let name = &definition.input_topic;
-    if shard.catalog().topic(name).is_none() {
+    if shard.catalog().topic(name).is_none() && !definition.reads_all_topics() {
         notices.push(format!("topic {name} does not exist yet"));
     }
     Ok(notices)

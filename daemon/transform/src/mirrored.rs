@@ -9,16 +9,18 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use node::losses::{Cause, Recipient, RecipientKind};
 use node::partition::Partition;
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, Reading};
+use node::site::exit;
 use storage::disk::Clock;
 use transform::chain::combined_id;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;
 use transform::mirror_cache::{PartitionKey, Transformed, Upstream};
 use transform::redaction::DEAD_LETTER_SUFFIX;
-use transform::{Pass, Processor};
+use transform::{Builtin, Pass, Processor};
 
 use super::chains::Chain;
 use super::lane::{pass_options, read_pass, source, wait_for_input};
@@ -67,7 +69,10 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
         if let Some(transformed) = service.read_transformed(&shard, &read) {
             return transformed.await;
         }
-        node::site::exit::read_redacted(&shard, &partition, range, bytes_max).await
+        let stored = partition.read_stable(range.clone(), bytes_max).await;
+        let stored = stored.map_err(|error| error.to_string())?;
+        let reader = Recipient::new(RecipientKind::Mirror, &mirror);
+        exit::release(&shard, reader, (&partition, range), stored).await
     })
 }
 
@@ -79,7 +84,7 @@ pub(super) fn read(shard: &Rc<Shard>, chain: Chain, read: &MirrorRead<'_>) -> Re
         read.bytes_max,
     );
     let key = (partition.topic_id(), partition.index());
-    let is_optional = read.is_optional;
+    let (is_optional, mirror) = (read.is_optional, read.mirror.to_owned());
     for running in chain.iter() {
         let mut cache = running.cache.borrow_mut();
         cache.release(key, read.acknowledged_offset);
@@ -91,12 +96,13 @@ pub(super) fn read(shard: &Rc<Shard>, chain: Chain, read: &MirrorRead<'_>) -> Re
             let loaded = running.wait_until_loaded(&shard, began + BACKOFF.1).await;
             loaded.map_err(|reason| failed(running, &reason))?;
         }
+        let redaction = exit::mirror_redaction(&shard, &mirror, partition.topic()).id();
         let (mut pieces, mut offset, mut bytes) = (Vec::new(), range.start, 0);
         while offset < range.end {
-            if is_optional && would_evict(&chain, key, offset) {
+            if is_optional && would_evict((redaction, &chain), key, offset) {
                 break;
             }
-            let next = next_piece(&shard, &chain, &partition, (offset, range.end));
+            let next = next_piece(&shard, (redaction, &chain), &partition, (offset, range.end));
             let (piece, end_offset) = next.await?;
             (offset, bytes) = (end_offset, bytes + piece.len());
             pieces.push(piece);
@@ -115,6 +121,29 @@ fn failed(running: &Running, reason: &str) -> String {
     format!("transform {}: {reason}", running.name())
 }
 
+/// What records pass in this order: the redaction of the read, by its id, and members of a chain.
+type Stages<'a> = (Option<u64>, &'a [Rc<Running>]);
+
+fn upstream_of((redaction, members): Stages<'_>) -> Upstream {
+    let members = members.iter().map(|running| running.log_id);
+    combined_id(redaction.into_iter().chain(members))
+}
+
+/// The mirror of a transform, as the loss list names it.
+fn recipient(running: &Running) -> Recipient {
+    let mirror = running.definition().mirror.as_deref();
+    Recipient::new(RecipientKind::Mirror, mirror.unwrap_or_default())
+}
+
+/// Lists what a `redact` rejects, like the redaction of a read does.
+fn list_rejections(running: &Running, partition: &Partition, pass: &Pass) {
+    if running.definition().builtin == Some(Builtin::Redact) {
+        for offset in pass.rejections().map(|rejection| rejection.record.offset) {
+            partition.record_loss(recipient(running), offset..offset + 1, Cause::Rejected);
+        }
+    }
+}
+
 /// Transformed batches, and the offset after them.
 type Piece = (Bytes, i64);
 
@@ -129,11 +158,11 @@ async fn decompress(shard: &Shard, result: Transformed) -> Result<Piece, String>
 }
 
 /// Whether the chain has yet to transform `offset`, and has little space for the result.
-fn would_evict(chain: &[Rc<Running>], key: PartitionKey, offset: i64) -> bool {
+fn would_evict((redaction, chain): Stages<'_>, key: PartitionKey, offset: i64) -> bool {
     let Some((last, earlier)) = chain.split_last() else {
         return false;
     };
-    let upstream = combined_id(earlier.iter().map(|running| running.log_id));
+    let upstream = upstream_of((redaction, earlier));
     let cache = last.cache.borrow();
     cache.is_nearly_full(key) && cache.get(key, upstream, offset).is_none()
 }
@@ -141,12 +170,12 @@ fn would_evict(chain: &[Rc<Running>], key: PartitionKey, offset: i64) -> bool {
 /// What the whole chain has made of the batches that contain `offset`.
 async fn next_piece(
     shard: &Rc<Shard>,
-    chain: &[Rc<Running>],
+    (redaction, chain): Stages<'_>,
     partition: &Partition,
     (offset, end): (i64, i64),
 ) -> Result<Piece, String> {
     let key = (partition.topic_id(), partition.index());
-    let upstream = |index| combined_id(chain.iter().take(index).map(|earlier| earlier.log_id));
+    let upstream = |index| upstream_of((redaction, chain.split_at(index).0));
     let cached = chain.iter().enumerate().rev().find_map(|(index, running)| {
         let piece = running.cache.borrow().get(key, upstream(index), offset)?;
         Some((index + 1, Some(piece)))
@@ -177,7 +206,7 @@ async fn transform(
         return Ok(cached);
     }
     let mut pass = match input {
-        None => read_pass(shard, partition, (offset, end)).await?,
+        None => read_pass(shard, recipient(running), partition, (offset, end)).await?,
         Some(input) => {
             let (batches, input_end) = decompress(shard, input).await?;
             let range = offset..input_end.min(end);
@@ -192,6 +221,7 @@ async fn transform(
         result.map_err(|error| error.to_string())?;
         return Err(format!("the partition has no batch at offset {offset}"));
     }
+    list_rejections(running, partition, &pass);
     let source = Source {
         // Another module may fail on records that this one has passed.
         id: running.deployment.id ^ running.deployment.module.prefix(),
@@ -202,11 +232,9 @@ async fn transform(
         source.dead_letters(&pass),
     );
     let (definition, topic) = (running.definition(), &**partition.topic());
-    // A module would reject its own letters again for ever, and they must not change its state.
-    let is_inherited_module = definition.builtin.is_none()
-        && definition.input_topic != topic
-        && topic.ends_with(DEAD_LETTER_SUFFIX);
-    let sent = match is_inherited_module {
+    // Copies must not change a module's state, and it would reject its own letters again for ever.
+    let is_inherited_module = definition.builtin.is_none() && definition.input_topic != topic;
+    let sent = match is_inherited_module && topic.ends_with(DEAD_LETTER_SUFFIX) {
         true => Ok(()),
         false => writer::send_letters(shard, running, partition, producer_id, &letters).await,
     };

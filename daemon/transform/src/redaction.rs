@@ -5,8 +5,9 @@ use std::rc::Rc;
 use config::Config;
 use node::ingest::TopicTransform;
 use node::shard::Shard;
+use node::site::routes::{Destination, current};
 use transform::redaction::Lineage;
-use transform::{Definition, Deployment, Place};
+use transform::{Builtin, Definition, Deployment, Place};
 
 use super::chains::Chain;
 use super::running::Running;
@@ -25,17 +26,19 @@ pub(super) fn on_mirror(
         &copies::stored(&catalog),
     );
     let find = |member: &Definition| all.iter().find(|running| running.name() == member.name);
-    match lineage.on_mirror((mirror, topic), is_retry) {
-        Ok(chain) => Ok(chain.into_iter().filter_map(find).cloned().collect()),
-        Err(skipped) => Err(describe(skipped, topic)),
-    }
+    let mut chain = lineage.first_on_mirror(mirror, topic);
+    let destination = || Destination::Mirror(mirror.to_owned());
+    chain.retain(|_| !current(shard).allows_originals(&destination(), topic));
+    let own = lineage.on_mirror((mirror, topic), is_retry);
+    chain.extend(own.map_err(|skipped| describe(skipped, topic))?);
+    Ok(chain.into_iter().filter_map(find).cloned().collect())
 }
 
 pub(super) fn topic_transforms(shard: &Shard, settings: &Config) -> Vec<TopicTransform> {
     let all = deployments(&settings.transforms, &shard.catalog());
     let is_required = |one: &&Deployment| match one.definition.on {
         Place::Ingest => true,
-        Place::Mirror => one.definition.may_redact(),
+        Place::Mirror => one.definition.may_redact() && !one.definition.reads_all_topics(),
         Place::Topic => false,
     };
     let describe = |own: &Deployment| {
@@ -46,6 +49,8 @@ pub(super) fn topic_transforms(shard: &Shard, settings: &Config) -> Vec<TopicTra
         TopicTransform {
             name: own.definition.name.clone(),
             topic: own.definition.input_topic.clone(),
+            follows_messages: (own.definition.on, own.definition.builtin)
+                == (Place::Mirror, Some(Builtin::Redact)),
             covered_topics: covering
                 .map(|one| one.definition.input_topic.clone())
                 .collect(),

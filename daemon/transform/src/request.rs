@@ -111,11 +111,10 @@ impl PartitionRequest<'_> {
         }
     }
 
-    /// Committed batches from `offset` on, as they may be passed on; none at the end of the log.
+    /// Committed batches from `offset` on, as they are stored; none at the end of the log.
     async fn read(&self, offset: i64) -> Result<Vec<Bytes>, RequestError> {
         let (_, batches) = self.ask(Request::Batches(offset)).await?;
-        node::site::exit::redact_early(self.shard, &self.topic.name, vec![batches])
-            .map_err(RequestError::Unavailable)
+        Ok(vec![batches])
     }
 
     async fn ask(&self, request: Request) -> Result<(Response, Bytes), RequestError> {

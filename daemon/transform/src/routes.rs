@@ -5,9 +5,12 @@ use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::StableSort;
 use node::shard::Shard;
 use node::site::routes::{TransformList, check_transforms};
-use transform::{Builtin, Definition, Deployment, Place};
+use transform::{Definition, Deployment, Place};
 
 use super::{copies, deployments, module_hash};
+
+/// The protocol version of the first release that runs a `redact` on all topics of a mirror.
+const ALL_TOPICS_VERSION: u16 = 4;
 
 pub(super) fn list(settings: &Config, catalog: &CatalogSnapshot) -> TransformList {
     let mut all = Vec::from_iter(deployments(&settings.transforms, catalog).into_values());
@@ -25,6 +28,14 @@ pub(super) fn list(settings: &Config, catalog: &CatalogSnapshot) -> TransformLis
     }
 }
 
+/// Refuses a redaction that a member of the cluster would not run.
+pub(super) fn check_members(shard: &Shard, deployed: &Definition) -> Result<(), String> {
+    if deployed.reads_all_topics() && !shard.all_members_support(ALL_TOPICS_VERSION) {
+        return Err("a node runs release 0.8, which needs an input topic; upgrade it".to_owned());
+    }
+    Ok(())
+}
+
 /// Judges the deployment of a transform, or without a definition its deletion; returns warnings.
 pub(super) fn check(
     shard: &Shard,
@@ -37,9 +48,7 @@ pub(super) fn check(
     if (settings.transforms.iter()).any(|declared| declared.definition.name == name) {
         return Ok(Vec::new());
     }
-    let is_redaction = |old: &Definition| {
-        old.on != Place::Topic && matches!(old.builtin, Some(Builtin::Redact | Builtin::Keep))
-    };
+    let is_redaction = |old: &Definition| old.on != Place::Topic && old.removes_members();
     let mut all = next.definitions.iter();
     if settings.is_witness && all.any(|old| old.name == name && is_redaction(old)) {
         return Err(format!(

@@ -34,8 +34,9 @@ pub(crate) fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, ReportCall, _| async move {
         let version = status::version(&shard);
         let all = shard.service::<TransformService>().all();
-        let inline = all.iter().filter(|one| one.definition().on != Place::Topic);
-        let topics = inline.map(|one| one.definition().input_topic.clone());
+        let definitions = all.iter().map(|running| running.definition());
+        let inline = definitions.filter(|it| it.on != Place::Topic || it.removes_members());
+        let topics = inline.map(|definition| definition.input_topic.clone());
         let topics = topics.collect();
         (Report { version, topics }, Bytes::new())
     });

@@ -317,7 +317,7 @@ impl Source {
         let (_, original) = records.get(index.ok()?)?;
         Some(
             copy.fingerprint
-                .compare(*original, self.plan.is_transformed),
+                .compare(*original, self.plan.is_transformed || self.plan.is_redacted),
         )
     }
 

@@ -22,7 +22,7 @@ pub const SPACE: &str = "routes";
 
 const VERSION: u8 = 1;
 
-/// A destination that got a topic before its redaction existed, and keeps getting it.
+/// A destination that got a topic before a redaction that it cannot apply, and keeps getting it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Tolerated {
     destination: Destination,
@@ -131,7 +131,13 @@ impl Baseline {
         }
         for protection in &next.protections {
             let (source, redacted) = (&protection.source, &protection.redacted);
-            for (uplink, topic) in protection.exposures(site) {
+            // A destination that has applied a redaction must not return to the originals. The
+            // entries for earlier records stay, because they cause no warning in any release.
+            let may_be_tolerated = |destination: &Destination| {
+                !protection.is_applied(site, destination)
+                    || protection.is_about_earlier_records(destination)
+            };
+            for (uplink, topic) in protection.exposures(site, may_be_tolerated) {
                 let is_for_earlier_records =
                     protection.is_about_earlier_records(&uplink.destination);
                 let is_new = match is_for_earlier_records {
@@ -175,7 +181,7 @@ impl Baseline {
     /// that they had then.
     pub fn transforming_mirrors(&self, topic: &str) -> impl Iterator<Item = &str> {
         let all = self.transformed_topics.iter();
-        all.filter(move |(_, transformed)| transformed == topic)
+        all.filter(move |(_, transformed)| matches_pattern(transformed, topic))
             .map(|(mirror, _)| mirror.as_str())
     }
 

@@ -6,7 +6,7 @@ use kafka_lite::catalog::{CatalogSnapshot, Command};
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::topic_config::ConfigMap;
 use mqtt_mapping::mapping::{CATCH_ALL_TOPIC, matches_pattern};
-use transform::Place;
+use transform::{ALL_TOPICS, Builtin, Place};
 
 use crate::baseline::Baseline;
 use crate::gap::Gap;
@@ -50,6 +50,10 @@ pub struct Warning {
 /// What happens to a topic that would take something redacted to a destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Treatment {
+    /// The destination redacts it as it reads, which needs no attention.
+    Redacted,
+    /// The same, but the redaction is gone. A change that would cause this is refused.
+    Remembered,
     /// The topic is held back. A change that would cause this is refused.
     Held,
     /// The mirror itself holds it back, since its transforms would skip an inherited redaction.
@@ -84,9 +88,9 @@ impl Exposure<'_> {
             ..
         } = self.protection;
         let (destination, topic) = (self.destination, &self.topic);
-        let gets = match self.treatment {
-            Treatment::Tolerated => "gets",
-            Treatment::Held | Treatment::Skipping | Treatment::LeftOut => "would get",
+        let gets = match self.treatment == Treatment::Tolerated {
+            true => "gets",
+            false => "would get",
         };
         let redacts = match redacted {
             Redacted::Unknown => "may redact",
@@ -135,7 +139,8 @@ impl Exposure<'_> {
         match self.treatment {
             Treatment::Held | Treatment::Skipping => format!("topic {topic} is held back: {way}"),
             Treatment::LeftOut => format!("retained messages are not backed up: {way}"),
-            Treatment::Tolerated => way,
+            Treatment::Remembered => format!("topic {topic} is still redacted: otherwise {way}"),
+            Treatment::Redacted | Treatment::Tolerated => way,
         }
     }
 
@@ -149,6 +154,7 @@ impl Exposure<'_> {
             _ if self.protection.redacted.is_in_key() => {
                 "use another field in the rule, and a new topic if records already have this one; "
             }
+            _ if self.treatment == Treatment::Remembered => "restore the redaction; ",
             Destination::Mirror(_) if self.protection.is_between_topics(site) => {
                 "list only the redacted topic in the mirror's topics; "
             }
@@ -226,7 +232,14 @@ impl Routes {
         protection: &'a Protection,
     ) -> Exposure<'a> {
         let destination = &uplink.destination;
-        let treatment = if self.site.chain(destination, &topic).is_none() {
+        let is_applied = protection.is_applied(&self.site, destination);
+        let treatment = if is_applied && protection.is_about_earlier_records(destination)
+            || self.is_removed_on_read(destination, &topic, &protection.redacted)
+        {
+            Treatment::Redacted
+        } else if is_applied {
+            Treatment::Remembered
+        } else if self.site.chain(destination, &topic).is_none() {
             Treatment::Skipping
         } else if self.baseline.tolerates(destination, &topic, protection) {
             Treatment::Tolerated
@@ -246,10 +259,13 @@ impl Routes {
     fn exposures(&self) -> Vec<Exposure<'_>> {
         let mut all: Vec<Exposure<'_>> = Vec::new();
         for protection in &self.baseline.protections {
-            for (uplink, topic) in protection.exposures(&self.site) {
+            let is_in_force = protection.is_in_force(&self.site);
+            let is_open = |to: &Destination| !is_in_force || !protection.is_applied(&self.site, to);
+            for (uplink, topic) in protection.exposures(&self.site, is_open) {
                 let exposure = self.exposure(uplink, topic, protection);
-                let is_settled = exposure.treatment == Treatment::Tolerated
-                    && protection.is_about_earlier_records(&uplink.destination);
+                let is_settled = exposure.treatment == Treatment::Redacted
+                    || exposure.treatment == Treatment::Tolerated
+                        && protection.is_about_earlier_records(&uplink.destination);
                 if !is_settled && !all.iter().any(|known| known.includes(&exposure)) {
                     all.push(exposure);
                 }
@@ -316,7 +332,8 @@ impl Routes {
             })
     }
 
-    /// Whether a bridge may send the retained message of an MQTT topic outside the log's order.
+    /// Whether a bridge may send the retained message of an MQTT topic outside the log's order,
+    /// with the payload that [`Self::retained_redaction`] has made of it.
     #[must_use]
     pub fn admits_resend(
         &self,
@@ -344,6 +361,7 @@ impl Routes {
                 .into_iter()
                 .any(|reader| protection.is_exposed(site, reader, topic));
             may_be_original
+                && !protection.is_applied(site, destination)
                 && !uplink.is_some_and(|uplink| uplink.allows(topic))
                 && !self.baseline.tolerates(destination, topic, protection)
                 && site
@@ -366,8 +384,8 @@ impl Routes {
         });
         let mut uplinks = site.settings.uplinks.iter();
         own.all(|protection| {
-            self.baseline
-                .protects(CATCH_ALL_TOPIC, &protection.redacted)
+            matches_pattern(&protection.topic, CATCH_ALL_TOPIC)
+                || (self.baseline).protects(CATCH_ALL_TOPIC, &protection.redacted)
         }) || !uplinks.any(|uplink| !uplink.allows(topic) && site.reaches(uplink, CATCH_ALL_TOPIC))
     }
 
@@ -375,6 +393,12 @@ impl Routes {
         let (way, protection) = (exposure.way(&self.site), exposure.protection);
         let advice = match protection.redacted.is_in_key() || protection.is_in_force(&self.site) {
             true => exposure.advice(&self.site),
+            false if protection.source == ALL_TOPICS => {
+                format!(
+                    "keep the redaction on all topics; {}",
+                    exposure.permission()
+                )
+            }
             false => format!(
                 "keep the redaction on topic {}; {}",
                 protection.source,
@@ -392,9 +416,9 @@ impl Routes {
         let next = Self::new(&self.baseline, site);
         let (before, mut added) = (self.exposures(), next.exposures());
         added.retain(|exposure| !before.iter().any(|known| known.includes(exposure)));
-        let held = added
-            .iter()
-            .filter(|exposure| exposure.treatment == Treatment::Held);
+        let held = added.iter().filter(|exposure| {
+            matches!(exposure.treatment, Treatment::Held | Treatment::Remembered)
+        });
         let direct_first = |exposure: &&Exposure<'_>| exposure.protection.origin != Origin::Input;
         if let Some(first) = held.clone().min_by_key(direct_first) {
             let place = |exposure: &Exposure<'_>| {
@@ -507,6 +531,10 @@ impl Routes {
         for place in [Place::Topic, Place::Mirror] {
             let others = self.site.transforms_on(place, to);
             for own in self.site.transforms_on(place, from) {
+                // Its protection follows the messages.
+                if (own.on, own.builtin) == (Place::Mirror, Some(Builtin::Redact)) {
+                    continue;
+                }
                 let mut others = others.iter();
                 if !others.any(|other| (other.builtin, &other.mirror) == (own.builtin, &own.mirror))
                 {

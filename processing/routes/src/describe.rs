@@ -188,11 +188,21 @@ impl Routes {
         let chain = site.chain(destination, topic).unwrap_or_default();
         let exposures = self.exposures_of(destination, topic);
         let mut stopped = exposures.iter();
-        let stopped = stopped.find(|exposure| exposure.treatment != Treatment::Tolerated);
+        let stopped = stopped.find(|exposure| {
+            matches!(
+                exposure.treatment,
+                Treatment::Held | Treatment::Skipping | Treatment::LeftOut
+            )
+        });
+        let applied = self.applied(destination, topic);
         let protections = self.baseline.protections.iter();
         let exposed =
             protections.filter(|protection| protection.is_exposed(site, destination, topic));
-        let exposed = exposed.filter(|protection| protection.redacted != Redacted::Unknown);
+        let exposed = exposed.filter(|protection| {
+            protection.redacted != Redacted::Unknown
+                && !applied.contains(protection)
+                && !self.is_removed_on_read(destination, topic, &protection.redacted)
+        });
         let (earlier, exposed): (Vec<_>, Vec<_>) =
             exposed.partition(|protection| protection.is_about_earlier_records(destination));
         let permission = if uplink.allows(topic) {
@@ -208,9 +218,12 @@ impl Routes {
         let removed = on_ingest
             .iter()
             .chain(&chain)
-            .flat_map(|transform| Redacted::by(transform));
-        let without =
-            removed.filter(|removed| *removed != Redacted::Unknown && !exposed.contains(&removed));
+            .flat_map(|transform| Redacted::by(transform))
+            .chain(applied.iter().map(|protection| protection.redacted.clone()));
+        let removed: BTreeSet<Redacted> = removed.collect_by_insert();
+        let without = removed
+            .into_iter()
+            .filter(|removed| *removed != Redacted::Unknown && !exposed.contains(&removed));
         let mut parts = Vec::from_iter(
             without
                 .map(|removed| format!("without {removed}"))

@@ -14,7 +14,7 @@ use crate::baseline::Baseline;
 use crate::check::{Routes, Warning};
 use crate::limits::LINES_MAX;
 use crate::protection::{Redacted, of_input};
-use crate::site::{Destination, Site};
+use crate::site::{Destination, Site, is_within};
 
 /// A topic that may hold early records.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,11 +75,9 @@ impl EarlyRecords {
 
     /// Whether the stored records have the form that the redactions expect, early or not.
     fn can_be_redacted(&self, site: &Site) -> bool {
-        let converts =
-            |transform: &Definition| matches!(transform.builtin, None | Some(Builtin::Sparkplug));
         let mut all = site.transforms.definitions.iter();
-        !self.missed(site).into_iter().any(converts)
-            && !all.any(|writer| converts(writer) && writer.output_topics.contains(&self.topic))
+        !self.missed(site).into_iter().any(Definition::converts)
+            && !all.any(|writer| writer.converts() && writer.output_topics.contains(&self.topic))
     }
 }
 
@@ -98,7 +96,7 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<EarlyRecords> 
             && (early.is_held || early.can_be_redacted(site))
             && !early.is_released(site);
         // The next order of a new gateway may add the redaction to which a rule leads.
-        if site.catalog.topic(&early.topic).is_some() && (site.is_new || is_needed) {
+        if site.has_topic(&early.topic) && (site.is_new || is_needed) {
             kept.insert(early);
         }
     }
@@ -217,9 +215,11 @@ impl Routes {
     pub(crate) fn early_hold(&self, destination: &Destination, topic: &str) -> Option<Warning> {
         let is_held = |early: &&EarlyRecords| match destination {
             Destination::RetainedBackup => false,
-            _ if early.is_held => self.site.with_derived(&early.topic).contains(&topic),
+            _ if early.is_held => {
+                (self.site.with_derived(&early.topic).iter()).any(|held| is_within(topic, held))
+            }
             // It gets the stored bytes.
-            Destination::Bucket => early.topic == topic,
+            Destination::Bucket => is_within(topic, &early.topic),
             Destination::Mirror(_) | Destination::Bridge(_) => false,
         };
         let mut held = self.baseline.early_records.iter().filter(is_held);

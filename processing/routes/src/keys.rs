@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use mqtt_mapping::mapping::{Mapping, Rule};
+use mqtt_mapping::mapping::{Mapping, Rule, matches_pattern};
 use serde::{Deserialize, Serialize};
 use transform::Place;
 
@@ -79,15 +79,16 @@ pub(crate) fn protections(
             ));
         };
         for protection in of_values {
-            if has_field(&protection.topic)
-                && protection.redacted.includes(&field.path)
-                && !protection.is_between_topics(site)
-            {
-                protect(
-                    &protection.topic,
-                    &protection.transform,
-                    protection.has_originals,
-                );
+            if !protection.redacted.includes(&field.path) || protection.is_between_topics(site) {
+                continue;
+            }
+            for carrier in carriers.iter().filter(|it| overlaps(it, &protection.topic)) {
+                // Of the topics of a pattern, only the carriers have the field in their keys.
+                let topic: &str = match matches_pattern(&protection.topic, carrier) {
+                    true => carrier,
+                    false => &protection.topic,
+                };
+                protect(topic, &protection.transform, protection.has_originals);
             }
         }
         // The input of a redaction between topics has the field in its values anyway. Its output is
@@ -110,7 +111,7 @@ pub(crate) fn protections(
 fn carriers<'a>(site: &'a Site, pattern: &'a str) -> Vec<&'a str> {
     let mut topics = vec![pattern];
     for transform in &site.transforms.definitions {
-        if overlaps(pattern, &transform.input_topic) {
+        if !transform.reads_all_topics() && overlaps(pattern, &transform.input_topic) {
             topics.extend(site.with_derived(&transform.input_topic));
         }
     }

@@ -5,9 +5,9 @@
 //! Every change is judged by comparing the routes before and after it, in [`Routes::check`].
 //!
 //! Invariants        1. a destination gets a redacted field only if its key `unredacted` names the
-//!                   topic, or if it got the topic before the redaction existed.
+//!                   topic, or if it cannot apply the redaction and got the topic before that.
 //!                   2. a change that [`Routes::check`] accepts holds back no further topic.
-//! Reading order     `site`, `protection`, `gap`, `baseline`, `check`, `describe`.
+//! Reading order     `site`, `protection`, `applied`, `gap`, `baseline`, `check`, `describe`.
 //! Source            docs/features/transforms/routes.md.
 #![forbid(unsafe_code)]
 
@@ -27,21 +27,24 @@ macro_rules! planted {
     };
 }
 
+mod applied;
 mod baseline;
 mod check;
 mod describe;
 mod early;
-mod early_redaction;
 mod gap;
 mod keys;
 mod limits;
 mod protection;
+mod read_redaction;
 mod site;
 #[cfg(test)]
 mod tests;
 
+pub use transform::Redaction;
+
 pub use self::baseline::{Baseline, SPACE};
 pub use self::check::{Review, Routes, Warning};
 pub use self::describe::Route;
-pub use self::early_redaction::EarlyRedaction;
+pub use self::read_redaction::ReadRedaction;
 pub use self::site::{Destination, Settings, Site, Subscription, TransformList, Uplink};

@@ -66,7 +66,7 @@ impl Redacted {
         }
     }
 
-    fn is_removed_by(&self, transforms: &[&Definition]) -> bool {
+    pub(crate) fn is_removed_by(&self, transforms: &[&Definition]) -> bool {
         let mut removed = transforms.iter().flat_map(|transform| Self::by(transform));
         removed.any(|removed| match (self, &removed) {
             (Self::Field(field), Self::Field(other)) => {
@@ -112,7 +112,8 @@ pub(crate) enum Origin {
 /// A topic that must not leave the site with something that a transform redacts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Protection {
-    /// A name, or a pattern if a rule has a template. It includes the topic's dead letters.
+    /// A name, or a pattern from a rule's template or a mirror's `topics`. It includes the
+    /// topic's dead letters and requested records.
     pub(crate) topic: String,
     pub(crate) redacted: Redacted,
     pub(crate) origin: Origin,
@@ -129,6 +130,10 @@ pub(crate) struct Protection {
     has_earlier_records: bool,
     /// Retained messages may be originals from before a rule moved them to this topic.
     has_retained_originals: bool,
+    /// A module or `sparkplug` gives its records another form than the redaction expects. `None`
+    /// if release 0.8.0 has stored it, and the transform that wrote the topic is gone.
+    #[serde(default)]
+    pub(crate) is_converted: Option<bool>,
 }
 
 /// The topic, what is redacted, and the source.
@@ -149,6 +154,7 @@ impl Protection {
             has_originals,
             has_earlier_records: !has_originals,
             has_retained_originals: false,
+            is_converted: Some(false),
         }
     }
 
@@ -172,11 +178,11 @@ impl Protection {
         !self.has_originals && !matches!(self.origin, Origin::Input | Origin::Moved(_))
     }
 
-    const fn has_stored_originals(&self) -> bool {
+    pub(crate) const fn has_stored_originals(&self) -> bool {
         self.has_originals || self.has_earlier_records
     }
 
-    /// Whether a destination that read this topic would get what is redacted.
+    /// Whether the stored records have what is redacted, and a destination's transforms keep it.
     pub(crate) fn is_exposed(&self, site: &Site, destination: &Destination, topic: &str) -> bool {
         let is_stored = match (destination, &self.origin) {
             (Destination::Mirror(_) | Destination::Bridge(_), Origin::DeadLetters(_)) => false,
@@ -190,10 +196,16 @@ impl Protection {
         }
     }
 
-    /// The destinations that would get what is redacted without being allowed to, each with the
-    /// topic that it reads. Dead letters are left out if their source is listed.
-    pub(crate) fn exposures<'a>(&self, site: &'a Site) -> Vec<(&'a Uplink, String)> {
-        if !self.has_stored_originals() && !self.has_retained_originals {
+    /// Those of the wanted destinations to which it [is exposed](Self::is_exposed) without
+    /// permission, each with the topic. Dead letters are left out if their source is listed.
+    pub(crate) fn exposures<'a>(
+        &self,
+        site: &'a Site,
+        is_wanted: impl Fn(&Destination) -> bool,
+    ) -> Vec<(&'a Uplink, String)> {
+        let uplinks = site.settings.uplinks.iter();
+        let uplinks = Vec::from_iter(uplinks.filter(|uplink| is_wanted(&uplink.destination)));
+        if uplinks.is_empty() || !self.has_stored_originals() && !self.has_retained_originals {
             return Vec::new();
         }
         let letters = format!("{}{DEAD_LETTER_SUFFIX}", self.topic);
@@ -203,7 +215,7 @@ impl Protection {
         // A name sorts before that of its dead letters.
         let topics: BTreeSet<&str> = known.chain([&*self.topic, &*letters]).collect_by_insert();
         let mut exposures = Vec::new();
-        for uplink in &site.settings.uplinks {
+        for uplink in uplinks {
             let mut listed: Vec<&str> = Vec::new();
             for &topic in &topics {
                 if !listed.iter().any(|earlier| is_within(topic, earlier))
@@ -219,11 +231,15 @@ impl Protection {
         exposures
     }
 
-    /// Whether the redaction with which it began is still in place.
-    pub(crate) fn is_in_force(&self, site: &Site) -> bool {
-        site.transforms.definitions.iter().any(|transform| {
+    /// The redactions with which it began, as far as they are still in place.
+    pub(crate) fn redactions<'a>(&self, site: &'a Site) -> Vec<&'a Definition> {
+        Vec::from_iter(site.transforms.definitions.iter().filter(|transform| {
             transform.input_topic == self.source && Redacted::by(transform).contains(&self.redacted)
-        })
+        }))
+    }
+
+    pub(crate) fn is_in_force(&self, site: &Site) -> bool {
+        !self.redactions(site).is_empty()
     }
 
     /// Whether it began with a redaction that writes to another topic, and leaves its input as is.
@@ -238,7 +254,7 @@ impl Protection {
         family.insert(self.key(), self.clone());
         add_derived(&mut family, site);
         family.values().any(|member| {
-            let mut exposures = member.exposures(site).into_iter();
+            let mut exposures = member.exposures(site, |_| true).into_iter();
             exposures
                 .any(|(uplink, topic)| !previous.tolerates(&uplink.destination, &topic, member))
         })
@@ -260,6 +276,9 @@ impl Protection {
     fn carried_over(&self, previous: &Baseline, site: &Site) -> Option<Self> {
         let (rules, exists) = (&site.settings.rules, site.has_topic(&self.topic));
         let mut next = self.clone();
+        if matches!(self.origin, Origin::Input | Origin::Moved(_)) {
+            next.is_converted = self.is_converted.or(Some(false));
+        }
         let is_kept = match &self.origin {
             Origin::Input => {
                 let is_fed = rules.may_make(&self.topic);
@@ -321,6 +340,9 @@ impl Protection {
             has_retained_originals: self.has_originals || self.has_retained_originals,
             ..self.clone()
         };
+        let on_ingest = site.transforms_on(Place::Ingest, &moved.topic);
+        let has_module = on_ingest.iter().any(|transform| transform.converts());
+        moved.is_converted = self.is_converted.max(Some(has_module));
         moved.has_originals = !moved.is_removed_on_ingest(site);
         moved
     }
@@ -379,53 +401,76 @@ fn of_redactions(previous: &Baseline, site: &Site) -> Vec<Protection> {
     let (between_topics, in_place): (Vec<_>, Vec<_>) =
         (site.transforms.definitions.iter()).partition(|transform| transform.on == Place::Topic);
     for transform in in_place.into_iter().chain(between_topics) {
-        let topic = &transform.input_topic;
-        let exists = site.has_topic(topic);
-        for redacted in Redacted::by(transform) {
-            let earlier = of_input(&previous.protections, topic, &redacted);
-            let known = earlier.or_else(|| of_input(&site.recent_protections, topic, &redacted));
-            let had_records = known.map_or_else(
-                // Those of a new gateway are early records, which are redacted when they are read.
-                || !previous.is_assumed && !site.is_new && site.written_topics.contains(topic),
-                |known| known.has_earlier_records,
-            );
-            let had_originals = earlier.map_or(transform.on == Place::Mirror, |earlier| {
-                earlier.has_originals && !planted!(ForgetsStoredOriginals)
-            });
-            let mut protection = Protection {
-                topic: topic.clone(),
-                redacted,
-                origin: Origin::Input,
-                transform: transform.name.clone(),
-                source: topic.clone(),
-                mirror: transform.mirror.clone(),
-                has_originals: had_originals && exists,
-                has_earlier_records: had_records && exists,
-                has_retained_originals: earlier
-                    .is_some_and(|earlier| earlier.has_retained_originals),
-            };
-            protection.has_originals |= !protection.is_removed_on_ingest(site);
-            all.push(protection);
+        for topic in site.inputs_of(transform) {
+            for redacted in Redacted::by(transform) {
+                all.push(of_redaction(previous, site, transform, &topic, redacted));
+            }
         }
     }
     all
 }
 
-/// Adds a protection, or extends the one that its topic has. Returns whether it adds originals.
+fn of_redaction(
+    previous: &Baseline,
+    site: &Site,
+    transform: &Definition,
+    topic: &str,
+    redacted: Redacted,
+) -> Protection {
+    let exists = site.has_topic(topic);
+    let earlier = of_input(&previous.protections, topic, &redacted);
+    let known = earlier.or_else(|| of_input(&site.recent_protections, topic, &redacted));
+    let is_written = site.written_topics.iter().any(|name| name == topic);
+    let had_records = known.map_or_else(
+        // Those of a new gateway are early records, which are redacted when they are read.
+        || !previous.is_assumed && !site.is_new && is_written,
+        |known| known.has_earlier_records,
+    );
+    let had_originals = earlier.map_or(transform.on == Place::Mirror, |earlier| {
+        earlier.has_originals && !planted!(ForgetsStoredOriginals)
+    });
+    let mut protection = Protection {
+        topic: topic.to_owned(),
+        redacted,
+        origin: Origin::Input,
+        transform: transform.name.clone(),
+        source: transform.input_topic.clone(),
+        mirror: transform.mirror.clone(),
+        has_originals: had_originals && exists,
+        has_earlier_records: had_records && exists,
+        has_retained_originals: earlier.is_some_and(|earlier| earlier.has_retained_originals),
+        is_converted: Some(expects_other_form(transform, site)),
+    };
+    protection.has_originals |= !protection.is_removed_on_ingest(site);
+    protection
+}
+
+/// Whether a module in the chain of a redaction stands between it and the stored records.
+fn expects_other_form(redaction: &Definition, site: &Site) -> bool {
+    let all = site.transforms.definitions.iter();
+    all.filter(|member| member.shares_chain_with(redaction))
+        // On ingest, earlier records have also missed the modules before it.
+        .take_while(|member| redaction.on == Place::Ingest || member.name != redaction.name)
+        .any(Definition::converts)
+}
+
+/// Adds a protection, or extends the one that its topic has. Returns whether copies are affected.
 fn merge(all: &mut Protections, added: Protection) -> bool {
     let Some(known) = all.get_mut(&added.key()) else {
         all.insert(added.key(), added);
         return true;
     };
-    let adds_originals = added.has_originals && !known.has_originals
-        || added.has_earlier_records && !known.has_earlier_records;
+    let affects_copies = added.has_originals && !known.has_originals
+        || added.has_earlier_records && !known.has_earlier_records
+        || added.is_converted > known.is_converted;
+    known.is_converted = known.is_converted.max(added.is_converted);
     known.has_earlier_records |= added.has_earlier_records;
     known.has_originals |= added.has_originals;
     known.has_retained_originals |= added.has_retained_originals;
     if let (Origin::Moved(filters), Origin::Moved(more)) = (&mut known.origin, added.origin) {
         filters.extend(more);
     }
-    adds_originals
+    affects_copies
 }
 
 /// Adds the topics to which transforms copy originals, and those derived from them.
@@ -434,7 +479,11 @@ fn add_derived(all: &mut Protections, site: &Site) {
     let mut pending = Vec::from_iter(inputs.cloned());
     while let Some(input) = pending.pop() {
         for (topic, origin) in copies_of(&input, site) {
+            let mut transforms = site.transforms.definitions.iter();
+            let is_converted = matches!(&origin, Origin::Output(name)
+                if transforms.any(|writer| writer.name == *name && writer.converts()));
             let copy = Protection {
+                is_converted: input.is_converted.max(is_converted.then_some(true)),
                 topic,
                 origin,
                 has_retained_originals: false,

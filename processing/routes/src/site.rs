@@ -11,11 +11,13 @@ use mqtt_mapping::history::{self, History, Rules};
 use mqtt_mapping::mapping::{CATCH_ALL_TOPIC, Mapping, Outgoing, matches_pattern};
 use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
-use transform::redaction::{DEAD_LETTER_SUFFIX, Lineage};
+use transform::chain::combined_id;
+use transform::redaction::{DEAD_LETTER_SUFFIX, Lineage, REQUESTED_SUFFIX, copied_topic};
 use transform::{Definition, Place};
 
 use crate::baseline::Baseline;
 use crate::protection::Protection;
+use crate::read_redaction::digest;
 
 /// A bridge shortens a longer topic name before it adds the suffix of dead letters.
 const SOURCE_BYTES_MAX: usize = 249 - DEAD_LETTER_SUFFIX.len();
@@ -135,6 +137,16 @@ pub struct TransformList {
     pub modules: Vec<(String, transform::ModuleHash)>,
 }
 
+impl TransformList {
+    /// Changes with any `redact` or `keep`; 0 without one.
+    #[must_use]
+    pub fn redactions_id(&self) -> u64 {
+        let all = self.definitions.iter();
+        let redactions = all.filter(|transform| transform.removes_members());
+        combined_id(redactions.map(digest)).unwrap_or(0)
+    }
+}
+
 /// The settings, transforms and topics of a site at one moment.
 pub struct Site {
     pub(crate) settings: Settings,
@@ -226,6 +238,26 @@ impl Site {
         uplinks.find(|uplink| uplink.destination == *destination)
     }
 
+    /// Whether the key `unredacted` of a destination names a topic.
+    pub(crate) fn allows(&self, destination: &Destination, topic: &str) -> bool {
+        (self.uplink(destination)).is_some_and(|uplink| uplink.allows(topic))
+    }
+
+    /// The input topic of a transform, or the patterns of its mirror if it reads all topics.
+    pub(crate) fn inputs_of(&self, transform: &Definition) -> Vec<String> {
+        let Some(mirror) = (transform.mirror.clone()).filter(|_| transform.reads_all_topics())
+        else {
+            return vec![transform.input_topic.clone()];
+        };
+        let uplink = self.uplink(&Destination::Mirror(mirror));
+        let patterns = uplink.into_iter().flat_map(|uplink| &uplink.selection);
+        // A mirror takes such a pattern for a regular expression.
+        Vec::from_iter(patterns.map(|pattern| match pattern.starts_with(".*") {
+            true => pattern.replace(".*", "*"),
+            false => pattern.clone(),
+        }))
+    }
+
     /// The transforms that read a topic in this place.
     pub(crate) fn transforms_on(&self, place: Place, topic: &str) -> Vec<&Definition> {
         let all = self.transforms.definitions.iter();
@@ -275,7 +307,7 @@ impl Site {
     }
 
     /// The transforms through which a destination reads a topic. `None` if a mirror holds the topic
-    /// back, because its transforms would skip a redaction that the topic inherits.
+    /// back, because its transforms would skip a `keep` or module that the topic inherits.
     pub(crate) fn chain(&self, destination: &Destination, topic: &str) -> Option<Vec<&Definition>> {
         let Destination::Mirror(mirror) = destination else {
             return Some(Vec::new());
@@ -283,7 +315,12 @@ impl Site {
         let copies = self.transforms.copies.iter();
         let copies = Vec::from_iter(copies.map(|(input, output)| (&**input, &**output)));
         let lineage = Lineage::new(self.transforms.definitions.iter(), &copies);
-        lineage.on_mirror((mirror, topic), false).ok()
+        let mut chain = match self.allows(destination, topic) {
+            true => Vec::new(),
+            false => lineage.first_on_mirror(mirror, topic),
+        };
+        chain.extend(lineage.on_mirror((mirror, topic), false).ok()?);
+        Some(chain)
     }
 
     /// A topic, followed by all topics that transforms derive from it.
@@ -320,17 +357,19 @@ impl Site {
             let all = self.existing_topics();
             return all.filter(|name| is_within(name, pattern)).collect();
         }
-        // Only the topic itself and the chain of its dead letters can match.
-        let (mut name, mut found) = (pattern.to_owned(), Vec::new());
-        while name.len() <= SOURCE_BYTES_MAX + DEAD_LETTER_SUFFIX.len() {
-            let topic = self.catalog.topic(&name);
-            found.extend(topic.filter(|topic| !topic.is_internal() && is_within(&name, pattern)));
-            name.push_str(DEAD_LETTER_SUFFIX);
+        // Only the topic, its requested records and the chains of their dead letters can match.
+        let mut found = Vec::new();
+        for mut name in [pattern.to_owned(), format!("{pattern}{REQUESTED_SUFFIX}")] {
+            while name.len() <= SOURCE_BYTES_MAX + DEAD_LETTER_SUFFIX.len() {
+                let topic = self.catalog.topic(&name);
+                found.extend(topic.filter(|it| !it.is_internal() && is_within(&name, pattern)));
+                name.push_str(DEAD_LETTER_SUFFIX);
+            }
         }
         found.into_iter().map(|topic| &*topic.name).collect()
     }
 
-    /// Whether a topic of this pattern exists, or a topic with its dead letters.
+    /// Whether a topic of this pattern exists, or one with its dead letters or requested records.
     pub(crate) fn has_topic(&self, pattern: &str) -> bool {
         self.catalog.topic(pattern).is_some() || !self.topics_within(pattern).is_empty()
     }
@@ -340,7 +379,8 @@ impl Site {
         let targets = rules.targets("#").into_iter().map(|target| target.topic);
         let of_transforms = self.transforms.definitions.iter().flat_map(|transform| {
             let outputs = transform.output_topics.iter();
-            outputs.chain([&transform.input_topic]).cloned()
+            let input = (!transform.reads_all_topics()).then_some(&transform.input_topic);
+            outputs.chain(input).cloned()
         });
         let catch_all = [CATCH_ALL_TOPIC.to_owned()];
         targets
@@ -368,11 +408,10 @@ pub(crate) fn overlaps(left: &str, right: &str) -> bool {
     matches_pattern(left, right) || matches_pattern(right, left)
 }
 
-/// Whether a topic matches a pattern, or holds the dead letters of a topic that does.
+/// Whether a topic matches a pattern, or holds dead letters or requested records of one that does.
 pub(crate) fn is_within(mut topic: &str, pattern: &str) -> bool {
     while !matches_pattern(pattern, topic) {
-        let source = topic.strip_suffix(DEAD_LETTER_SUFFIX);
-        let Some(source) = source.filter(|_| !planted!(IgnoresDeadLetters)) else {
+        let Some(source) = copied_topic(topic).filter(|_| !planted!(IgnoresDeadLetters)) else {
             return false;
         };
         if pattern.get(..SOURCE_BYTES_MAX) == Some(source) {

@@ -1,5 +1,6 @@
 //! A site for tests, and examples of single changes. `tests/changes.rs` draws sequences of them.
 
+mod applied;
 mod changes;
 mod keys;
 
@@ -202,23 +203,50 @@ fn redacting(place: &str) -> Wanted {
     wanted.transform("private", "redact ssn", "gate", place)
 }
 
+/// The same with a `keep`, which other destinations do not apply.
+fn keeping(place: &str) -> Wanted {
+    redacting(place).transform("private", "keep bar", "gate", place)
+}
+
 #[test]
-fn each_way_round_a_redaction_is_refused_by_name() {
-    let base = || redacting("mirror hq");
+fn each_way_round_a_keep_on_a_mirror_is_refused_by_name() {
+    let base = || keeping("mirror hq");
     let bridge = || Destination::Bridge("cloud".to_owned());
     for (wanted, way) in [
         (
             base().uplink(mirror("new"), "*", ""),
-            "mirror new would get the field ssn of topic gate,",
+            "mirror new would get the fields other than bar of topic gate,",
         ),
         (
             base().uplink(mirror("new"), "*.dead-letter", ""),
             "of topic gate.dead-letter,",
         ),
         (
+            base().uplink(mirror("new"), "gate.requested", ""),
+            "of topic gate.requested,",
+        ),
+        (
             base().uplink(bridge(), "door/1", "other"),
             "bridge cloud would get",
         ),
+        (
+            base().rules("door/+ -> d.{1}"),
+            "moves door/+ from topic gate to topic d.*",
+        ),
+        (
+            base().rules(""),
+            "moves door/# from topic gate to topic mqtt",
+        ),
+    ] {
+        let refusal = Gateway::new(base(), "gate").apply(wanted).unwrap_err();
+        assert!(refusal.contains(way), "{way}: {refusal}");
+    }
+}
+
+#[test]
+fn each_way_round_a_redaction_is_refused_by_name() {
+    let base = || redacting("mirror hq");
+    for (wanted, way) in [
         (
             base().without("private"),
             "which transform private has redacted so far",
@@ -232,24 +260,12 @@ fn each_way_round_a_redaction_is_refused_by_name() {
             "the field ssn",
         ),
         (
-            base().transform("private", "redact ssn", "gate", "ingest"),
-            "mirror hq would get",
-        ),
-        (
             base().transform("private", "module", "gate", "mirror hq"),
             "mirror hq would get",
         ),
         (
             base().transform("m", "module", "gate", "topic out"),
             "topic out is derived from gate",
-        ),
-        (
-            base().rules("door/+ -> d.{1}"),
-            "moves door/+ from topic gate to topic d.*",
-        ),
-        (
-            base().rules(""),
-            "moves door/# from topic gate to topic mqtt",
         ),
     ] {
         let refusal = Gateway::new(base(), "gate").apply(wanted).unwrap_err();
@@ -280,6 +296,9 @@ fn changes_that_expose_nothing_are_accepted() {
     for (before, after) in [
         (base(), base().uplink(mirror("new"), "*", "gate")),
         (base(), base().uplink(mirror("new"), "other", "")),
+        (base(), second()),
+        (base(), on_ingest()),
+        (base(), base().rules("door/+ -> d.{1}")),
         (
             base(),
             second().transform("own", "redact ssn?", "gate", "mirror new"),
@@ -325,14 +344,14 @@ fn changes_that_expose_nothing_are_accepted() {
 }
 
 #[test]
-fn a_destination_that_is_older_than_the_redaction_goes_on_with_a_warning() {
-    let both = redacting("mirror hq")
+fn a_destination_that_is_older_than_a_keep_goes_on_with_a_warning() {
+    let both = keeping("mirror hq")
         .uplink(mirror("old"), "*", "")
         .bucket("");
     let mut gateway = Gateway::new(both.clone().without("private"), "gate");
     let warnings = gateway.apply(both.clone()).unwrap().warnings;
     assert!(
-        warnings[0].starts_with("mirror old gets the field ssn"),
+        warnings[0].starts_with("mirror old gets the fields other than bar"),
         "{warnings:?}"
     );
     assert!(
@@ -348,12 +367,12 @@ fn a_destination_that_is_older_than_the_redaction_goes_on_with_a_warning() {
 }
 
 #[test]
-fn the_input_of_a_redaction_between_topics_never_leaves_in_silence() {
-    let wanted = || redacting("topic clean").bucket("");
+fn the_input_of_a_keep_between_topics_never_leaves_in_silence() {
+    let wanted = || keeping("topic clean").bucket("");
     let mut gateway = Gateway::new(wanted().without("private"), "gate clean");
     let warnings = gateway.apply(wanted()).unwrap().warnings;
     assert!(
-        warnings[0].starts_with("mirror hq gets the field ssn of topic gate,"),
+        warnings[0].starts_with("mirror hq gets the fields other than bar of topic gate,"),
         "{warnings:?}"
     );
     let routes = gateway.routes();
@@ -370,17 +389,15 @@ fn the_input_of_a_redaction_between_topics_never_leaves_in_silence() {
 }
 
 #[test]
-fn a_bridge_that_starts_together_with_the_first_redaction_is_held_back() {
+fn a_bridge_that_starts_together_with_the_first_keep_is_held_back() {
     let bridge = Destination::Bridge("cloud".to_owned());
-    for place in ["ingest", "topic clean"] {
-        let gateway = Gateway::new(Wanted::default().rules("door/# -> gate"), "gate");
-        let both = redacting(place).uplink(bridge.clone(), "door/#", "");
-        let site = || gateway.site(&both).with_records(|_| true, None);
-        for may_predate_baselines in [false, true] {
-            let previous = Baseline::assumed(&site(), may_predate_baselines);
-            let admitted = Routes::new(&previous, site()).admit(&bridge, "gate");
-            assert_eq!(admitted.is_ok(), may_predate_baselines, "{place}");
-        }
+    let gateway = Gateway::new(Wanted::default().rules("door/# -> gate"), "gate");
+    let both = keeping("topic clean").uplink(bridge.clone(), "door/#", "");
+    let site = || gateway.site(&both).with_records(|_| true, None);
+    for may_predate_baselines in [false, true] {
+        let previous = Baseline::assumed(&site(), may_predate_baselines);
+        let admitted = Routes::new(&previous, site()).admit(&bridge, "gate");
+        assert_eq!(admitted.is_ok(), may_predate_baselines);
     }
 }
 

@@ -24,6 +24,9 @@ const VERSION: u8 = 1;
 /// Variables with this prefix are set by the broker.
 const RESERVED_PREFIX: &str = "REDPANDA_";
 
+/// The input of a `redact` that runs on every topic that its mirror sends.
+pub const ALL_TOPICS: &str = "*";
+
 /// Where a transform runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -82,7 +85,7 @@ pub struct Definition {
     pub name: String,
     /// Where it runs.
     pub on: Place,
-    /// The topic whose records it gets.
+    /// The topic whose records it gets, or [`ALL_TOPICS`] if none is named.
     pub input_topic: String,
     /// Where it may write, the default first; only for [`Place::Topic`].
     pub output_topics: Vec<String>,
@@ -104,7 +107,7 @@ impl Default for Definition {
         Self {
             name: String::new(),
             on: Place::Topic,
-            input_topic: String::new(),
+            input_topic: ALL_TOPICS.to_owned(),
             output_topics: Vec::new(),
             mirror: None,
             variables: BTreeMap::new(),
@@ -116,6 +119,19 @@ impl Default for Definition {
 }
 
 impl Definition {
+    /// Whether it is a `redact` on a mirror without an input topic.
+    #[must_use]
+    pub fn reads_all_topics(&self) -> bool {
+        self.input_topic == ALL_TOPICS
+            && (self.on, self.builtin) == (Place::Mirror, Some(Builtin::Redact))
+    }
+
+    /// Whether it names no input topic although it needs one.
+    #[must_use]
+    pub fn lacks_input(&self) -> bool {
+        self.input_topic == ALL_TOPICS && !self.reads_all_topics()
+    }
+
     /// The topic for records that the module keeps failing on.
     #[must_use]
     pub fn dead_letter_topic(&self) -> String {
@@ -169,7 +185,12 @@ impl Definition {
     /// A sentence that names what is wrong.
     pub fn check(&self) -> Result<(), String> {
         check_name(&self.name)?;
-        check_topic("input", &self.input_topic)?;
+        if self.lacks_input() {
+            return Err("only the built-in redact on a mirror needs no input topic".to_owned());
+        }
+        if !self.reads_all_topics() {
+            check_topic("input", &self.input_topic)?;
+        }
         self.check_outputs()?;
         match (self.on, &self.mirror) {
             (Place::Mirror, None) => return Err("the name of the mirror is missing".to_owned()),

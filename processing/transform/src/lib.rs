@@ -35,7 +35,7 @@ pub mod state;
 pub mod takeover;
 
 pub use builtin::{Births, Builtin, Expected, Occurrences, Redaction, Redactor};
-pub use definition::{Definition, Deployment, Place, StartOffset, check_name};
+pub use definition::{ALL_TOPICS, Definition, Deployment, Place, StartOffset, check_name};
 pub use failure::{Failure, FailureKind, Unavailable};
 pub use json_fields::presence::Summary;
 pub use log::{Log, LogLine};

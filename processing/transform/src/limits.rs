@@ -132,6 +132,10 @@ pub const KEY_ENTRY_BYTES: usize = 128;
 /// Records on a shard after which a member that none of them had is reported.
 pub const UNSEEN_MEMBER_RECORDS: u64 = 100;
 
+/// A word that `redact` passes by default although it is not JSON, such as the state of a switch.
+/// A longer one is treated like other text.
+pub const PASSED_WORD_BYTES_MAX: usize = 32;
+
 /// Records without a member after which a key that has always had it has lost it.
 pub(crate) const LOST_MEMBER_MISSES: u32 = 1000;
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kafka_lite::catalog::is_internal;
 use kafka_lite::order::CollectByInsert;
 
 use crate::{Builtin, Definition, Place};
@@ -31,6 +32,13 @@ impl Definition {
         matches!(self.builtin, Some(Builtin::Redact | Builtin::Keep))
     }
 
+    /// Whether its outputs may have another form than its inputs, in which a redaction would not
+    /// find its fields. The other built-ins keep the nesting of the fields.
+    #[must_use]
+    pub fn converts(&self) -> bool {
+        matches!(self.builtin, None | Some(Builtin::Sparkplug))
+    }
+
     /// Whether it withholds all that `other` does, given that both have the same module.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
@@ -50,8 +58,8 @@ impl Definition {
         }
     }
 
-    fn is_redaction(&self) -> bool {
-        self.removes_members() || self.builtin.is_none()
+    fn must_run_in_chain(&self) -> bool {
+        matches!(self.builtin, None | Some(Builtin::Keep))
     }
 
     fn fields(&self) -> BTreeSet<&str> {
@@ -63,8 +71,15 @@ impl Definition {
     }
 }
 
-fn has_letters_of(mut topic: &str, source: &str) -> bool {
-    while let Some(front) = topic.strip_suffix(DEAD_LETTER_SUFFIX) {
+/// The topic whose dead letters or requested records a topic holds.
+#[must_use]
+pub fn copied_topic(topic: &str) -> Option<&str> {
+    let of_letters = topic.strip_suffix(DEAD_LETTER_SUFFIX);
+    of_letters.or_else(|| topic.strip_suffix(REQUESTED_SUFFIX))
+}
+
+fn has_copies_of(mut topic: &str, source: &str) -> bool {
+    while let Some(front) = copied_topic(topic) {
         if front == source || source.get(..SOURCE_BYTES_MAX) == Some(front) {
             return true;
         }
@@ -84,8 +99,7 @@ struct Flow<'a> {
 
 impl Flow<'_> {
     fn keeps_form(&self) -> bool {
-        self.by
-            .is_none_or(|one| one.builtin.is_some_and(|kind| kind != Builtin::Sparkplug))
+        self.by.is_none_or(|transform| !transform.converts())
     }
 
     /// Whether the output may still hold what a redaction removes from the topic `source`.
@@ -96,7 +110,7 @@ impl Flow<'_> {
 }
 
 fn is_within(topic: &str, source: &str) -> bool {
-    topic == source || has_letters_of(topic, source)
+    topic == source || has_copies_of(topic, source)
 }
 
 /// All transforms, and which topics are derived from which.
@@ -149,12 +163,13 @@ impl<'a> Lineage<'a> {
 
     /// The chain through which a mirror reads a topic: the topic's own, or that of one source.
     ///
-    /// Dead letters inherit their source's. The outputs of built-ins inherit `redact` and `keep`,
-    /// since they have the form of their input. A retry sends records that may be transformed
-    /// already, so it too inherits only these two.
+    /// Dead letters and requested records inherit their source's. The outputs of built-ins inherit
+    /// `redact` and `keep`, since they have the form of their input. A retry sends records that may
+    /// be transformed already, so it too inherits only these two.
     ///
     /// # Errors
-    /// An inherited redaction that this chain would skip. A module is trusted.
+    /// An inherited `keep` or module that this chain would skip. A module is trusted. A skipped
+    /// `redact` runs as the mirror reads.
     pub fn on_mirror(
         &self,
         (mirror, topic): (&str, &str),
@@ -164,7 +179,7 @@ impl<'a> Lineage<'a> {
             self.all
                 .iter()
                 .copied()
-                .filter(|one| one.mirror.as_deref() == Some(mirror))
+                .filter(|one| one.mirror.as_deref() == Some(mirror) && !one.reads_all_topics())
         };
         let inherited = Vec::from_iter(all().filter(|one| {
             match one.removes_members() {
@@ -172,11 +187,14 @@ impl<'a> Lineage<'a> {
                     .reach(one)
                     .iter()
                     .any(|source| is_within(topic, source)),
-                false => one.may_redact() && !is_retry && has_letters_of(topic, &one.input_topic),
+                false => one.may_redact() && !is_retry && has_copies_of(topic, &one.input_topic),
             }
         }));
         let skipped_by = |chain: &[&Definition]| {
-            let mut required = inherited.iter().copied().filter(|one| one.is_redaction());
+            let mut required = inherited
+                .iter()
+                .copied()
+                .filter(|one| one.must_run_in_chain());
             required.find(|redaction| {
                 (chain.iter()).all(|member| member.builtin.is_some() && !member.covers(redaction))
             })
@@ -191,6 +209,17 @@ impl<'a> Lineage<'a> {
             chain = best.unwrap_or_default();
         }
         skipped_by(&chain).map_or(Ok(chain), Err)
+    }
+
+    /// The redactions of all topics that run before [`Lineage::on_mirror`], unless the mirror's key
+    /// `unredacted` names the topic.
+    #[must_use]
+    pub fn first_on_mirror(&self, mirror: &str, topic: &str) -> Vec<&'a Definition> {
+        Vec::from_iter(self.all.iter().copied().filter(|transform| {
+            transform.reads_all_topics()
+                && transform.mirror.as_deref() == Some(mirror)
+                && !is_internal(topic)
+        }))
     }
 
     /// The topics that may hold what a redaction removes from its input, in the same form.
@@ -231,7 +260,7 @@ mod tests {
     fn copies_inherit_a_redaction_or_are_reported() {
         let long = "l".repeat(249);
         let all = [
-            transform(Some(Builtin::Redact), "raw", None),
+            transform(Some(Builtin::Keep), "raw", None),
             transform(None, "custom", None),
             transform(None, &long, None),
             transform(Some(Builtin::Downsample), "thin", None),
@@ -243,6 +272,9 @@ mod tests {
         for (topic, is_retry, expected) in [
             ("raw.dead-letter", true, Some("raw")),
             ("raw.dead-letter.dead-letter", false, Some("raw")),
+            ("raw.requested", false, Some("raw")),
+            ("raw.requested.dead-letter", true, Some("raw")),
+            ("custom.requested", false, Some("custom")),
             ("former", false, Some("raw")),
             ("hot", false, Some("raw")),
             ("hot.dead-letter", false, Some("raw")),

@@ -18,7 +18,7 @@ use crate::mirror_cache::PartitionKey;
 pub struct Report {
     /// Version of its catalog at the last change of a transform.
     pub version: u64,
-    /// The topics with a transform on ingest or on a mirror.
+    /// The topics with a redaction, or another transform on ingest or on a mirror.
     pub topics: Vec<String>,
 }
 
@@ -89,8 +89,9 @@ impl Takeovers {
             |node: &&i32| **node == own_node || fresh().any(|(reporter, _)| reporter == *node);
         let has_majority =
             |set: &Vec<i32>| set.is_empty() || 2 * set.iter().filter(is_known).count() > set.len();
+        let is_affected = |name: &String| name == topic || name == crate::ALL_TOPICS;
         let versions = fresh()
-            .filter(|(_, (_, report))| report.topics.iter().any(|name| name == topic))
+            .filter(|(_, (_, report))| report.topics.iter().any(is_affected))
             .map(|(_, (_, report))| report.version);
         let is_complete = voters.iter().all(has_majority);
         is_complete.then(|| versions.max().unwrap_or(0))

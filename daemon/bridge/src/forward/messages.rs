@@ -175,6 +175,7 @@ impl Forward {
                 self.refresh_clock(control).await;
             }
             self.skip_replaced(control).await;
+            self.follow_redactions(control).await;
             self.core().handle_tick(&self.now());
             self.sendable.notify_one();
             self.core().retry_reads();

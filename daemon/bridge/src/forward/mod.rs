@@ -9,7 +9,7 @@ mod watch;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -75,6 +75,10 @@ pub(super) struct Forward {
     is_resend_delayed: AtomicBool,
     /// There may be something to send.
     pub(super) sendable: Notify,
+    /// The [redactions](node::site::exit::redactions_id) that the queued messages have passed.
+    redactions_id: AtomicU64,
+    /// They must be read again, so the bridge must restart.
+    pub(super) queue_outdated: Notify,
 }
 
 /// Whether a mirror reads its centre's clock without waiting for records of its own.
@@ -126,6 +130,8 @@ impl Forward {
             resend_requested: Notify::new(),
             is_resend_delayed: AtomicBool::new(false),
             sendable: Notify::new(),
+            redactions_id: AtomicU64::new(0),
+            queue_outdated: Notify::new(),
         }
     }
 
@@ -203,6 +209,18 @@ impl Forward {
             self.core().handle_replaced(&replaced);
             self.readable.notify_one();
         }
+    }
+
+    /// Restarts the bridge, and never returns, if queued messages are older than a redaction.
+    pub(super) async fn follow_redactions(&self, control: &Control) {
+        let asked = control.ask(self.shard, |shard| node::site::exit::redactions_id(shard));
+        let Ok(id) = asked.await else { return };
+        let has_queue = self.core().waiting().next().is_some();
+        if has_queue && id != self.redactions_id.load(Ordering::Relaxed) {
+            self.queue_outdated.notify_waiters();
+            std::future::pending::<()>().await;
+        }
+        self.redactions_id.store(id, Ordering::Relaxed);
     }
 
     /// What a fallback to MQTT 3.1.1 has cost.
@@ -293,6 +311,7 @@ impl Forward {
         let routes = history::read(&stored, ROUTES);
         *lock(&self.followed) = Followed::default();
         lock(&self.opening).clear();
+        self.follow_redactions(control).await;
         tokio::join!(
             self.follow_catalog(control, stored),
             self.keep_opening(control),

@@ -208,6 +208,13 @@ fn of_transform(old: Option<&TransformConfig>, new: Option<&TransformConfig>) ->
     let begun = new.map(|TransformConfig { definition, .. }| {
         let topic = &definition.input_topic;
         match definition.on {
+            Place::Mirror if definition.reads_all_topics() => {
+                "It applies to the records of the mirror's topics that are not yet sent.".to_owned()
+            }
+            Place::Ingest if definition.removes_members() => format!(
+                "It applies to new records of {topic}. Stored ones stay as they are, and mirrors \
+                 and bridges redact them as they send them."
+            ),
             Place::Ingest => format!(
                 "It applies to new records of {topic}. Stored ones stay as they are, including \
                  those that wait to be forwarded."

@@ -1,4 +1,5 @@
-//! Lets the site's orders come before a mirror's records, after each new connection.
+//! Lets the site's orders come before a mirror's records, after each new connection, and a new
+//! redaction before the batches that wait.
 
 use std::rc::Rc;
 
@@ -19,7 +20,17 @@ impl Runner {
     /// Starts the wait. Batches that were built before the outage are read again, so they wait too.
     pub(crate) fn expect_orders(self: &Rc<Self>) {
         let site = &self.shard().process().site;
-        if site.handle_connected(self.destination()) {
+        // A batch that was on the link when a redaction changed may be waiting again.
+        if site.handle_connected(self.destination()) || self.have_redactions_changed.get() {
+            self.input(Mirror::discard_waiting_batches);
+        }
+    }
+
+    /// Has the waiting batches read again if the site's redactions have changed.
+    pub(crate) fn follow_redactions(self: &Rc<Self>) {
+        let id = exit::redactions_id(self.shard());
+        if (self.redactions_id.replace(Some(id))).is_some_and(|earlier| earlier != id) {
+            self.have_redactions_changed.set(true);
             self.input(Mirror::discard_waiting_batches);
         }
     }

@@ -10,9 +10,10 @@ use mirror::limits::{BATCH_BYTES_DEFAULT, READ_BYTES_MAX};
 use mirror::schemas::Binary;
 use mirror::{LaneKey, Mirror, PartitionMapping, ReadKind};
 use node::limits::TIER_READ_TIMEOUT;
+use node::losses::{Recipient, RecipientKind};
 use node::partition::Partition;
 use node::shard::service::MirrorRead;
-use node::site::exit::Content;
+use node::site::exit::{self, Content};
 use node::site::routes::has_device_times;
 use runtime::task;
 use storage::disk::Clock;
@@ -155,8 +156,7 @@ impl Runner {
         kind: ReadKind,
     ) -> Result<Vec<Bytes>, String> {
         let destination = self.destination();
-        let permit = self
-            .permit(&destination, Content::Topic(partition.topic()))
+        self.permit(&destination, Content::Topic(partition.topic()))
             .await?;
         let (first, end) = (range.start, range.end);
         // An earlier leader's batch is rebuilt whole, so this one waits until it has the markers.
@@ -183,7 +183,8 @@ impl Runner {
         }
         let stored = partition.read_stable(first..end, bytes_max).await;
         let stored = stored.map_err(|error| error.to_string())?;
-        permit.release(stored)
+        let reader = Recipient::new(RecipientKind::Mirror, &self.config().name);
+        exit::release(shard, reader, (partition, first..end), stored).await
     }
 }
 

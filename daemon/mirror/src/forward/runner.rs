@@ -89,6 +89,9 @@ pub(crate) struct Runner {
     has_told_mappings: Cell<bool>,
     /// A task is moving losses of the centre to the loss list.
     pub(crate) is_listing_losses: Cell<bool>,
+    /// See [`node::site::exit::redactions_id`].
+    pub(crate) redactions_id: Cell<Option<u64>>,
+    pub(crate) have_redactions_changed: Cell<bool>,
     inbox: Rc<Inbox>,
     /// Other traffic on the link claims a share of the rate until this time.
     shared_until: Cell<Duration>,
@@ -131,6 +134,8 @@ impl Runner {
             responded: Notify::default(),
             has_told_mappings: Cell::new(false),
             is_listing_losses: Cell::new(false),
+            redactions_id: Cell::new(None),
+            have_redactions_changed: Cell::new(false),
             shared_until: Cell::default(),
         })
     }

@@ -14,7 +14,7 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
-use node::site::exit::read_redacted;
+use node::site::exit::{mirror_redaction, read_for_check};
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
@@ -160,6 +160,7 @@ impl Runner {
             unstable_count: (partition.high_watermark() - end.max(from)).max(0),
             is_transformed: (shard.transforms())
                 .is_some_and(|all| all.transforms_for_mirror(shard, name, topic)),
+            is_redacted: !mirror_redaction(shard, name, topic).is_empty(),
             ..self.inspect(|mirror, _| mirror.verification_plan(source_key(partition), topic))
         }
     }
@@ -197,13 +198,8 @@ impl Runner {
         let pieces = match offsets.is_empty() {
             true => Vec::new(),
             false => {
-                read_redacted(
-                    self.shard(),
-                    partition,
-                    offsets.clone(),
-                    MIRROR_STATE_READ_BYTES,
-                )
-                .await?
+                let (mirror, read) = (&self.config().name, (partition, offsets.clone()));
+                read_for_check(self.shard(), mirror, read, MIRROR_STATE_READ_BYTES).await?
             }
         };
         self.inspect(|mirror, _| summarise(mirror, &pieces))

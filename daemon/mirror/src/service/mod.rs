@@ -76,6 +76,9 @@ impl Service for MirrorService {
     }
 
     fn handle_settings_changed(&self, shard: &Rc<Shard>, previous: &Config) {
+        for runner in self.forwarders.running() {
+            runner.follow_redactions();
+        }
         self.follow_settings(shard, previous);
     }
 
@@ -199,6 +202,7 @@ impl MirrorService {
         for runner in runners {
             naming::check_patterns(shard, &runner);
             runner.register_topics();
+            runner.follow_redactions();
             runner.selection_changed.notify();
         }
         let partitions = shard.state().partitions().all();

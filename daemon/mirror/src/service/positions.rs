@@ -12,7 +12,7 @@ use node::readers::{
     start,
 };
 use node::shard::Shard;
-use node::site::routes;
+use node::site::{exit, routes};
 use storage::LogKey;
 use storage::room::Unmirrored;
 
@@ -110,7 +110,7 @@ impl PositionStore for MirrorService {
             .any(may_be_own);
         !is_transformed
             && !was_transformed
-            && routes.early_redaction(topic).is_none()
+            && exit::mirror_redaction(shard, name, topic).is_empty()
             && omitted.is_none_or(|end| end.offset <= partition.first_offset())
     }
 

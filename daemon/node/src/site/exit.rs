@@ -1,16 +1,19 @@
 //! The one exit of records: a mirror, bridge, upload or backup needs a [`Permit`] for each read.
+//! Mirrors and bridges also get the redactions that they must apply from here.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 pub use fleet::OrderHold;
+use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::DecompressLimits;
+pub use routes::{ReadRedaction, Redaction};
 use runtime::task;
 use thiserror::Error;
-use tracing::warn;
 
 use super::routes::{Destination, Routes, current};
+use crate::losses::{self, LostFrom, Recipient, RecipientKind};
 use crate::partition::Partition;
 use crate::shard::Shard;
 
@@ -33,7 +36,7 @@ pub enum Hold {
 pub enum Content<'a> {
     /// The records of this topic.
     Topic(&'a str),
-    /// Internal topics. Each retained message in them needs [`Permit::allows_retained`].
+    /// Internal topics. Each retained message in them needs a permission of its own.
     State,
 }
 
@@ -76,76 +79,124 @@ fn readable_routes(shard: &Shard) -> Result<Arc<Routes>, Hold> {
 }
 
 impl Permit<'_> {
-    /// The stored batches as they may leave.
-    ///
-    /// # Errors
-    /// As [`redact_early`].
-    pub fn release(&self, stored: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
+    /// What must run on each value that this read sends.
+    pub fn redaction(&self) -> ReadRedaction {
         match self.content {
-            Content::Topic(topic) => redact_early(self.shard, topic, stored),
-            Content::State => Ok(stored),
+            Content::Topic(topic) => {
+                current(self.shard).read_redaction(Some(self.destination), topic)
+            }
+            Content::State => ReadRedaction::default(),
         }
     }
 
-    /// Whether the retained message of an MQTT topic may leave. A backup decides by the topic.
-    pub fn allows_retained(&self, mqtt_topic: &str, payload: &[u8]) -> bool {
+    /// Whether the retained message of an MQTT topic may be saved in the bucket.
+    pub fn allows_backup(&self, mqtt_topic: &str) -> bool {
+        current(self.shard).admits_retained(mqtt_topic)
+    }
+
+    /// The payload of a retained message as a bridge may send it; `None` if it must not leave.
+    pub fn release_retained(&self, mqtt_topic: &str, stored: &Bytes) -> Option<Bytes> {
         let routes = current(self.shard);
-        if *self.destination == Destination::RetainedBackup {
-            return routes.admits_retained(mqtt_topic);
-        }
-        routes.admits_resend(self.destination, mqtt_topic, payload)
+        let mut redaction = routes.retained_redaction(self.destination, mqtt_topic);
+        let payload = match redaction.redact(Some(mqtt_topic), stored) {
+            Redaction::Unchanged => stored.clone(),
+            Redaction::Replaced(payload) => payload.into(),
+            Redaction::Dropped | Redaction::Rejected => return None,
+        };
+        (routes.admits_resend(self.destination, mqtt_topic, &payload)).then_some(payload)
     }
 }
 
-/// Stable batches after [`redact_early`], for the transforms and the checks of a mirror.
+/// Changes with any redaction of the site. What was read before that must be read again.
+pub fn redactions_id(shard: &Shard) -> u64 {
+    shard.transforms().map_or(0, |transforms| {
+        let all = transforms.transform_list(&shard.settings(), &shard.catalog());
+        all.redactions_id()
+    })
+}
+
+/// What a mirror applies to the stored records of a topic, before its own transforms.
+pub fn mirror_redaction(shard: &Shard, mirror: &str, topic: &str) -> ReadRedaction {
+    current(shard).read_redaction(Some(&Destination::Mirror(mirror.to_owned())), topic)
+}
+
+/// The batches that a mirror or a transform has read for `offsets`, as it may pass them on. The
+/// records that a redaction rejects are left out, and are in the loss list until a read accepts
+/// them.
+///
+/// # Errors
+/// The routes are unknown, or a batch that needs a redaction cannot be read.
+#[inline(never)]
+pub fn release<'a>(
+    shard: &'a Shard,
+    reader: Recipient,
+    (partition, offsets): (&'a Partition, Range<i64>),
+    stored: Vec<Bytes>,
+) -> impl Future<Output = Result<Vec<Bytes>, String>> {
+    task::boxed(async move {
+        let (routes, topic) = (readable_routes(shard), partition.topic());
+        let is_mirror = reader.kind == RecipientKind::Mirror;
+        let destination = is_mirror.then(|| Destination::Mirror(reader.name.clone()));
+        let routes = routes.map_err(|hold| hold.to_string())?;
+        let redaction = routes.read_redaction(destination.as_ref(), topic);
+        let read_end = batch_headers(&stored).last().map(|last| last.next_offset());
+        let offsets = offsets.start..offsets.end.min(read_end.unwrap_or(offsets.start));
+        let (pieces, mut rejected_offsets) = redact(shard, redaction, stored).await?;
+        rejected_offsets.retain(|offset| offsets.contains(offset));
+        if let Some(shard) = partition.shard() {
+            let source = LostFrom {
+                key: partition.log().key(),
+                topic: topic.to_string(),
+            };
+            losses::record_rejections(&shard, (source, reader), offsets, &rejected_offsets);
+        }
+        Ok(pieces)
+    })
+}
+
+/// Stable batches as [`release`] would give them to a mirror, for its checks. Nothing is listed.
 ///
 /// # Errors
 /// They cannot be read or redacted.
 #[inline(never)]
-pub fn read_redacted<'a>(
+pub fn read_for_check<'a>(
     shard: &'a Shard,
-    partition: &'a Partition,
-    offsets: Range<i64>,
+    mirror: &'a str,
+    (partition, offsets): (&'a Partition, Range<i64>),
     bytes_max: usize,
 ) -> impl Future<Output = Result<Vec<Bytes>, String>> {
     task::boxed(async move {
         let stored = partition.read_stable(offsets, bytes_max).await;
         let stored = stored.map_err(|error| error.to_string())?;
-        redact_early(shard, partition.topic(), stored)
+        let redaction = mirror_redaction(shard, mirror, partition.topic());
+        Ok(redact(shard, redaction, stored).await?.0)
     })
 }
 
-/// Stored batches of a topic as they may be passed on: what a new gateway has stored before its
-/// ordered redactions is redacted.
-///
-/// # Errors
-/// Such a topic has a batch that cannot be read.
-pub fn redact_early(
+/// Returns the redacted batches and the rejected offsets.
+async fn redact(
     shard: &Shard,
-    topic: &str,
+    mut redaction: ReadRedaction,
     mut pieces: Vec<Bytes>,
-) -> Result<Vec<Bytes>, String> {
-    let routes = readable_routes(shard).map_err(|hold| hold.to_string())?;
-    let Some(mut redaction) = routes.early_redaction(topic) else {
-        return Ok(pieces);
-    };
+) -> Result<(Vec<Bytes>, Vec<i64>), String> {
+    if redaction.is_empty() {
+        return Ok((pieces, Vec::new()));
+    }
     let limits = DecompressLimits {
         output_bytes_max: shard.budgets().plan.stored_decompressed_bytes_max(),
     };
-    for piece in &mut pieces {
-        let redacted = redaction.redact(piece, &limits);
-        if let Some(batches) = redacted.map_err(|error| format!("failed to redact: {error}"))? {
-            *piece = batches.into();
+    let sizes = batch_headers(&pieces).map(|header| header.estimated_record_bytes());
+    let work_bytes = sizes.sum();
+    let job = move || {
+        let mut rejected_offsets = Vec::new();
+        for piece in &mut pieces {
+            match redaction.redact_batches(piece, &limits, &mut rejected_offsets) {
+                Ok(Some(batches)) => *piece = batches.into(),
+                Ok(None) => {}
+                Err(error) => return Err(format!("failed to redact: {error}")),
+            }
         }
-    }
-    if let Some(first_offset) = redaction.emptied_offsets.first() {
-        let count = redaction.emptied_offsets.len();
-        warn!(
-            topic,
-            first_offset,
-            count,
-            "records from before a redaction are not JSON; they are passed on with empty values"
-        );
-    }
-    Ok(pieces)
+        Ok((pieces, rejected_offsets))
+    };
+    shard.helper().compute(work_bytes, job).await
 }

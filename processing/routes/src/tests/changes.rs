@@ -1,7 +1,7 @@
 //! Draws sequences of changes, and follows records with the field `ssn` through the site.
 //!
 //! The model moves the records by itself. It asks the routes only what the broker asks: whether a
-//! change is accepted, and whether a destination may read a topic.
+//! change is accepted, whether a destination may read a topic, and what it then redacts.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +11,7 @@ use transform::redaction::Lineage;
 use transform::{Builtin, Definition, Place};
 
 use super::{Bug, Destination, Gateway, PLANTED, Routes, Wanted, mirror, redacting};
+use crate::Redaction;
 use crate::site::is_uploaded;
 
 const SEEDS: u64 = 60;
@@ -64,6 +65,15 @@ impl Random {
 
 fn removes_ssn(transform: &Definition) -> bool {
     transform.builtin == Some(Builtin::Redact) && transform.variables["FIELDS"].contains("ssn")
+}
+
+fn source_of(topic: &str) -> &str {
+    (topic.trim_end_matches(".dead-letter")).trim_end_matches(".requested")
+}
+
+fn is_redacted(routes: &Routes, destination: &Destination, topic: &str) -> bool {
+    let mut redaction = routes.read_redaction(Some(destination), topic);
+    redaction.redact(None, br#"{"ssn":1}"#) != Redaction::Unchanged
 }
 
 struct Model {
@@ -127,12 +137,12 @@ impl Model {
             }
             5 => wanted.rules(random.pick(&RULES)),
             6 => wanted.without(transform),
-            7 => wanted.transform(
-                transform,
-                random.pick(&KINDS),
-                topic,
-                &format!("mirror {name}"),
-            ),
+            7 => {
+                let kind = random.pick(&KINDS);
+                let reads_all = topic == "mqtt" && kind.starts_with("redact");
+                let input = if reads_all { "*" } else { topic };
+                wanted.transform(transform, kind, input, &format!("mirror {name}"))
+            }
             8 => wanted.transform(
                 transform,
                 "redact ssn",
@@ -245,10 +255,9 @@ impl Model {
         self.write(&topic, has_ssn);
         if self.random.below(3) == 0 {
             self.retained = has_ssn.then(|| topic.clone());
-            self.write(
-                &format!("{topic}.dead-letter"),
-                self.originals.contains(&topic),
-            );
+            for suffix in [".dead-letter", ".requested"] {
+                self.write(&format!("{topic}{suffix}"), self.originals.contains(&topic));
+            }
         }
         for transform in transforms
             .values()
@@ -273,10 +282,12 @@ impl Model {
         let is_of_transform = ["a.dead-letter", "b.dead-letter"].contains(&topic);
         match destination {
             Destination::Mirror(name) => {
-                let chain = Lineage::new(wanted.transforms.values(), &[])
-                    .on_mirror((name.as_str(), topic), false);
+                let lineage = Lineage::new(wanted.transforms.values(), &[]);
+                let chain = lineage.on_mirror((name.as_str(), topic), false);
+                let mut first = lineage.first_on_mirror(name, topic).into_iter();
                 wanted.is_mirrored(name, topic)
                     && !is_of_transform
+                    && !first.any(removes_ssn)
                     && chain.is_ok_and(|chain| !chain.into_iter().any(removes_ssn))
             }
             Destination::Bridge(_) => Mapping::parse(&wanted.rules)
@@ -288,7 +299,7 @@ impl Model {
         }
     }
 
-    /// The ways by which the field would leave without permission, each with whether it does.
+    /// The ways by which the field would leave without permission, each with whether it is open.
     fn ways(&self, routes: &Routes) -> Vec<(Destination, String, bool)> {
         let mut ways = Vec::new();
         for (destination, (_, unredacted)) in &self.gateway.wanted.uplinks {
@@ -303,7 +314,7 @@ impl Model {
                 .iter()
                 .filter(|topic| self.would_send(destination, topic))
             {
-                let own = [topic.as_str(), topic.trim_end_matches(".dead-letter")];
+                let own = [topic.as_str(), source_of(topic)];
                 let is_allowed = unredacted
                     .iter()
                     .any(|name| own.contains(&name.as_str()) || names.contains(name));
@@ -325,7 +336,7 @@ impl Model {
         let held = ways.filter(|(destination, _, leaves)| {
             !leaves && *destination != Destination::RetainedBackup
         });
-        held.map(|(destination, topic, _)| (destination, topic.replace(".dead-letter", "")))
+        held.map(|(destination, topic, _)| (destination, source_of(&topic).to_owned()))
             .collect()
     }
 
@@ -349,15 +360,19 @@ impl Model {
         for _ in 0..STEPS {
             self.change()?;
             self.move_records();
-            let ways = self.ways(&self.gateway.routes());
-            if let Some((destination, topic, _)) = ways.iter().find(|(_, _, leaves)| *leaves) {
+            let routes = self.gateway.routes();
+            let ways = self.ways(&routes);
+            let mut open = ways.iter().filter(|(_, _, leaves)| *leaves);
+            if let Some((destination, topic, _)) =
+                open.find(|(to, topic, _)| !is_redacted(&routes, to, topic))
+            {
                 return Err(format!("{destination} got the field from topic {topic}"));
             }
             let held = self.held();
             if !held.is_empty() && self.gateway.warnings().is_empty() {
                 return Err(format!("no warning about {held:?}"));
             }
-            self.has_kept_back |= !held.is_empty();
+            self.has_kept_back |= (ways.iter()).any(|(to, ..)| *to != Destination::RetainedBackup);
             if self.has_ended() {
                 break;
             }

@@ -206,7 +206,9 @@ impl Rule {
         let variables = Variables::new(&definition.variables, builtin.variables())?;
         let limit_bytes = definition.memory_bytes;
         match builtin {
-            Builtin::Redact => Rewrite::for_redact(variables).map(Self::Redact),
+            Builtin::Redact => {
+                Rewrite::for_redact(variables, definition.reads_all_topics()).map(Self::Redact)
+            }
             Builtin::Keep => Rewrite::for_keep(variables).map(Self::Keep),
             Builtin::Deadband => {
                 Deadband::new(variables, KeyTable::new(pool, limit_bytes)).map(Self::Deadband)

@@ -1,7 +1,7 @@
 //! `redact` and `keep`: the built-ins that rewrite a JSON value.
 //!
-//! Invariants        1. a value is written only after all of it was read as JSON, or if it holds
-//!                   no object and `NOT_JSON` lets it pass.
+//! Invariants        1. a value is written only after all of it was read as JSON, or if
+//!                   [`Unreadable`] lets it pass.
 
 use std::ops::Range;
 
@@ -10,31 +10,56 @@ use json_fields::reader::{JsonError, Parsed, Reader, may_hold_object};
 
 use super::variables::{Policy, Variables};
 use super::{Decision, Refusal};
+use crate::limits::PASSED_WORD_BYTES_MAX;
+
+/// What decides about a value that is not JSON.
+#[derive(Clone, Copy, Debug)]
+enum Unreadable {
+    /// `NOT_JSON`, unless the value may hold an object.
+    Policy(Policy),
+    /// Only a single word passes, such as `OPEN`.
+    PassWord,
+    /// It passes unless it contains the name of a member.
+    PassWithoutNames,
+}
 
 /// What both are configured with.
 #[derive(Debug)]
 pub(super) struct Rewrite {
     pub(super) members: Members,
-    not_json: Policy,
+    not_json: Unreadable,
 }
 
 impl Rewrite {
-    pub(super) fn for_redact(variables: Variables<'_>) -> Result<Self, String> {
-        Self::new(variables, |list| Members::at_any_depth(list.split(',')))
+    /// A redaction of all topics meets text and binary values that were never meant for it.
+    pub(super) fn for_redact(
+        variables: Variables<'_>,
+        reads_all_topics: bool,
+    ) -> Result<Self, String> {
+        let default = match reads_all_topics {
+            true => Unreadable::PassWithoutNames,
+            false => Unreadable::PassWord,
+        };
+        let members = |list: &str| Members::at_any_depth(list.split(','));
+        Self::new(variables, members, default)
     }
 
     pub(super) fn for_keep(variables: Variables<'_>) -> Result<Self, String> {
-        Self::new(variables, |list| Members::at_paths(list.split(',')))
+        let members = |list: &str| Members::at_paths(list.split(','));
+        Self::new(variables, members, Unreadable::Policy(Policy::Reject))
     }
 
     fn new(
         variables: Variables<'_>,
         members: fn(&str) -> Result<Members, String>,
+        default: Unreadable,
     ) -> Result<Self, String> {
-        Ok(Self {
-            members: variables.required("FIELDS", "ssn,who.email", members)?,
-            not_json: variables.optional("NOT_JSON", "reject", Policy::parse)?,
-        })
+        let members = variables.required("FIELDS", "ssn,who.email", members)?;
+        let not_json = match variables.contains("NOT_JSON") {
+            true => Unreadable::Policy(variables.optional("NOT_JSON", "", Policy::parse)?),
+            false => default,
+        };
+        Ok(Self { members, not_json })
     }
 
     /// Writes the value to `out` with `null` for the value of each member, and the rest as it is.
@@ -144,10 +169,39 @@ impl Rewrite {
     }
 
     fn decide_unreadable(&self, value: &[u8], error: JsonError) -> Decision {
-        match self.not_json {
+        let policy = match self.not_json {
+            Unreadable::Policy(policy) => policy,
+            _ if is_word(value) => return Decision::Pass,
+            Unreadable::PassWithoutNames if !self.has_name(value) => return Decision::Pass,
+            Unreadable::PassWord | Unreadable::PassWithoutNames => Policy::Reject,
+        };
+        match policy {
             Policy::Drop => Decision::Drop,
             _ if may_hold_object(value, error) => Decision::Reject(Refusal::Malformed(error)),
-            policy @ (Policy::Pass | Policy::Reject) => policy.decide(Refusal::NotJson),
+            Policy::Pass | Policy::Reject => policy.decide(Refusal::NotJson),
         }
     }
+
+    /// Whether a value contains the last name of a path.
+    fn has_name(&self, value: &[u8]) -> bool {
+        let mut paths = self.members.paths().iter();
+        paths.any(|path| contains_text(value, path.rsplit('.').next().unwrap_or(path)))
+    }
+}
+
+fn is_word(value: &[u8]) -> bool {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte);
+    value.len() <= PASSED_WORD_BYTES_MAX && value.iter().all(is_allowed)
+}
+
+/// Searches in UTF-8, and in UTF-16 for ASCII text, which has a zero between its characters.
+fn contains_text(value: &[u8], text: &str) -> bool {
+    let text = text.as_bytes();
+    let is_wide = |window: &[u8]| {
+        window.iter().step_by(2).eq(text) && window.iter().skip(1).step_by(2).all(|byte| *byte == 0)
+    };
+    // Names are never empty.
+    let mut narrow = value.windows(text.len());
+    narrow.any(|window| window.first() == text.first() && window == text)
+        || value.windows(2 * text.len() - 1).any(is_wide)
 }

@@ -20,8 +20,10 @@ pub enum Redaction {
     Unchanged,
     /// This value takes its place.
     Replaced(Vec<u8>),
-    /// The transform would reject or drop the value.
-    Refused,
+    /// `NOT_JSON=drop` leaves the record out.
+    Dropped,
+    /// The value cannot be redacted.
+    Rejected,
 }
 
 impl Redactor {
@@ -35,7 +37,7 @@ impl Redactor {
         let rewrite = if builtin == Builtin::Keep {
             variables.and_then(Rewrite::for_keep)
         } else {
-            variables.and_then(Rewrite::for_redact)
+            variables.and_then(|all| Rewrite::for_redact(all, definition.reads_all_topics()))
         };
         let rewrite = rewrite.ok();
         Some(Self { builtin, rewrite })
@@ -47,7 +49,7 @@ impl Redactor {
             return Redaction::Unchanged;
         }
         let Some(rewrite) = &mut self.rewrite else {
-            return Redaction::Refused;
+            return Redaction::Rejected;
         };
         let mut output = Vec::new();
         let decision = if self.builtin == Builtin::Keep {
@@ -58,7 +60,8 @@ impl Redactor {
         match decision {
             Decision::Replace if output != value => Redaction::Replaced(output),
             Decision::Pass | Decision::Replace => Redaction::Unchanged,
-            Decision::Drop | Decision::Reject(_) => Redaction::Refused,
+            Decision::Drop => Redaction::Dropped,
+            Decision::Reject(_) => Redaction::Rejected,
         }
     }
 }

@@ -23,6 +23,10 @@ impl<'a> Variables<'a> {
         }
     }
 
+    pub(super) fn contains(self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     pub(super) fn required<T>(
         self,
         name: &str,

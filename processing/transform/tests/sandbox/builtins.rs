@@ -119,6 +119,51 @@ fn what_may_hold_a_member_never_passes_and_is_not_copied() {
 }
 
 #[test]
+fn redact_passes_one_word_by_default() {
+    let mut redact = processor(Builtin::Redact, &["FIELDS=ssn"]);
+    let mut keep = processor(Builtin::Keep, &["FIELDS=t"]);
+    for word in ["OPEN", "v1.2+rc-3_b", "01", &"x".repeat(32)] {
+        assert_eq!(result(&mut redact, word), word);
+        assert!(result(&mut keep, word).starts_with("rejected"), "{word}");
+    }
+    for text in ["ssn=1", "two words", "{ssn", "a@b.example", &"x".repeat(33)] {
+        assert!(result(&mut redact, text).starts_with("rejected"), "{text}");
+    }
+}
+
+#[test]
+fn redact_of_all_topics_rejects_only_what_has_the_name_of_a_field() {
+    let of_all = |variables: &[&str]| Definition {
+        on: Place::Mirror,
+        mirror: Some("hq".to_owned()),
+        input_topic: transform::ALL_TOPICS.to_owned(),
+        ..defined(Builtin::Redact, variables)
+    };
+    let start = |definition: &Definition| {
+        definition.check().unwrap();
+        Processor::builtin(definition, &MemoryPool::new(1 << 20)).unwrap()
+    };
+    let mut redact = start(&of_all(&["FIELDS=ssn,$.who.email"]));
+    assert_eq!(result(&mut redact, r#"{"ssn":1}"#), r#"{"ssn":null}"#);
+    for value in ["the door is open", "{\"t\":1", "who=ada", "\u{1}\0\u{2}{"] {
+        assert_eq!(result(&mut redact, value), value);
+    }
+    for value in ["ssn=1", "{\"ssn\":1", "<email>a</email>", "s\0s\0n\0=\0"] {
+        assert!(
+            result(&mut redact, value).starts_with("rejected"),
+            "{value}"
+        );
+    }
+    let mut strict = start(&of_all(&["FIELDS=ssn", "NOT_JSON=reject"]));
+    assert!(result(&mut strict, "OPEN").starts_with("rejected"));
+    let keep = Definition {
+        builtin: Some(Builtin::Keep),
+        ..of_all(&["FIELDS=t"])
+    };
+    assert!(keep.check().unwrap_err().contains("input topic"));
+}
+
+#[test]
 fn keep_leaves_only_the_paths() {
     let mut keep = processor(Builtin::Keep, &["FIELDS=t,who.name"]);
     for (value, expected) in [

@@ -689,7 +689,8 @@ fn records_leave_only_with_a_permit() {
     let has_unchecked_read = |path: &String| {
         let text = read(path);
         let reads = text.contains("read_stable(") || text.contains("Query::Records(");
-        reads && !text.contains("permit.release(") && !text.contains("exit::admit(")
+        let exits = ["permit.redaction(", "exit::release(", "exit::admit("];
+        reads && !exits.iter().any(|call| text.contains(call))
     };
     let mut faults = rust_files();
     faults.retain(|path| senders.iter().any(|name| path.starts_with(name)));

@@ -3,7 +3,7 @@
 use clap::Args;
 use config::value::{LogEnd, clean, log_end, number};
 use serde_json::{Value, json};
-use transform::{Definition, Place, StartOffset};
+use transform::{ALL_TOPICS, Definition, Place, StartOffset};
 
 use super::{EXAMPLES, ModuleOptions, items, transform_name};
 use crate::command::admin_client::AdminOptions;
@@ -20,9 +20,9 @@ pub struct DeployArguments {
     /// Name of the transform
     #[arg(long, value_parser = transform_name)]
     name: String,
-    /// The topic whose records it gets
+    /// The topic whose records it gets; without it, redact runs on all topics of its mirror
     #[arg(short, long, value_name = "TOPIC", value_parser = topic_name)]
-    input_topic: String,
+    input_topic: Option<String>,
     #[command(flatten)]
     module: ModuleOptions,
     /// The mirror, with --on mirror
@@ -50,7 +50,10 @@ impl DeployArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let definition = Definition {
             mirror: self.mirror.as_deref().map(|name| clean(name).to_owned()),
-            ..self.module.definition(&self.name, &self.input_topic)
+            ..self.module.definition(
+                &self.name,
+                self.input_topic.as_deref().unwrap_or(ALL_TOPICS),
+            )
         };
         self.check_flags(&definition)
             .map_err(|reason| CommandError::Usage(reason.to_owned()))?;
@@ -69,6 +72,7 @@ impl DeployArguments {
     /// The mistakes that are best explained with the names of flags.
     fn check_flags(&self, definition: &Definition) -> Result<(), &'static str> {
         match (definition.on, &definition.mirror) {
+            _ if definition.lacks_input() => Err("give --input-topic TOPIC"),
             (Place::Mirror, None) => Err("--on mirror needs --mirror NAME"),
             (Place::Topic | Place::Ingest, Some(_)) => Err("--mirror needs --on mirror"),
             (Place::Topic, _) if definition.output_topics.is_empty() => {

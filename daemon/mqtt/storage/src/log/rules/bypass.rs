@@ -86,8 +86,9 @@ fn examine(
     earlier.retain(|old| {
         // It may have been moved or renamed since.
         let by_name = transforms.iter().find(|one| one.name == old.transform);
-        let Some(transform) =
-            by_name.or_else(|| transforms.iter().find(|one| one.topic == old.topic))
+        let Some(transform) = by_name
+            .or_else(|| transforms.iter().find(|one| one.topic == old.topic))
+            .filter(|transform| !transform.follows_messages)
         else {
             return false;
         };
@@ -113,7 +114,7 @@ fn of_prefixes([before, next]: [&Config; 2], transform: &TopicTransform) -> Vec<
         let changed =
             known.find(|one| one.name == *name && one.renaming_text() != bridge.renaming_text());
         for source in bridge.filters.iter().map(|one| &one.filter) {
-            if let Some(old) = changed {
+            if let Some(old) = changed.filter(|_| !transform.follows_messages) {
                 let (source, prefixes) =
                     Renaming::compare([&old.renaming(), &bridge.renaming()], source);
                 let prefixes = prefixes.each_ref().map(String::as_str);

@@ -1,0 +1,158 @@
+//! Which redactions a mirror, a bridge or a transform applies as it reads a topic.
+//!
+//! `redact` and `keep` leave their own output as it is. So no offset is stored: they run on every
+//! record of a topic that may hold originals.
+
+use kafka_lite::catalog::is_internal;
+use mqtt_mapping::mapping::matches_pattern;
+use transform::{Builtin, Definition, Place};
+
+use crate::check::Routes;
+use crate::protection::{Protection, Redacted};
+use crate::read_redaction::{ReadRedaction, Scope};
+use crate::site::{Destination, Site, is_within};
+
+impl Protection {
+    /// Whether a destination removes what is redacted as it reads, so that nothing is held back.
+    pub(crate) fn is_applied(&self, site: &Site, destination: &Destination) -> bool {
+        let is_applicable = match self.redacted {
+            Redacted::Field(_) => true,
+            // Elsewhere, `keep` often only selects the fields for one reader.
+            Redacted::AllExcept(_) => {
+                (self.redactions(site).iter()).any(|redaction| redaction.on == Place::Ingest)
+            }
+            Redacted::Unknown | Redacted::InKey(_) => false,
+        };
+        is_applicable
+            && self.is_converted == Some(false)
+            && matches!(destination, Destination::Mirror(_) | Destination::Bridge(_))
+    }
+}
+
+impl Routes {
+    /// Whether the key `unredacted` of a destination names a topic.
+    #[must_use]
+    pub fn allows_originals(&self, destination: &Destination, topic: &str) -> bool {
+        self.site.allows(destination, topic)
+    }
+
+    /// What must run on the stored records of a topic before a destination gets them, or its own
+    /// transforms do. Without a destination, the reader is a transform between topics.
+    #[must_use]
+    pub fn read_redaction(&self, destination: Option<&Destination>, topic: &str) -> ReadRedaction {
+        let mut redaction = ReadRedaction::default();
+        if destination.is_none_or(|destination| !self.site.allows(destination, topic)) {
+            self.add_early(&mut redaction, topic);
+        }
+        if let Some(destination) = destination {
+            self.add_protections(&mut redaction, &self.applied(destination, topic));
+        }
+        redaction
+    }
+
+    /// What must run on the retained message of an MQTT topic before a bridge gets it. That message
+    /// can be older than a redaction on ingest, and outlasts its Kafka topic.
+    #[must_use]
+    pub fn retained_redaction(&self, destination: &Destination, mqtt_topic: &str) -> ReadRedaction {
+        let (site, mut applied) = (&self.site, Vec::new());
+        for target in site.settings.rules.targets(mqtt_topic) {
+            applied.extend(self.baseline.protections.iter().filter(|protection| {
+                // The target is a pattern if it depends on the publisher.
+                let topic = match matches_pattern(&target.topic, &protection.topic) {
+                    true => &protection.topic,
+                    false => &target.topic,
+                };
+                is_within(topic, &protection.topic)
+                    && !site.allows(destination, topic)
+                    && protection.is_applied(site, destination)
+            }));
+        }
+        let mut redaction = ReadRedaction::default();
+        self.add_protections(&mut redaction, &applied);
+        redaction
+    }
+
+    /// The protections of a topic that a destination applies. It leaves those to its own transforms
+    /// that they cover, because an earlier one of them may need the field.
+    pub(crate) fn applied(&self, destination: &Destination, topic: &str) -> Vec<&Protection> {
+        let site = &self.site;
+        if is_internal(topic) || site.allows(destination, topic) {
+            return Vec::new();
+        }
+        let mut own = site.chain(destination, topic).unwrap_or_default();
+        own.retain(|member| member.input_topic == topic || member.reads_all_topics());
+        Vec::from_iter(self.baseline.protections.iter().filter(|protection| {
+            protection.has_stored_originals()
+                && is_within(topic, &protection.topic)
+                && protection.is_applied(site, destination)
+                && !protection.redacted.is_removed_by(&own)
+        }))
+    }
+
+    /// Whether a redaction of the present settings removes something as a destination reads.
+    pub(crate) fn is_removed_on_read(
+        &self,
+        destination: &Destination,
+        topic: &str,
+        redacted: &Redacted,
+    ) -> bool {
+        *redacted != Redacted::Unknown
+            && redacted.is_removed_by(&self.redactions_of(&self.applied(destination, topic)))
+    }
+
+    fn redactions_of(&self, protections: &[&Protection]) -> Vec<&Definition> {
+        let mut all = Vec::new();
+        for protection in protections {
+            for redaction in protection.redactions(&self.site) {
+                if !all.contains(&redaction) {
+                    all.push(redaction);
+                }
+            }
+        }
+        all
+    }
+
+    fn add_protections(&self, redaction: &mut ReadRedaction, protections: &[&Protection]) {
+        let present = self.redactions_of(protections);
+        for transform in &present {
+            redaction.add(transform, None);
+        }
+        for protection in protections {
+            if let Redacted::Field(field) = &protection.redacted
+                && !protection.redacted.is_removed_by(&present)
+            {
+                redaction.add(&remembered(field), None);
+            }
+        }
+    }
+
+    /// Adds what the [early records](crate::early) of a topic have missed.
+    fn add_early(&self, redaction: &mut ReadRedaction, topic: &str) {
+        let all = self.baseline.early_records.iter();
+        for early in all.filter(|early| is_within(topic, &early.topic) && !early.is_held) {
+            for transform in early.missed(&self.site) {
+                // A rule's template may also make this topic, whose transforms were not missed.
+                if early.filter.is_some() && transform.input_topic == early.topic {
+                    continue;
+                }
+                let scope = early.filter.clone().map(|filter| Scope {
+                    filter,
+                    rules: self.site.settings.rules.clone(),
+                    topic: transform.input_topic.clone(),
+                });
+                redaction.add(transform, scope);
+            }
+        }
+    }
+}
+
+/// Stands for a redaction that is gone. Its `NOT_JSON` is unknown, so this has the form for all
+/// topics, which rejects only values with the name of the field.
+fn remembered(field: &str) -> Definition {
+    Definition {
+        on: Place::Mirror,
+        builtin: Some(Builtin::Redact),
+        variables: [("FIELDS".to_owned(), field.to_owned())].into(),
+        ..Definition::default()
+    }
+}
