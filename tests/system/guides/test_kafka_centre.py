@@ -1,5 +1,6 @@
 """The guides for the centre work with Apache Kafka, and the rights that they grant suffice."""
 
+import json
 import re
 import shlex
 import shutil
@@ -13,6 +14,7 @@ import pytest
 from support.consumers import consumer_commands
 from support.guide import ROOT, blocks, guides
 from support.guide_site import (
+    add_pump,
     arrives,
     change_by_orders,
     give_analyst_tools,
@@ -165,6 +167,17 @@ def test_readings_commands_and_status_pass_through_apache_kafka(site, centre):
     site.follow("prepare-the-centre", "On the gateway")
     publish(site, "22")
     arrives(centre, "21.5", "22", topic="readings")
+
+
+def test_a_station_sends_summaries_alarms_and_requested_readings_to_apache_kafka(site, centre):
+    add_pump(site)
+    site.follow("send-summaries")
+    assert "plant-7.raw" not in centre.run("sluice topic list").split()
+    centre.wait_for("sluice consume plant-7.valve -e -f '%k %v'", "pump close")
+    checks = json.loads(site.attempt("sluice status --output json").stdout)["checks"]
+    assert not [check for check in checks if check["status"] != "ok" and "raw" in check["detail"]]
+    site.run("sluice site rollback")
+    site.follow("send-summaries", "Undo it")
 
 
 def test_orders_pass_through_apache_kafka(site, centre):
