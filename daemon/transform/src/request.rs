@@ -24,6 +24,12 @@ use super::writer;
 /// Time for which a failed call is repeated. It covers a failover, and a new topic's first leader.
 const RETRY_TIME: Duration = Duration::from_secs(8);
 
+/// Every copy keeps its timestamp and stays, whatever the defaults of the broker are.
+const TARGET_CONFIGS: &[(&str, Option<&str>)] = &[
+    ("message.timestamp.type", Some("CreateTime")),
+    ("cleanup.policy", Some("delete")),
+];
+
 /// Why a request has ended early. What it has copied stays.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
@@ -128,10 +134,12 @@ impl PartitionRequest<'_> {
             return Ok(());
         };
         let producer_id = (self.selection).producer_id(self.topic.topic_id, self.partition);
+        let input = &self.topic.name;
         let mut delivery = Delivery::new(records, 0, producer_id);
         loop {
             let sent = self.retry(async || {
-                let topic = writer::output_topic(self.shard, &self.topic.name, name).await?;
+                let topic =
+                    writer::output_topic_with(self.shard, input, name, TARGET_CONFIGS).await?;
                 let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
                 let partition = self.partition % count.max(1);
                 writer::send(self.shard, (&topic, partition), &mut delivery).await

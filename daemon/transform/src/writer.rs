@@ -137,6 +137,16 @@ pub(super) async fn output_topic(
     input_topic: &str,
     name: &str,
 ) -> Result<Arc<Topic>, String> {
+    output_topic_with(shard, input_topic, name, &[]).await
+}
+
+/// As [`output_topic`], with further configs for a new topic.
+pub(super) async fn output_topic_with(
+    shard: &Rc<Shard>,
+    input_topic: &str,
+    name: &str,
+    configs: &'static [(&'static str, Option<&'static str>)],
+) -> Result<Arc<Topic>, String> {
     if let Ok(topic) = find(shard, name) {
         return Ok(topic);
     }
@@ -156,7 +166,7 @@ pub(super) async fn output_topic(
             partitions_count: count.unwrap_or(-1),
             replication_factor: -1,
             assignments: &[],
-            configs: config.as_slice(),
+            configs: &[config.as_slice(), configs].concat(),
         };
         let layers = view.layers(context.node_id, &context.static_configs);
         match context

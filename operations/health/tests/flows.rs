@@ -238,6 +238,7 @@ fn a_source_that_may_come_later_is_quiet() {
         (&[(Publish, "order"), (Downlink, "order>order")], "orders"),
         (&[(Mirror, "*")], "readings!"),
         (&[(Mirror, "alarms")], "_schemas"),
+        (&[(Mirror, "raw.requested")], "raw"),
         (&[(Mirror, "alarms")], "alarms! mqtt"),
         (&[(Mirror, "alarms"), (Mirror, "mqtt")], "mqtt debug"),
         (&[(Mirror, "alarms"), (Rule, "fire/#>alarms")], "mqtt"),

@@ -9,6 +9,7 @@ use mqtt_mapping::mapping::{Diversion, Mapping, matches_pattern};
 use mqtt_mapping::renaming::Renaming;
 use mqtt_wire::filter::covers;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use transform::redaction::REQUESTED_SUFFIX;
 
 use crate::early::{self, EarlyRecords};
 use crate::gap::{self, Delivery, Gap};
@@ -355,8 +356,10 @@ impl Baseline {
     /// Whether a topic may have records whose timestamps a rule has taken from the payload.
     #[must_use]
     pub fn has_device_times(&self, topic: &str) -> bool {
+        let original = topic.strip_suffix(REQUESTED_SUFFIX).unwrap_or(topic);
         let mut patterns = self.timed_topics.iter();
-        patterns.any(|pattern| matches_pattern(pattern, topic))
+        patterns
+            .any(|pattern| matches_pattern(pattern, topic) || matches_pattern(pattern, original))
     }
 
     /// Whether [`Self::assumed`] could not stand in for it at the next start.

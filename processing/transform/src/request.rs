@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kafka_lite::producer::{Watermark, batch_headers};
-use kafka_lite::record_batch::{BatchError, BatchHeader, DecompressLimits, decode_payload};
+use kafka_lite::record_batch::{BatchError, DecompressLimits, decode_payload};
 use kafka_lite::wall_clock::{ClockTag, Corrections};
 
 use crate::input::{Input, Next};
@@ -90,8 +90,6 @@ pub struct Scan<'a> {
     limits: DecompressLimits,
     found: Found,
     output: Output,
-    /// The first batch of each run of one clock tag in `output`.
-    tagged_batches: Vec<BatchHeader>,
 }
 
 impl<'a> Scan<'a> {
@@ -105,7 +103,6 @@ impl<'a> Scan<'a> {
             limits,
             found: Found::default(),
             output: Output::default(),
-            tagged_batches: Vec::new(),
         }
     }
 
@@ -142,17 +139,13 @@ impl<'a> Scan<'a> {
     }
 
     fn examine(&mut self, offset: i64, timestamp: i64, payload: &[u8], corrections: &Corrections) {
-        let Some(batch) = self.input.headers.last() else {
-            return;
-        };
-        let time_ms = corrections.true_time_ms(batch.clock_tag(), timestamp);
+        let tag = self.input.clock_tag();
+        let time_ms = corrections.true_time_ms(tag, timestamp);
         self.found.has_earlier_record |= time_ms < self.selection.times_ms.start;
         if !self.selection.times_ms.contains(&time_ms) || !self.selection.has_key(payload) {
             return;
         }
-        if self.tagged_batches.last().map(BatchHeader::clock_tag) != Some(batch.clock_tag()) {
-            self.tagged_batches.push(*batch);
-        }
+        self.output.set_clock_tag(offset, tag);
         self.output.push(offset, timestamp, 0, payload);
         self.found.offsets.get_or_insert(offset..offset).end = offset + 1;
         self.found.records += 1;
@@ -167,9 +160,7 @@ impl<'a> Scan<'a> {
 
     /// The records that it has selected since the last call, for the topic with index 0.
     pub fn take_output(&mut self) -> Output {
-        let mut output = std::mem::take(&mut self.output);
-        output.set_clock_tags(&std::mem::take(&mut self.tagged_batches));
-        output
+        std::mem::take(&mut self.output)
     }
 
     /// What it has selected.

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support import Broker, free_port, wait_until
-from support.kafka import Connection, Record, batch
+from support.kafka import Connection, Record, batch, checked
 from support.leadership import wait_for_version
 from support.mqtt_client import Client
 from support.orders import Operator
@@ -129,6 +129,16 @@ def test_the_times_of_a_gateway_with_a_wrong_clock_count_as_the_centre_sees_them
             read_until(centre, "raw.requested", "slow")
             [arrived] = read(centre, "raw.requested")
             assert abs(arrived.timestamp / 1000 - time.time()) < 600
+
+
+def test_the_copies_keep_their_times_on_a_gateway_that_stamps_new_records(gateway):
+    store(gateway, readings([1]))
+    config = {"name": "log.message.timestamp.type", "config_operation": 0, "value": "LogAppendTime"}
+    broker = {"resource_type": 4, "resource_name": "", "configs": [config]}
+    with Connection(gateway.bootstrap) as kafka:
+        checked(kafka.ask("IncrementalAlterConfigs", 1, resources=[broker]).responses[0])
+    request(gateway, *interval(0, 2))
+    assert contents(read(gateway, "raw.requested")) == contents(readings([1]))
 
 
 def test_the_copies_of_a_redacted_topic_leave_without_the_field(tmp_path):

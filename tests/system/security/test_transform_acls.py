@@ -39,3 +39,18 @@ def test_a_deployment_needs_every_right_that_the_transform_uses(site):
 
     site.allow("ada", "all", "--topic", "*")
     assert "belongs to the broker" in deploy("forge", "-i", "raw", "-o", AUDIT).stderr
+
+
+def test_a_request_needs_the_rights_to_read_its_topic_and_to_write_the_copies(site):
+    certificate, key = site.certificate("ada")
+    command = ["mirror", "request", "hq", "--topic=raw", "--from=-1h", "--to=now"]
+    command += ["--admin", site.address("admin-mtls"), "--tls-ca", site.authority]
+    command += ["--tls-certificate", certificate, "--tls-key", key]
+    for needed, operation, resource in [
+        ("Alter on Cluster", "alter", ["--cluster"]),
+        ("Read on Topic:raw", "read", ["--topic", "raw"]),
+        ("Write on Topic:raw.requested", "write", ["--topic", "raw.requested"]),
+    ]:
+        assert needed in run_sluice(*command, check=False).stderr
+        site.allow("ada", operation, *resource)
+    assert "there is no mirror hq" in run_sluice(*command, check=False).stderr

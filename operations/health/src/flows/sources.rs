@@ -4,6 +4,9 @@ use super::spelling::{is_same, is_same_as_filter, is_same_as_pattern};
 use super::{Flow, Kind, MqttTopic, Note, Site, Topic};
 use crate::limits::MISSPELT_MESSAGES_MIN;
 
+/// A topic with this suffix appears with the first request for the topic without it.
+const REQUESTED_SUFFIX: &str = ".requested";
+
 pub(super) struct Sources<'a> {
     flows: &'a [Flow],
     site: &'a Site,
@@ -144,7 +147,9 @@ impl<'a> Sources<'a> {
         }
         let may_have_source = |other: &Flow| {
             let fits_template = |target: &String| (site.matches)(target, &other.source);
+            let requested = other.source.strip_suffix(REQUESTED_SUFFIX);
             site.has_topic(&other.source)
+                || requested.is_some_and(|topic| site.has_topic(topic) || self.is_written(topic))
                 || self.is_written(&other.source)
                 || self.targets().any(fits_template)
         };
