@@ -1,12 +1,14 @@
-//! Stores the base against which the later edits of a node's files are merged.
+//! Stores what follows from a node's files: the base of later edits, and the key of hidden values.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use config::Config;
+use config::security::random_bytes;
 use config::site::edits::{SPACE, base_entries};
-use node::controller;
+use config::site::hidden::{self, TagKey};
 use node::shard::Shard;
+use node::{controller, entries};
 use runtime::task;
 
 /// Stores what this node's `files` say as its base for the settings in force, if that is due.
@@ -28,6 +30,27 @@ pub fn store_base(shard: Rc<Shard>, files: Arc<Config>) -> impl Future<Output = 
             let commands = entries.flat_map(|(key, value)| planner.set_entry(SPACE, &key, value));
             (commands.collect(), ())
         });
+        stored.await.is_ok()
+    })
+}
+
+/// Stores the site's [`TagKey`] once the settings have a hidden value. Returns as [`store_base`].
+#[inline(never)]
+pub fn store_tag_key(shard: Rc<Shard>, files: Arc<Config>) -> impl Future<Output = bool> {
+    task::boxed(async move {
+        let is_stored = TagKey::of(&shard.catalog()).is_some();
+        if is_stored || shard.config().is_witness || !shard.settings().site_text.has_secrets() {
+            return true;
+        }
+        let Ok(random) = random_bytes() else {
+            return false;
+        };
+        let update = move |stored: Option<&[u8]>| {
+            let created = || TagKey::create(random, &files.site_text);
+            Some(stored.map_or_else(created, <[u8]>::to_vec))
+        };
+        let key = hidden::ENTRY.to_owned();
+        let stored = entries::update(&shard, hidden::SPACE, key, Box::new(update));
         stored.await.is_ok()
     })
 }

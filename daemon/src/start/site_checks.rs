@@ -7,11 +7,14 @@ use std::sync::Arc;
 use admin::Admin;
 use config::check::check_memory;
 use config::site::changes::changed_uplinks;
-use config::site::{confine, edits, mirror_keys};
+use config::site::hidden::{Known, TagKey};
+use config::site::history::History;
+use config::site::{confine, edits, mirror_keys, parse_stored};
 use config::transform::check_modules;
 use config::uplink::Uplink;
 use config::warnings::warnings_of_change;
 use config::{Config, load};
+use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::StableSort;
 use mirror_service::selection;
 use node::shard::{Process, Shard};
@@ -34,9 +37,17 @@ pub(super) fn read_file(
     text: &str,
     current: &Config,
     own: &Config,
+    catalog: &CatalogSnapshot,
 ) -> Result<Config, String> {
     let mut proposed = load::parse_site(name, text.as_bytes())?;
-    proposed.reveal_variables(current)?;
+    let texts = History::of(catalog)?.texts(catalog).into_iter();
+    let earlier = texts.filter_map(|(revision, text)| parse_stored(text, revision).ok());
+    let earlier = Vec::from_iter(earlier.map(|settings| settings.site_text));
+    proposed.reveal_hidden(&Known {
+        current: &current.site_text,
+        others: &Vec::from_iter(earlier.iter().chain([&own.site_text])),
+        key: TagKey::of(catalog).as_ref(),
+    })?;
     let fleet_mirror = own.fleet.mirror.as_deref();
     if edits::use_current_login(&mut proposed.site_text, &own.site_text, fleet_mirror) {
         proposed = load::parse_site(name, proposed.site_text.to_stored().as_bytes())?;

@@ -256,7 +256,7 @@ impl Values {
         config.transforms = self.transforms;
         check_declared(&config).map_err(locate)?;
         check_events_topic(&config).map_err(locate)?;
-        (config.reveal_variables(&Config::default())).map_err(ConfigError)?;
+        config.refuse_hidden().map_err(ConfigError)?;
         check_listeners(&config).map_err(ConfigError)?;
         if config.is_witness {
             cluster::reduce_to_witness(&mut config);

@@ -79,6 +79,15 @@ impl History {
         }
     }
 
+    /// Each revision that the catalog has a text for, with that text.
+    pub fn texts<'a>(&self, catalog: &'a CatalogSnapshot) -> Vec<(u64, &'a str)> {
+        let text = |revision: &u64| {
+            let bytes = catalog.entry(SITE_SPACE, &revision.to_string())?;
+            Some((*revision, std::str::from_utf8(bytes).ok()?))
+        };
+        self.stack.iter().filter_map(text).collect()
+    }
+
     /// The history after a step.
     ///
     /// # Errors

@@ -7,6 +7,7 @@
 pub mod changes;
 pub mod confine;
 pub mod edits;
+pub mod hidden;
 pub mod history;
 pub mod mirror_keys;
 pub mod ordered_file;
@@ -18,15 +19,12 @@ mod text;
 use transform::ModuleHash;
 
 pub(crate) use self::text::quoted;
-use self::text::{BRIDGE, MIRROR, Section};
 pub use self::text::{SiteText, is_site_key};
 use crate::downlink::settle_directions;
 use crate::former_keys::with_current_names;
 use crate::mqtt_bridge::check_bridges;
 use crate::mqtt_events::check_events_topic;
-use crate::tables::Table;
 use crate::transform::{check_declared, read_module};
-use crate::value::{HIDDEN, is_address_key};
 use crate::{Config, cluster, load};
 
 /// The largest text that can be applied. It fits into one entry of the catalog.
@@ -53,23 +51,6 @@ pub fn parse_stored(text: &str, revision: u64) -> Result<Config, String> {
 /// As [`load::parse_site`].
 pub fn parse_ordered(text: &str) -> Result<Config, String> {
     load::parse_site("order", with_current_names(text).as_bytes())
-}
-
-/// Gives the table of a section that section's addresses.
-fn apply_addresses<T: Table>(section: &Section, tables: &mut [T]) -> Result<(), String> {
-    for table in tables
-        .iter_mut()
-        .filter(|table| table.name() == section.name())
-    {
-        for entry in section
-            .entries
-            .iter()
-            .filter(|entry| is_address_key(&entry.key))
-        {
-            (table.apply(&entry.key, &entry.values)).map_err(Option::unwrap_or_default)?;
-        }
-    }
-    Ok(())
 }
 
 impl Config {
@@ -145,37 +126,5 @@ impl Config {
         let checked = check_bridges(self).and_then(|()| check_declared(self));
         let checked = checked.and_then(|()| check_events_topic(self));
         checked.map_err(|error| self.site_text.locate(error))
-    }
-
-    /// Gives each variable and address that an export has hidden its value in `current`.
-    ///
-    /// # Errors
-    /// It has none there.
-    pub fn reveal_variables(&mut self, current: &Self) -> Result<(), String> {
-        for section in self.site_text.reveal_addresses(&current.site_text)? {
-            match section.table {
-                MIRROR => apply_addresses(&section, &mut self.mirrors)?,
-                BRIDGE => apply_addresses(&section, &mut self.mqtt_bridges)?,
-                _ => {}
-            }
-        }
-        for definition in self.transforms.iter_mut().map(|one| &mut one.definition) {
-            let name = &definition.name;
-            let mut known = current.transforms.iter().map(|one| &one.definition);
-            // The variables of a built-in are exported, so it must not inherit a secret.
-            let known = known.find(|one| one.name == *name && one.builtin == definition.builtin);
-            let variables = definition.variables.iter_mut();
-            for (variable, value) in variables.filter(|(_, value)| *value == HIDDEN) {
-                let Some(secret) = known.and_then(|one| one.variables.get(variable)) else {
-                    return Err(self.site_text.locate(format!(
-                        "transform.var.{variable} of transform {name}: {HIDDEN} stands for a \
-                         value that an export has left out; write the value"
-                    )));
-                };
-                value.clone_from(secret);
-                self.site_text.set_variable(name, variable, secret);
-            }
-        }
-        Ok(())
     }
 }

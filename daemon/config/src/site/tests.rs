@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::hidden::Known;
 use super::history::{History, Step};
 use super::{changes, confine, parse_stored};
 use crate::Config;
@@ -51,12 +52,17 @@ fn an_export_hides_variables_and_an_apply_keeps_them() {
     let exported = current.site_text.to_exported();
     assert!(exported.contains("var.SALT = \"(hidden)\""), "{exported}");
     let mut next = parse(&exported);
-    next.reveal_variables(&current).unwrap();
+    let known = Known {
+        current: &current.site_text,
+        others: &[],
+        key: None,
+    };
+    next.reveal_hidden(&known).unwrap();
     assert_eq!(
         parse(&next.site_text.to_stored()).transforms,
         current.transforms
     );
-    let error = parse(&exported.replace("mask", "other")).reveal_variables(&current);
+    let error = parse(&exported.replace("mask", "other")).reveal_hidden(&known);
     assert!(error.unwrap_err().ends_with("(file F line 7)"));
 }
 

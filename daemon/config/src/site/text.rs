@@ -3,6 +3,7 @@
 use kafka_lite::order::StableSort;
 use toml::de::{DeTable, DeValue};
 
+use super::hidden::Reference;
 use crate::keys::{self, Change};
 use crate::load::{Setting, single_value};
 use crate::tables::{Source, find};
@@ -35,6 +36,8 @@ pub(super) struct Entry {
     pub(super) values: Vec<String>,
     is_array: bool,
     pub(super) place: String,
+    /// For a value that is hidden, or is about to be.
+    pub(super) reference: Option<Reference>,
 }
 
 /// Whether the key of a [`Setting`] belongs to the site settings.
@@ -75,6 +78,7 @@ impl SiteText {
             values: value.split('\n').map(str::to_owned).collect(),
             is_array: keys::find(key).is_some_and(|key| key.is_list()),
             place: place.to_owned(),
+            reference: None,
         });
     }
 
@@ -82,16 +86,6 @@ impl SiteText {
         let of_tables = self.sections.iter_mut().flat_map(|one| &mut one.entries);
         for entry in of_tables.chain(&mut self.rules) {
             origin.clone_into(&mut entry.place);
-        }
-    }
-
-    pub(super) fn set_variable(&mut self, transform: &str, variable: &str, value: &str) {
-        let sections = self.sections.iter_mut();
-        let named = sections.filter(|one| one.table == TRANSFORM && one.name() == transform);
-        for entry in named.flat_map(|one| &mut one.entries) {
-            if entry.key.strip_prefix("var.") == Some(variable) {
-                entry.values = vec![value.to_owned()];
-            }
         }
     }
 
@@ -109,6 +103,7 @@ impl SiteText {
                 values: vec![hash.to_owned()],
                 is_array: false,
                 place: String::new(),
+                reference: None,
             };
             entries.insert(position.map_or(0, |position| position + 1), entry);
         }
@@ -123,6 +118,7 @@ impl SiteText {
                 values: vec![value.to_owned()],
                 is_array: false,
                 place: String::new(),
+                reference: None,
             });
         }
     }
@@ -131,41 +127,6 @@ impl SiteText {
     pub fn has_secret_address(&self) -> bool {
         let mut entries = self.sections.iter().flat_map(|section| &section.entries);
         entries.any(|entry| !entry.is_variable() && entry.without_secrets() != *entry)
-    }
-
-    /// Completes each address that an export has shortened, from one of `current` that is shown
-    /// the same. So a secret never goes to another host. Returns the tables that have changed.
-    pub(super) fn reveal_addresses(&mut self, current: &Self) -> Result<Vec<Section>, String> {
-        let mut changed = Vec::new();
-        for section in &mut self.sections {
-            let (table, name) = (section.table, section.name().to_owned());
-            let is_hidden = |entry: &&mut Entry| {
-                let mut values = entry.values.iter();
-                !entry.is_variable()
-                    && is_address_key(&entry.key)
-                    && values.any(|value| value.contains(HIDDEN))
-            };
-            let mut has_changed = false;
-            for entry in section.entries.iter_mut().filter(is_hidden) {
-                // A table that was renamed has its secret under the former name.
-                let others = current.sections.iter().filter(|other| other.table == table);
-                let candidates = current.section(table, &name).into_iter().chain(others);
-                let mut known = candidates.filter_map(|other| other.entry(&entry.key));
-                let Some(known) =
-                    known.find(|known| known.without_secrets().values == entry.values)
-                else {
-                    return Err(format!(
-                        "{table}.{} in {}: {HIDDEN} stands for a secret that an export has left \
-                         out; write the whole address",
-                        entry.key, entry.place
-                    ));
-                };
-                entry.values.clone_from(&known.values);
-                has_changed = true;
-            }
-            changed.extend(has_changed.then(|| section.clone()));
-        }
-        Ok(changed)
     }
 
     pub(super) fn section(&self, table: &str, name: &str) -> Option<&Section> {
@@ -218,7 +179,10 @@ impl SiteText {
             lines.push(format!("\n[[{}]]\n", section.table));
             lines.extend(section.entries.iter().map(|entry| {
                 let key = section.key_text(&entry.key);
-                format!("{key} = {}\n", value(section, entry))
+                match entry.reference {
+                    Some(comment) => format!("{key} = {} {comment}\n", value(section, entry)),
+                    None => format!("{key} = {}\n", value(section, entry)),
+                }
             }));
         }
         lines.concat()
@@ -292,6 +256,11 @@ impl Section {
         }
     }
 
+    /// Whether an export shows less than the value.
+    pub(super) fn hides(&self, entry: &Entry) -> bool {
+        self.shown(entry) != entry.value_text()
+    }
+
     /// TOML allows `forward.prefix` beside `forward` only in quotes.
     fn key_text(&self, key: &str) -> String {
         let is_bare = key.split('.').all(|part| {
@@ -316,7 +285,7 @@ impl Entry {
         self.key.starts_with("var.")
     }
 
-    fn without_secrets(&self) -> Self {
+    pub(super) fn without_secrets(&self) -> Self {
         let mut entry = self.clone();
         for value in entry
             .values
@@ -364,7 +333,7 @@ fn collect(source: &Source<'_>, prefix: &str, table: &DeTable<'_>, all: &mut Vec
             continue;
         }
         let items = value.get_ref().as_array();
-        let entry = Entry {
+        let mut entry = Entry {
             key,
             values: match items {
                 Some(items) => items.iter().filter_map(single_value).collect(),
@@ -372,7 +341,12 @@ fn collect(source: &Source<'_>, prefix: &str, table: &DeTable<'_>, all: &mut Vec
             },
             is_array: items.is_some(),
             place: source.place(&name.span()),
+            reference: None,
         };
+        if entry.is_hidden() {
+            let rest = source.text.get(value.span().end..).unwrap_or_default();
+            entry.reference = rest.lines().next().and_then(Reference::parse);
+        }
         all.push((name.span().start, entry));
     }
 }
