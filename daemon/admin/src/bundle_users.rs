@@ -33,6 +33,7 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 pub struct BundleProblems {
     pub(crate) renewal: Mutex<Option<Finding>>,
     pub(crate) cluster_secret: Mutex<Option<Finding>>,
+    pub(crate) copy: Mutex<Option<health::copy::CopyState>>,
     import: Mutex<Option<String>>,
 }
 

@@ -3,6 +3,7 @@
 //! The rules are in [`fleet::Inbox`]. The connection ignores its mirror's pause, windows, rate and
 //! cap, so no order can keep the next one away.
 
+mod copy;
 mod download;
 mod fallback;
 mod in_force;
@@ -24,6 +25,7 @@ use fleet::{
     Action, Claim, Inbox, Ledger, LocalState, MissingSettings, Order, OrderHold, OrderResult,
     Readiness, Rejection, Slot,
 };
+use futures_util::future::OptionFuture;
 use health::Finding;
 use kafka_lite::catalog::SITE_SPACE;
 use node::site::Refusal;
@@ -40,6 +42,7 @@ use tokio::task::spawn_blocking;
 use tower_service::Service;
 use tracing::{info, warn};
 
+use self::copy::Copier;
 use self::in_force::Copies;
 use self::modules::Job;
 use self::pacing::Pacing;
@@ -67,6 +70,8 @@ struct Progress {
     problem: Option<Problem>,
     /// An attempt has ended, and the node still waits for its first orders.
     is_holding: bool,
+    /// The cause is the gateway's copy, which has a finding of its own.
+    is_held_by_copy: bool,
     /// Why the node does not have the settings that were in force.
     missing: Option<MissingSettings>,
     /// Why the topic does not say which order is in force.
@@ -143,7 +148,7 @@ impl OrderStatus {
             return Some(Finding::warning(CHECK, detail).advise(advice));
         }
         Some(match (progress.problem, progress.last_rejection) {
-            (problem, _) if progress.is_holding => {
+            (problem, _) if progress.is_holding && !progress.is_held_by_copy => {
                 let Problem { detail, advice, .. } = problem.unwrap_or_else(|| {
                     Problem::new(
                         "the ordered settings cannot be applied yet",
@@ -173,49 +178,24 @@ impl OrderStatus {
     }
 }
 
-/// Takes orders until it is dropped.
+/// Takes orders and keeps the gateway's copy, or does one of those, until it is dropped.
 pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
-    let settings = admin.process.config.fleet.clone();
-    let find = |files: Arc<Config>| -> Option<MirrorConfig> {
-        let mut mirrors = files.mirrors.iter();
-        (mirrors.find(|mirror| Some(&mirror.name) == settings.mirror.as_ref())).cloned()
-    };
-    let (Some(site), Some(mirror)) = (&settings.site, find(own_files.loaded().await)) else {
+    let site = admin.process.config.centre_site();
+    let Some(mut task) = Task::new(&admin, &site, &own_files).await else {
         return;
     };
-    let Ok(node) = admin.control.execute(0, |shard| shard.node_id()).await else {
-        return;
-    };
-    let progress = Progress::default();
-    let inbox = Inbox::new(site, &settings.keys, node, settings.interval);
-    let mut pacing = Pacing::new(settings.interval, inbox.backoff_max());
-    let topic = OrderTopic::new(order_topic(site), mirror.clone(), progress.meter.clone());
-    let mut task = Task {
-        admin,
-        link: Arc::new(Mutex::new(Link {
-            topic,
-            inbox,
-            is_on_fallback: false,
-        })),
-        started: Instant::now(),
-        progress,
-        files: own_files.loaded().await,
-        own_mirror: mirror,
-        own_files: Arc::clone(&own_files),
-        local: LocalState::default(),
-        copies: Copies::default(),
-        download: None,
-        download_ended: Arc::default(),
-    };
-    let mut renewer = Renewer::start(&task, Arc::clone(&own_files)).await;
+    let mut copier = Copier::start(&admin, &site);
+    if let Some(copier) = copier.take_if(|_| !admin.process.config.takes_orders()) {
+        return Box::pin(copier.run_without_orders(task)).await;
+    }
+    let longest_pause = lock(&task.link).inbox.backoff_max();
+    let mut pacing = Pacing::new(admin.process.config.fleet.interval, longest_pause);
+    let mut renewer = Renewer::start(&task, own_files).await;
     loop {
         task.report();
-        task.files = own_files.loaded().await;
-        if let Some(mirror) = find(Arc::clone(&task.files)) {
-            task.own_mirror = mirror;
-        }
+        task.load_files().await;
         lock(&task.link).set_keys(&task.files.fleet.keys);
-        let served = Box::pin(task.serve()).await;
+        let served = Box::pin(task.serve(copier.as_mut())).await;
         if let Some(renewer) = &mut renewer
             && Box::pin(renewer.serve(&task, served.is_ok())).await
         {
@@ -233,7 +213,9 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
         });
         task.report();
         task.try_own_connection().await;
+        let copy_due = OptionFuture::from(copier.as_mut().map(Copier::wait));
         let is_due = tokio::select! {
+            Some(()) = copy_due => false,
             () = pacing.wait(&task.admin.process.site, pause) => false,
             () = task.download_ended.notified() => true,
         };
@@ -244,6 +226,40 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
 }
 
 impl Task {
+    async fn new(admin: &Arc<Admin>, site: &str, own_files: &Arc<dyn OwnFiles>) -> Option<Self> {
+        let config = &admin.process.config;
+        let mirror = config.centre_mirror()?.clone();
+        let node = admin.control.execute(0, |shard| shard.node_id());
+        let node = node.await.ok()?;
+        let progress = Progress::default();
+        let link = Link {
+            topic: OrderTopic::new(order_topic(site), mirror.clone(), progress.meter.clone()),
+            inbox: Inbox::new(site, &config.fleet.keys, node, config.fleet.interval),
+            is_on_fallback: false,
+        };
+        Some(Self {
+            admin: Arc::clone(admin),
+            link: Arc::new(Mutex::new(link)),
+            started: Instant::now(),
+            progress,
+            files: own_files.loaded().await,
+            own_mirror: mirror,
+            own_files: Arc::clone(own_files),
+            local: LocalState::default(),
+            copies: Copies::default(),
+            download: None,
+            download_ended: Arc::default(),
+        })
+    }
+
+    async fn load_files(&mut self) {
+        self.files = self.own_files.loaded().await;
+        let mut mirrors = self.files.mirrors.iter();
+        if let Some(mirror) = mirrors.find(|mirror| mirror.name == self.own_mirror.name) {
+            self.own_mirror = mirror.clone();
+        }
+    }
+
     fn report(&mut self) {
         let link = lock(&self.link);
         let rejected = Rejection::ALL.map(|reason| link.inbox.rejected(reason));
@@ -259,7 +275,10 @@ impl Task {
     }
 
     /// Reads the topic, does all that the inbox asks for, and lets the records leave if they may.
-    async fn serve(&mut self) -> Result<(), Problem> {
+    async fn serve(&mut self, mut copier: Option<&mut Copier>) -> Result<(), Problem> {
+        if let Some(copier) = &mut copier {
+            copier.begin_round().await;
+        }
         let process = Arc::clone(&self.admin.process);
         let began = Instant::now();
         let read = self.read_orders().await;
@@ -271,6 +290,10 @@ impl Task {
         let served = match read {
             Ok(()) => {
                 self.update_download();
+                // First, because it has the ledger and the hidden values that orders depend on.
+                if let Some(copier) = &mut copier {
+                    Box::pin(copier.restore(self)).await;
+                }
                 self.follow_inbox().await
             }
             Err(problem) => Err(problem),
@@ -279,9 +302,18 @@ impl Task {
         let (ledger, _) = self.ledger().await?;
         // Before the records, so that a centre that has any also knows their settings.
         if served.is_ok() {
+            let has_order = !lock(&self.link).inbox.lacks_order_in_force(&ledger);
+            if let Some(copier) = copier.as_mut().filter(|_| has_order) {
+                Box::pin(copier.save(self)).await;
+            }
             self.keep_copies(ledger).await;
         }
-        let readiness = is_read.then(|| lock(&self.link).inbox.readiness(&ledger));
+        let copier = copier.as_deref().filter(|_| is_read);
+        self.progress.is_held_by_copy = copier.is_some_and(Copier::holds_records);
+        let readiness = is_read.then(|| match copier.is_some_and(Copier::needs_modules) {
+            true => Readiness::Pending,
+            false => lock(&self.link).inbox.readiness(&ledger),
+        });
         if let Some(readiness) = &readiness {
             self.note_readiness(readiness);
             self.download.take_if(|_| *readiness != Readiness::Pending);
@@ -296,11 +328,8 @@ impl Task {
                 && self.download.is_none()
                 && !lock(&self.link).inbox.lacks_order_in_force(&ledger);
             let has_settings = (is_informed && has_order) || readiness == Some(Readiness::Ready);
-            if self.progress.is_holding && has_settings {
-                let end_wait = spawn_blocking(move || process.site.set_awaiting_orders(false));
-                end_wait.await.map_err(local_problem)?;
-                info!("the wait for the first orders has ended; records are sent from now on");
-                self.progress.is_holding = false;
+            if has_settings && !self.progress.is_held_by_copy {
+                self.end_wait().await;
             }
         }
         served
@@ -317,8 +346,9 @@ impl Task {
             warn!(%cause, "cannot take the settings that were in force at this site");
         }
         let site = &self.admin.process.site;
+        let is_held = self.progress.is_held_by_copy && *readiness != Readiness::Pending;
         site.lacks_settings
-            .store(missing.is_some(), Ordering::Relaxed);
+            .store(missing.is_some() || is_held, Ordering::Relaxed);
         self.progress.missing = missing;
     }
 

@@ -1,16 +1,21 @@
-//! The keys `fleet.*`: whose orders a site obeys, and where it fetches them.
+//! The keys `fleet.*`: whose orders a site obeys, and where it fetches them and keeps its copy.
 
 use std::time::Duration;
 
 use fleet::PublicKey;
 use fleet::limits::KEYS_MAX;
-use mirror::TargetName;
 use mirror::topic_names::ORDER_TOPIC;
+use mirror::{SiteSpelling, TargetName};
+use transform::Definition;
 
-use crate::Config;
 use crate::check::Fault;
 use crate::mirror::MirrorConfig;
 use crate::value::{clean, expected, list};
+use crate::{Config, bundle, new_mirror};
+
+/// The end of the warning about a redaction that exists only in the data directory.
+pub const NO_COPY: &str = "only a gateway with a bundle keeps a copy of its settings at the \
+                           centre, so put the transform into the configuration files too";
 
 /// The keys `fleet.*`. Once there is a key, `site` and `mirror` are set on every data node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +34,46 @@ impl Config {
     /// Whether this node fetches the orders of its site.
     pub fn takes_orders(&self) -> bool {
         self.fleet.is_enabled() && !self.is_witness && !self.is_rehearsal
+    }
+
+    /// Whether this node keeps a copy of its settings and users at the centre. In a cluster, the
+    /// other nodes have them.
+    pub fn keeps_copy(&self) -> bool {
+        bundle::is_installed(self)
+            && self.cluster.is_none()
+            && !self.is_rehearsal
+            && !self.tier.is_read_only
+            && self.centre_mirror().is_some()
+    }
+
+    /// The mirror of a node's own files that reaches its topic of orders: `fleet.mirror`, or
+    /// without orders that of `sluice site init`, or else the first.
+    pub fn centre_mirror(&self) -> Option<&MirrorConfig> {
+        let of_orders = self
+            .fleet
+            .mirror
+            .as_deref()
+            .filter(|_| self.fleet.is_enabled());
+        let name = of_orders.unwrap_or(new_mirror::NAME);
+        let named = self.mirrors.iter().find(|mirror| mirror.name == name);
+        named.or_else(|| self.mirrors.first())
+    }
+
+    /// The site that names that topic. It may read a file.
+    pub fn centre_site(&self) -> String {
+        let of_orders = self.fleet.site.clone().filter(|_| self.fleet.is_enabled());
+        of_orders.unwrap_or_else(|| {
+            let of_mirror = self.centre_mirror().and_then(|mirror| mirror.site.clone());
+            let site = of_mirror.or_else(|| Some(bundle::manifest()?.site));
+            SiteSpelling::Hashed.label(&site.unwrap_or_default())
+        })
+    }
+
+    /// The warning for a command that adds this transform on this node, if a new card would forward
+    /// what it redacts.
+    pub fn warning_of_new_card(&self, added: &Definition) -> Option<String> {
+        let is_lost = added.removes_members() && self.cluster.is_none() && !self.keeps_copy();
+        is_lost.then(|| format!("a new card will lack transform {}: {NO_COPY}", added.name))
     }
 }
 

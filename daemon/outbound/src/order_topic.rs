@@ -158,6 +158,8 @@ pub struct OrderTopic {
     next_offset: i64,
     /// The offset of the last result for settings, which says what is in force.
     result_offset: Option<i64>,
+    /// The offset of the last copy of the gateway's settings.
+    copy_offset: Option<i64>,
 }
 
 impl OrderTopic {
@@ -178,6 +180,7 @@ impl OrderTopic {
             cluster_id: None,
             next_offset: 0,
             result_offset: None,
+            copy_offset: None,
         }
     }
 
@@ -502,7 +505,7 @@ impl OrderTopic {
 
     fn restart_at(&mut self, offset: i64, inbox: &mut Inbox) {
         self.next_offset = offset;
-        self.result_offset = None;
+        (self.result_offset, self.copy_offset) = (None, None);
         inbox.handle_topic_reset();
         inbox.handle_log_start(offset);
     }
@@ -520,10 +523,12 @@ impl OrderTopic {
             let frame = self.fetch(&mut connection, inbox)?;
             let response: FetchResponse<'_> = frame.decode()?;
             let partition = response.first_partition();
-            // A topic that is not compacted loses the order in force, which is then written again.
+            // A topic that is not compacted loses the order in force and the copy, which are then
+            // written again.
+            let oldest_needed = self.result_offset.into_iter().chain(self.copy_offset).min();
             let has_expired = partition
-                .zip(self.result_offset)
-                .is_some_and(|(partition, result)| partition.log_start_offset > result);
+                .zip(oldest_needed)
+                .is_some_and(|(partition, needed)| partition.log_start_offset > needed);
             let outcome = FetchOutcome::of_single(&response, offset);
             let is_out_of_range = outcome == FetchOutcome::Refused(ErrorCode::OffsetOutOfRange);
             if (has_expired || is_out_of_range) && !has_restarted && self.topic_id.is_some() {
@@ -651,6 +656,9 @@ impl OrderTopic {
             let record = record?;
             if record.key == Some(Slot::Settings.result_key().as_bytes()) {
                 self.result_offset = Some(record.offset);
+            }
+            if record.key == Some(fleet::copy::RECORD_KEY.as_bytes()) {
+                self.copy_offset = Some(record.offset);
             }
             if record.offset >= self.next_offset {
                 inbox.handle_record(record.key.unwrap_or_default(), record.value);

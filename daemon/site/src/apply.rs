@@ -8,8 +8,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use admin_api::site::{ChangeReport, Outcome};
+use config::fleet::NO_COPY;
 use config::site::history::{FILES_KEY, History, Step};
 use config::transform::MODULE_NOT_STORED;
+use fleet::copy::{self, PENDING_KEY};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::CollectByInsert;
 use node::shard::Shard;
@@ -96,6 +98,38 @@ pub fn export(shard: &Rc<Shard>) -> impl Future<Output = Result<String, Refusal>
     })
 }
 
+/// Checks that this single node can use a text that an earlier card had in force.
+///
+/// # Errors
+/// As [`change`].
+#[inline(never)]
+pub fn check_stored(
+    shard: Rc<Shard>,
+    revision: u64,
+    text: String,
+) -> impl Future<Output = Result<(), Refusal>> {
+    task::boxed(async move {
+        let request = Request::Check(Proposal::Stored(revision, text), false);
+        let responses = ask_data_nodes(&shard, &[shard.node_id()], &request).await?;
+        check_modules_stored(&merge(&shard, responses, false).0)
+    })
+}
+
+/// Returns when this node has put the committed settings in force, or has failed to.
+#[inline(never)]
+pub fn follow(shard: Rc<Shard>) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        // Settings that the node cannot use stop its uplinks, and have a finding of their own.
+        drop(ask(&shard, &[shard.node_id()], &Request::Follow, CHANGE_TIMEOUT).await);
+    })
+}
+
+fn check_modules_stored(outcome: &Outcome) -> Result<(), Refusal> {
+    let mut warnings = outcome.warnings.iter();
+    let missing = warnings.find(|line| line.contains(MODULE_NOT_STORED));
+    missing.map_or(Ok(()), |line| Err(Refusal::Unavailable(line.clone())))
+}
+
 /// Checks a change on all nodes and, unless it is a dry run, commits it and waits for them. The
 /// same commit accepts the `order` that asks for the change, if there is one.
 ///
@@ -130,9 +164,8 @@ pub fn change(
             .collect_by_insert();
         let files = Vec::from_iter(files.into_iter().flatten());
         let (mut outcome, text) = merge(shard, responses, order.is_some());
-        let mut warnings = outcome.warnings.iter();
-        if let Some(line) = warnings.find(|line| !is_dry && line.contains(MODULE_NOT_STORED)) {
-            return Err(Refusal::Unavailable(line.clone()));
+        if !is_dry {
+            check_modules_stored(&outcome)?;
         }
         if order.as_ref().is_some_and(|order| order.is_restore) {
             outcome.warnings.append(&mut outcome.failed_uplinks);
@@ -143,7 +176,8 @@ pub fn change(
         let step = match action {
             Action::Apply { .. } if is_same => {
                 let is_noted = catalog.entry(SITE_SPACE, FILES_KEY) == Some(&files);
-                (!is_noted || order.is_some()).then_some(Step::Keep)
+                let ends_restore = catalog.entry(copy::SPACE, PENDING_KEY).is_some();
+                (!is_noted || order.is_some() || ends_restore).then_some(Step::Keep)
             }
             Action::Apply { .. } => Some(Step::Apply(text)),
             Action::Rollback => Some(Step::Undo),
@@ -200,9 +234,11 @@ fn merge(shard: &Shard, responses: Vec<(i32, Response)>, is_order: bool) -> (Out
         }
         response.changes.retain(|change| !changes.contains(change));
         changes.append(&mut response.changes);
-        response
-            .warnings
-            .retain(|one| !outcome.warnings.contains(one));
+        response.warnings.retain(|line| {
+            // A new card gets ordered settings from the centre.
+            let is_needless = is_order && line.ends_with(NO_COPY);
+            !is_needless && !outcome.warnings.contains(line)
+        });
         outcome.warnings.append(&mut response.warnings);
         outcome.routes.append(&mut response.routes);
         let failed = (response.failed_uplinks.iter()).map(|line| on_node(shard, node, line));
@@ -230,6 +266,9 @@ async fn commit(
     let revision = checked.after(&step).map_err(Refusal::Invalid)?.applied();
     let mut entries = checked.entries(&step).map_err(Refusal::Invalid)?;
     entries.push((FILES_KEY.to_owned(), Some(files)));
+    // The operator's new word takes the place of whatever a new card still lacks of its copy.
+    let ends_restore = matches!(step, Step::Apply(_) | Step::Keep)
+        && !order.as_ref().is_some_and(|order| order.is_restore);
     let plan = move |catalog: &CatalogSnapshot| {
         if History::of(catalog).as_ref() != Ok(&checked) {
             let reason =
@@ -239,15 +278,23 @@ async fn commit(
         let accepted = order.as_ref().map(|order| order.entry(catalog, revision));
         let settings = entries.iter().cloned();
         let settings = settings.map(|(key, value)| Ok((SITE_SPACE, key, value)));
+        let pending = catalog
+            .entry(copy::SPACE, PENDING_KEY)
+            .filter(|_| ends_restore);
+        let ended = pending.map(|_| Ok((copy::SPACE, PENDING_KEY.to_owned(), None)));
         settings
             .chain(accepted)
+            .chain(ended)
             .collect::<Result<Vec<Entry>, Refusal>>()
     };
     commit_entries(shard, plan).await
 }
 
 /// Commits in one batch the entries that `plan` derives from the controller's catalog.
-pub(super) async fn commit_entries(
+///
+/// # Errors
+/// Those of `plan`, or the catalog cannot be changed now.
+pub async fn commit_entries(
     shard: &Rc<Shard>,
     plan: impl Fn(&CatalogSnapshot) -> Result<Vec<Entry>, Refusal> + Send + 'static,
 ) -> Result<(), Refusal> {

@@ -15,11 +15,12 @@ use runtime::task;
 use super::apply::commit_entries;
 
 /// It is not the space of the settings, where each change restarts what depends on them.
-const SPACE: &str = "fleet";
-const KEY: &str = "ledger";
+pub const SPACE: &str = "fleet";
+/// The key of the ledger.
+pub const KEY: &str = "ledger";
 
 /// An entry to commit: its space, its key and its value.
-pub(super) type Entry = (&'static str, String, Option<Vec<u8>>);
+pub type Entry = (&'static str, String, Option<Vec<u8>>);
 
 /// An order that this node is about to run.
 #[derive(Clone, Debug)]
@@ -58,6 +59,21 @@ pub(super) fn stored(catalog: &CatalogSnapshot) -> Result<Ledger, String> {
     let ledger =
         (catalog.entry(SPACE, KEY)).map_or_else(|| Some(Ledger::default()), Ledger::decode);
     ledger.ok_or_else(|| "the serials of orders have the format of a newer release".to_owned())
+}
+
+/// The value of a ledger without its request, which changes too often for the gateway's copy.
+pub fn of_settings(catalog: &CatalogSnapshot) -> Option<Vec<u8>> {
+    encode_unless_empty(Ledger::default().with_settings_of(&stored(catalog).ok()?))
+}
+
+/// The value of the ledger with the result of an earlier [`of_settings`].
+pub fn with_settings(catalog: &CatalogSnapshot, saved: Option<&[u8]>) -> Option<Vec<u8>> {
+    let saved = saved.and_then(Ledger::decode).unwrap_or_default();
+    encode_unless_empty(stored(catalog).unwrap_or_default().with_settings_of(&saved))
+}
+
+fn encode_unless_empty(ledger: Ledger) -> Option<Vec<u8>> {
+    (ledger != Ledger::default()).then(|| ledger.encode())
 }
 
 /// The ledger and the nodes that are up. It is current if this node reaches a majority.

@@ -423,7 +423,7 @@ async fn serve(
         listeners: secured,
     };
     tasks.spawn(admin::cluster_secret::run(Arc::clone(&admin)));
-    if process.config.takes_orders() {
+    if process.config.takes_orders() || process.config.keeps_copy() {
         tasks.spawn(admin::take_orders(
             Arc::clone(&admin),
             Arc::new(reloader.clone()),

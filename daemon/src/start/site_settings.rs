@@ -1,18 +1,21 @@
 //! Changes the site settings of the running node, after a reload or a change of the catalog.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{Admin, process_info};
+use config::site::hidden::TagKey;
 use config::site::history::History;
 use config::site::{changes, edits, mirror_keys};
 use config::transform::MODULE_NOT_STORED;
 use config::{Config, ineffective};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
-use node::shard::Process;
 use node::shard::control::NoAnswer;
+use node::shard::{Process, Shard};
 use node::site::{self, Source};
 use runtime::lock::lock;
+use site_service::base::{store_base, store_tag_key};
 use site_service::requests::{self, Proposal, Request, Response};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
@@ -170,6 +173,8 @@ impl SiteSettings {
             review.warnings.iter().for_each(|line| warn!("{line}"));
         }
         self.put_in_force(&mut state, next, source).await?;
+        // The files may have got their first hidden value.
+        process.site.catalog_changed.notify_one();
         note_overridden(process)
     }
 
@@ -230,10 +235,12 @@ impl SiteSettings {
         Ok(())
     }
 
-    /// See [`site_service::base::store_base`].
+    /// See [`site_service::base`].
     async fn store_base(&self) -> bool {
         let own = Arc::clone(&self.state.lock().await.own);
-        let store = move |shard| site_service::base::store_base(shard, own);
+        let store = move |shard: Rc<Shard>| async move {
+            store_base(Rc::clone(&shard), Arc::clone(&own)).await && store_tag_key(shard, own).await
+        };
         self.admin.control.run(0, store).await.unwrap_or(false)
     }
 
@@ -337,7 +344,10 @@ impl SiteSettings {
                 self.guard_against_rollback().await;
                 return self.wait_for_rules().await.map(|()| Response::default());
             }
-            (Request::Export, None) => return Ok(export(&current, source.applied)),
+            (Request::Export, None) => {
+                let catalog = self.catalog().await?;
+                return Ok(export(&current, source.applied, &catalog));
+            }
         };
         let on_disk = self.own_settings(&state);
         let own = Arc::clone(on_disk.as_ref().unwrap_or(&state.own));
@@ -346,7 +356,9 @@ impl SiteSettings {
             matches!(proposal, Proposal::File { .. }),
         );
         let written = match proposal {
-            Proposal::File { name, text } => site_checks::read_file(&name, &text, &current, &own)?,
+            Proposal::File { name, text } => {
+                site_checks::read_file(&name, &text, &current, &own, &catalog)?
+            }
             Proposal::Stored(revision, text) => {
                 let (edited, _) = process.with_fitting_edits(&catalog, (revision, &text), &own)?;
                 edited
@@ -362,6 +374,11 @@ impl SiteSettings {
             mirror_keys::check_change(&current, &next)?;
         }
         let mut warnings = review.warnings;
+        warnings.extend(warnings_of_new_card(
+            &process.config,
+            &next,
+            [&current, &own],
+        ));
         drop(state);
         match site_checks::check_replicas(&self.admin, Arc::clone(&next)).await {
             Err(reason) if tries_uplinks => {
@@ -400,12 +417,26 @@ fn note_overridden(process: &Process) -> Result<(), String> {
     })
 }
 
-fn export(current: &Config, applied: Option<u64>) -> Response {
+/// A line for each redaction of `next` that is new, and that a new card would lack.
+fn warnings_of_new_card(node: &Config, next: &Config, known: [&Config; 2]) -> Vec<String> {
+    let mut added = Vec::from_iter(next.transforms.iter().map(|table| &table.definition));
+    for table in known.into_iter().flat_map(|settings| &settings.transforms) {
+        added.retain(|definition| **definition != table.definition);
+    }
+    let warning = |definition| node.warning_of_new_card(definition);
+    added.into_iter().filter_map(warning).collect()
+}
+
+fn export(current: &Config, applied: Option<u64>, catalog: &CatalogSnapshot) -> Response {
     let origin = match applied {
         Some(revision) => format!("revision {revision}"),
         None => format!("from the configuration of node {}", current.node_id),
     };
-    let settings = current.site_text_in_force().to_editable();
+    let mut text = current.site_text_in_force();
+    if let Some(key) = TagKey::of(catalog) {
+        text.add_references(&key, applied);
+    }
+    let settings = text.to_editable();
     Response {
         text: format!("# Site settings, {origin}.\n{settings}"),
         ..Response::default()

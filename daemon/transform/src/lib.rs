@@ -362,6 +362,11 @@ impl TransformService {
 
     /// Starts the lanes that are missing. A lane waits for its predecessor's last checkpoint.
     fn start_lanes(&self, shard: &Rc<Shard>) {
+        // A restored deployment must not read before the restored redactions are in force too.
+        if node::site::pending_version(shard).is_some() && shard.process().site.is_awaiting_orders()
+        {
+            return;
+        }
         let transforms = self.transforms.borrow();
         let is_due = |one: &&Rc<Running>| one.definition().on == Place::Topic && one.may_run();
         for running in transforms.values().filter(is_due) {
@@ -422,7 +427,7 @@ fn module_hash(declared: &[TransformConfig], deployment: &Deployment) -> Option<
 }
 
 /// All transforms by name. One in the configuration hides a deployed one of the same name.
-fn deployments(
+pub fn deployments(
     declared: &[TransformConfig],
     catalog: &CatalogSnapshot,
 ) -> BTreeMap<String, Deployment> {

@@ -124,6 +124,7 @@ pub async fn deploy(
     notices.extend(duplicate_warning(&in_force, &name));
     notices.extend(wait_until_applied(shard, &name).await);
     notices.extend(warnings);
+    notices.extend(shard.config().warning_of_new_card(&definition));
     Ok(Deployed {
         is_replacement: replaced.is_some(),
         notices,

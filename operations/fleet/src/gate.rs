@@ -24,6 +24,9 @@ pub enum OrderHold {
     /// The node is new or restored, and its files may lack a redaction that the centre has ordered.
     #[error("records are held back until this new gateway has read and applied its orders")]
     FirstOrders,
+    /// The same on a gateway that takes no orders, and keeps a copy of its settings at the centre.
+    #[error("records are held back until this new gateway has the settings of its site")]
+    Copy,
     /// The orders have not been read since the destination connected.
     #[error("the orders have not been read on this connection yet")]
     NewConnection,
@@ -34,6 +37,8 @@ pub enum OrderHold {
 pub struct Gate<D> {
     /// Whether [`OrderHold::FirstOrders`] applies.
     pub is_awaiting_first_orders: bool,
+    /// Whether new connections no longer wait.
+    pub ignores_connections: bool,
     waits: BTreeMap<D, Wait>,
 }
 
@@ -52,6 +57,7 @@ impl<D> Default for Gate<D> {
     fn default() -> Self {
         Self {
             is_awaiting_first_orders: false,
+            ignores_connections: false,
             waits: BTreeMap::new(),
         }
     }
@@ -70,6 +76,7 @@ impl<D: Ord> Gate<D> {
     /// A destination has a new connection. Returns whether it must wait.
     pub fn handle_connected(&mut self, now: Duration, destination: D) -> bool {
         let waited = match self.waits.get(&destination) {
+            _ if self.ignores_connections => return false,
             Some(Wait::Expired { until }) if now < *until => return false,
             Some(Wait::Running { waited, .. }) => *waited,
             Some(Wait::Expired { .. }) | None => Duration::ZERO,

@@ -53,6 +53,8 @@ pub struct Inbox {
     pub bundles: Mailbox,
     /// Where the centre has the modules of the orders.
     pub modules: Indexes,
+    /// The last value of the gateway's [`crate::copy`].
+    pub copy: Option<Vec<u8>>,
     site: String,
     keys: Vec<PublicKey>,
     node: i32,
@@ -95,6 +97,7 @@ impl Inbox {
         Self {
             bundles: Mailbox::default(),
             modules: Indexes::default(),
+            copy: None,
             site: site.to_owned(),
             keys: keys.to_vec(),
             node,
@@ -160,6 +163,9 @@ impl Inbox {
                 return;
             }
         }
+        if key == crate::copy::RECORD_KEY.as_bytes() {
+            self.copy = value.map(<[u8]>::to_vec);
+        }
         self.modules.handle_record(key, value);
         self.handle_other_record(key, value);
     }
@@ -175,6 +181,7 @@ impl Inbox {
         self.restore = Restore::default();
         self.bundles.clear();
         self.modules = Indexes::default();
+        self.copy = None;
         for slot in Slot::ALL {
             let state = self.state(slot);
             *state = SlotState {

@@ -103,6 +103,14 @@ impl Ledger {
         Some(self)
     }
 
+    /// This ledger with the orders for settings of `other`.
+    #[must_use]
+    pub const fn with_settings_of(mut self, other: &Self) -> Self {
+        self.settings = other.settings;
+        self.in_force = other.in_force;
+        self
+    }
+
     /// The last order that has put settings in force, if there was one.
     pub fn in_force(&self) -> Option<InForce> {
         (self.in_force.serial > 0).then_some(self.in_force)

@@ -4,7 +4,7 @@
 //! runs and which result is published, and the [`Ledger`] in the catalog keeps an order from
 //! running twice. At the centre, [`rollout`] decides which sites get a change, and when.
 //! A [`renewal`] is an order that carries the [`bundle`] of one node. The [`modules`] that an order
-//! names travel beside it.
+//! names travel beside it. A single gateway keeps a [`copy`] of its settings in the same topic.
 //!
 //! The layouts are in docs/formats/fleet-orders.md.
 
@@ -13,6 +13,7 @@
 pub mod advice;
 pub mod bundle;
 pub mod bundle_modules;
+pub mod copy;
 mod gate;
 mod in_force;
 mod inbox;

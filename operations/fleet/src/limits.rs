@@ -67,3 +67,23 @@ pub const DOWNLOAD_STALL_TIME: Duration = Duration::from_secs(120);
 
 /// Time without a new chunk, beyond `fleet.interval`, after which a site's next node downloads.
 pub const DOWNLOAD_TAKEOVER_TIME: Duration = Duration::from_secs(120);
+
+/// Bytes of a gateway's sealed copy, which fit Kafka's default limit of a batch. A larger one
+/// leaves out the users and ACLs.
+pub const COPY_BYTES_MAX: usize = 850 << 10;
+
+/// Bytes of that copy before compression, which a gateway holds in memory. The same applies.
+pub const COPY_CONTENTS_BYTES_MAX: usize = 4 << 20;
+
+/// Time without a further change after which the copy is written.
+pub const COPY_DELAY: Duration = Duration::from_secs(5);
+
+/// Time after a change by which the copy is written, however many changes follow.
+pub const COPY_DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// The first pause after the copy could not be read or written.
+pub const COPY_RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// The longest such pause, and how often a gateway without orders checks that the centre still has
+/// its copy. Each check costs a login on a link that may be metered.
+pub const COPY_CHECK_INTERVAL: Duration = Duration::from_hours(24);

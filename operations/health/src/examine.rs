@@ -9,6 +9,12 @@ use crate::{
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let on_host = |finding: Finding| finding.on_host(&facts.process.host);
     let mut findings = Vec::from_iter(of_node(facts).into_iter().map(on_host));
+    let copy = |holds_records: bool| {
+        let state = facts.process.copy.as_ref();
+        let state = state.filter(|state| state.holds_records() == holds_records);
+        state.map(|state| on_host(state.finding()))
+    };
+    findings.extend(copy(true));
     findings.extend(facts.process.first_orders.clone().map(on_host));
     let mut shared = Vec::from_iter(facts.cluster().map(cluster::examine));
     if let Some(site) = &facts.site {
@@ -24,6 +30,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     }
     findings.extend(forwarding::examine(facts).into_iter().map(on_host));
     findings.extend(facts.process.orders.clone().map(on_host));
+    findings.extend(copy(false));
     findings.extend(facts.process.bundle_problems.iter().cloned().map(on_host));
     findings.extend(facts.watch.examine(facts).into_iter().map(on_host));
     findings

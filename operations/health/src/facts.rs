@@ -63,6 +63,8 @@ pub struct Process {
     pub orders: Option<crate::Finding>,
     /// That check instead, while a new node holds its records back, which causes other findings.
     pub first_orders: Option<crate::Finding>,
+    /// The copy of its settings at the centre, if it keeps one.
+    pub copy: Option<crate::copy::CopyState>,
     /// What is wrong with the node's bundle or its renewal.
     pub bundle_problems: Vec<crate::Finding>,
     /// The keys of the listeners whose address the machine lacks.

@@ -15,6 +15,7 @@ mod centre_refusals;
 pub mod certificates;
 pub mod cluster;
 pub mod commands;
+pub mod copy;
 pub mod damage;
 pub mod disk;
 mod examine;

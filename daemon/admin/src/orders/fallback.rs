@@ -2,7 +2,6 @@
 //! mirror. The files always get their turn again, so no order can keep the next one away.
 
 use config::Config;
-use config::bundle::renewal::fleet_mirror;
 use config::mirror::MirrorConfig;
 use config::site::edits::login_fingerprint;
 use outbound::kafka::Problem;
@@ -18,7 +17,8 @@ impl Task {
     pub(super) fn running_mirror<'a>(&self, running: &'a Config) -> Option<&'a MirrorConfig> {
         let is_added =
             |mirror: &&MirrorConfig| self.files.mirrors.iter().all(|own| own.name != mirror.name);
-        let named = fleet_mirror(running, &self.files).ok();
+        let mut mirrors = running.mirrors.iter();
+        let named = mirrors.find(|mirror| mirror.name == self.own_mirror.name);
         named.or_else(|| running.mirrors.iter().find(is_added))
     }
 

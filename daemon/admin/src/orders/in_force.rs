@@ -36,12 +36,19 @@ fn is_due(retry_at: Option<Instant>) -> bool {
 impl Task {
     /// What a restored gateway has stored since its backup has missed the order, as on a new one.
     pub(super) async fn hold_if_outdated(&self, ledger: &Ledger) {
-        let process = Arc::clone(&self.admin.process);
-        let is_clustered = process.config.cluster.is_some();
+        let is_clustered = self.admin.process.config.cluster.is_some();
         let must_hold = lock(&self.link)
             .inbox
             .must_hold_records(ledger, is_clustered);
-        if !must_hold || process.site.is_awaiting_orders() {
+        if must_hold {
+            self.hold_records().await;
+        }
+    }
+
+    /// Begins the wait of a new gateway.
+    pub(super) async fn hold_records(&self) {
+        let process = Arc::clone(&self.admin.process);
+        if process.site.is_awaiting_orders() {
             return;
         }
         let marked = spawn_blocking(move || process.site.set_awaiting_orders(true));
@@ -49,6 +56,21 @@ impl Task {
             warn!(%error, "failed to hold the records back");
         }
         self.own_files.restart_bridges().await;
+    }
+
+    /// Ends that wait.
+    pub(super) async fn end_wait(&mut self) {
+        let process = Arc::clone(&self.admin.process);
+        if !process.site.is_awaiting_orders() {
+            return;
+        }
+        match spawn_blocking(move || process.site.set_awaiting_orders(false)).await {
+            Ok(()) => {
+                info!("the wait for the first orders has ended; records are sent from now on");
+                self.progress.is_holding = false;
+            }
+            Err(error) => warn!(%error, "failed to end the wait for the first orders"),
+        }
     }
 
     /// Applies an order that the site has applied before. It gets no second result.

@@ -134,6 +134,17 @@ impl Task {
         None
     }
 
+    /// Lets the modules that the settings of the gateway's copy name be downloaded, as for the
+    /// order that has sent them. Returns whether a download is yet to end.
+    pub(super) fn download_for_copy(&mut self, site: &str, text: &str) -> bool {
+        if self.download.is_none() && self.admin.process.config.takes_orders() {
+            let order = Order::apply(site, text, false, false);
+            self.download = Some(self.start_download(&order, modules_of(&order), true));
+        }
+        let is_done = |job: &Job| matches!(*job.state.borrow(), State::Done);
+        self.download.as_ref().is_some_and(|job| !is_done(job))
+    }
+
     fn start_download(
         &self,
         order: &Order,

@@ -223,6 +223,7 @@ fn describe_process(admin: &Admin) -> Process {
         settings_problem: admin.process.settings_problem(),
         orders: admin.orders.finding().filter(|_| !is_awaiting_orders),
         first_orders: admin.orders.finding().filter(|_| is_awaiting_orders),
+        copy: lock(&admin.bundle_problems.copy).clone(),
         bundle_problems: admin.bundle_problems.findings(),
         open_admin: open_admin(&admin.process.config),
         discards_records: admin.discards_records,

@@ -17,11 +17,13 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use fleet::bundle::{
-    Bundle, FILE_BYTES_MAX, FILES, MANIFEST, Manifest, NODE, ORDER_SECRET, installed,
+    Bundle, DIRECTORY, FILE_BYTES_MAX, FILES, MANIFEST, Manifest, NODE, ORDER_SECRET, installed,
 };
 use fleet::renewal::{Phase, Renewals, Secret, Status};
 use runtime::data_directory::read_renewal;
+use transform::Definition;
 
+use crate::load::{Flags, parse_contents};
 use crate::{Config, text_file};
 
 /// The file that identifies the last run of `sluice site join`. It is in no bundle.
@@ -80,7 +82,15 @@ pub fn manifest() -> Option<Manifest> {
     Manifest::decode(&text_in_force(MANIFEST).ok()?)
 }
 
-/// The key that decrypts this node's renewals.
+/// The transforms that the installed bundle declares; none if it does not load by itself.
+pub fn transforms() -> Vec<Definition> {
+    let files = installed_files().configuration(Path::new(DIRECTORY));
+    let loaded = parse_contents(&Flags::default(), &files, &[]);
+    let tables = loaded.into_iter().flat_map(|(config, _)| config.transforms);
+    tables.map(|table| table.definition).collect()
+}
+
+/// The key that decrypts this node's renewals, and seals its copy at the centre.
 pub fn order_secret() -> Option<Secret> {
     Secret::parse(&read_installed(ORDER_SECRET).ok()?)
 }

@@ -85,6 +85,10 @@ pub struct SiteState {
     source: Mutex<Source>,
     /// Wakes the control thread when the catalog has other settings.
     pub catalog_changed: tokio::sync::Notify,
+    /// Notified when the catalog or the settings change, which the copy at the centre may lack.
+    pub copy_outdated: tokio::sync::Notify,
+    /// Notified when a mirror or bridge has a new connection.
+    pub connected: tokio::sync::Notify,
     /// Why the last reload has not put the settings of the files in force, and what to do.
     pub reload_problem: Mutex<Option<(&'static str, &'static str)>>,
     /// How far the node is with its newest bundle, for its status records.
@@ -146,6 +150,7 @@ impl Process {
     pub fn set_settings(&self, settings: Arc<Config>, source: Source) {
         *lock(&self.settings) = settings;
         *lock(&self.site.source) = source;
+        self.site.copy_outdated.notify_one();
     }
 
     /// The configuration of this node with the site settings of `source`. It reads modules.
@@ -222,6 +227,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
 
 pub(crate) fn handle_catalog_changed(shard: &Shard) {
     shard.site.routes.changed.notify();
+    shard.process().site.copy_outdated.notify_one();
     let has_other_inputs = || lock(&shard.process().site.source).has_other_inputs(&shard.catalog());
     if shard.id() == CONTROLLER_SHARD && (pending_version(shard).is_some() || has_other_inputs()) {
         shard.process().site.catalog_changed.notify_one();

@@ -1,5 +1,6 @@
 //! The node's [`Gate`], at which records wait for the task that takes orders. A file marks the wait
-//! for the first orders, so that it outlasts a restart.
+//! for the first orders, so that it outlasts a restart. A new gateway waits in the same way for the
+//! copy of its settings.
 
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -19,8 +20,10 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct OrderGate {
-    /// The origin of the gate's time. Only a node that takes orders has one.
+    /// The origin of the gate's time. Only a node that takes orders or keeps a copy has one.
     started: OnceLock<Instant>,
+    /// What a new node says while it waits.
+    first_hold: OnceLock<OrderHold>,
     gate: Mutex<Gate<Destination>>,
     polled: tokio::sync::Notify,
 }
@@ -32,13 +35,19 @@ pub(super) fn load(process: &Process, catalog: &CatalogSnapshot) {
     let has_had_destination =
         catalog.topic(MIRROR_TOPIC).is_some() || catalog.entries_changed_at(routes::SPACE) > 0;
     let is_marked = is_marked_awaiting_orders(&site.root);
-    let is_awaiting = process.config.takes_orders() && (is_marked || !has_had_destination);
+    let config = &process.config;
+    let asks_centre = config.takes_orders() || config.keeps_copy();
+    let is_awaiting = asks_centre && (is_marked || !has_had_destination);
     lock(&site.order_gate.gate).is_awaiting_first_orders = is_awaiting;
-    if process.config.takes_orders() {
+    if asks_centre {
         site.order_gate.started.get_or_init(Instant::now);
     }
+    let first_hold = (site.order_gate.first_hold).get_or_init(|| match config.takes_orders() {
+        true => OrderHold::FirstOrders,
+        false => OrderHold::Copy,
+    });
     if is_awaiting {
-        info!("{}", OrderHold::FirstOrders);
+        info!("{first_hold}");
     }
     if is_awaiting != is_marked {
         site.set_awaiting_orders(is_awaiting);
@@ -48,7 +57,11 @@ pub(super) fn load(process: &Process, catalog: &CatalogSnapshot) {
 impl OrderGate {
     pub(super) fn hold(&self, destination: &Destination) -> Option<OrderHold> {
         self.started.get()?;
-        lock(&self.gate).hold(destination)
+        let hold = lock(&self.gate).hold(destination)?;
+        match hold == OrderHold::FirstOrders {
+            true => self.first_hold.get().copied(),
+            false => Some(hold),
+        }
     }
 
     fn now(&self) -> Option<Duration> {
@@ -73,6 +86,7 @@ impl SiteState {
 
     /// A destination has a new connection. Returns whether the orders must be read first.
     pub fn handle_connected(&self, destination: Destination) -> bool {
+        self.connected.notify_one();
         let orders = &self.order_gate;
         let now = orders.now();
         now.is_some_and(|now| lock(&orders.gate).handle_connected(now, destination))
@@ -105,6 +119,12 @@ impl SiteState {
     /// Notified when [`Self::are_orders_wanted`] may have become true.
     pub const fn orders_wanted(&self) -> &tokio::sync::Notify {
         &self.order_gate.polled
+    }
+
+    /// Ends the waits of all destinations that have connected, and lets no later one wait.
+    pub fn end_connection_waits(&self) {
+        lock(&self.order_gate.gate).ignores_connections = true;
+        self.handle_orders_read(Instant::now());
     }
 
     /// Ends the wait of the destinations that had connected when the read of the orders `began`.

@@ -61,6 +61,33 @@ impl Secret {
         let key = UnboundKey::new(&CHACHA20_POLY1305, &parse_hexadecimal(text.trim())?).ok()?;
         Some(Self(LessSafeKey::new(key)))
     }
+
+    /// The nonce, followed by `plain` after gzip and encryption.
+    pub(crate) fn encrypt(
+        &self,
+        associated: &[u8],
+        nonce: [u8; NONCE_LEN],
+        plain: &[u8],
+    ) -> Option<Vec<u8>> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(plain).ok()?;
+        let mut body = encoder.finish().ok()?;
+        let unique = Nonce::assume_unique_for_key(nonce);
+        let sealed = (self.0).seal_in_place_append_tag(unique, Aad::from(associated), &mut body);
+        sealed.ok()?;
+        Some([nonce.as_slice(), &body].concat())
+    }
+
+    /// The bytes of [`Self::encrypt`] before their encryption, which are still compressed.
+    pub(crate) fn decrypt(&self, associated: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = bytes.split_first_chunk::<NONCE_LEN>()?;
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut body = sealed.to_vec();
+        let plain = (self.0).open_in_place(nonce, Aad::from(associated), &mut body);
+        let length = plain.ok()?.len();
+        body.truncate(length);
+        Some(body)
+    }
 }
 
 /// The first line of a payload, and what follows it.
@@ -80,13 +107,8 @@ impl Header {
         key: &SigningKey,
     ) -> Option<Vec<u8>> {
         let header = serde_json::to_vec(self).ok()?;
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(archive).ok()?;
-        let mut body = encoder.finish().ok()?;
-        let unique = Nonce::assume_unique_for_key(nonce);
-        let sealed = (secret.0).seal_in_place_append_tag(unique, Aad::from(&header), &mut body);
-        sealed.ok()?;
-        let value = Order::sign_payload(&[header.as_slice(), b"\n", &nonce, &body].concat(), key);
+        let sealed = secret.encrypt(&header, nonce, archive)?;
+        let value = Order::sign_payload(&[header.as_slice(), b"\n", &sealed].concat(), key);
         let fits = archive.len() <= ORDERED_ARCHIVE_BYTES_MAX;
         (fits && value.len() <= BUNDLE_ORDER_BYTES_MAX).then_some(value)
     }
@@ -152,12 +174,6 @@ impl BundleOrder {
 
     fn decrypt(&self, secret: &Secret) -> Option<Vec<u8>> {
         let (header, rest) = split_header(&self.payload)?;
-        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let mut body = sealed.to_vec();
-        let plain = secret.0.open_in_place(nonce, Aad::from(header), &mut body);
-        let length = plain.ok()?.len();
-        body.truncate(length);
-        Some(body)
+        secret.decrypt(header, rest)
     }
 }

@@ -17,8 +17,8 @@ use super::{Edits, Fault, Node, acls, users};
 use crate::user::{Hash, IMPORTED_CODE};
 use crate::{acl, imported, mosquitto, user};
 
-const SPACE: &str = "bundle";
-const SERIAL_KEY: &str = "serial";
+pub(super) const SPACE: &str = "bundle";
+pub(super) const SERIAL_KEY: &str = "serial";
 
 /// Bytes of digests in one entry of the catalog.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -42,7 +42,7 @@ pub fn imported_serial(catalog: &CatalogSnapshot) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.try_into().ok()?))
 }
 
-fn digest(space: &str, text: &str) -> Digest {
+pub(super) fn digest(space: &str, text: &str) -> Digest {
     let whole = Hash::Sha256.digest(format!("{space}\0{text}").as_bytes());
     whole.first_chunk().copied().unwrap_or_default()
 }
@@ -149,7 +149,11 @@ fn remove_unlisted(before: &Listed, now: &Listed, edits: &mut Edits<'_, '_>) -> 
 
 fn read_listed(catalog: &CatalogSnapshot) -> Listed {
     let chunks = catalog.entries(SPACE).filter(|(key, _)| *key != SERIAL_KEY);
-    let pairs = chunks.flat_map(|(_, bytes)| bytes.as_chunks::<8>().0.as_chunks::<2>().0);
+    decode_listed(chunks.map(|(_, bytes)| bytes))
+}
+
+pub(super) fn decode_listed<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Listed {
+    let pairs = chunks.flat_map(|bytes| bytes.as_chunks::<8>().0.as_chunks::<2>().0);
     pairs.map(|[key, value]| (*key, *value)).collect_by_insert()
 }
 

@@ -7,6 +7,7 @@
 
 pub(super) mod acls;
 pub mod bundle;
+pub mod copy;
 pub(super) mod quotas;
 mod users;
 

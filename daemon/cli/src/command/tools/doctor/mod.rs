@@ -253,6 +253,11 @@ fn verdict(broker: &Snapshot) -> Vec<Finding> {
         .filter_map(|check| match check.name.as_str() {
             "cluster" => Some(check),
             "broker" => None,
+            health::copy::CHECK if check.is_note() => Some(Finding {
+                status: Status::Warning,
+                ..check
+            }),
+            health::copy::CHECK => Some(check),
             name => check.needs_attention().then(|| Finding {
                 name: format!("status {name}"),
                 ..check.clone()

@@ -1,0 +1,121 @@
+//! The copy of a single gateway's settings and users at the centre.
+
+use crate::Finding;
+
+/// The name of the check.
+pub const CHECK: &str = "copy";
+
+/// How a gateway and its copy relate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CopyState {
+    /// The centre has not been read yet, or lacks a recent change.
+    Unconfirmed,
+    /// The centre has the present settings and users.
+    Current,
+    /// The gateway has nothing that its bundle lacks.
+    Unneeded,
+    /// The centre has the present settings, but the users and ACLs are too many.
+    WithoutUsers,
+    /// The centre refuses the copy, or the gateway cannot seal it.
+    NotKept {
+        /// Why.
+        reason: String,
+        /// What to do.
+        advice: String,
+    },
+    /// A new gateway holds its records, because it has not been able to read the copy.
+    Unread(String),
+    /// The gateway does not have all that the copy says its site had.
+    Unrestored {
+        /// Why not.
+        reason: String,
+        /// Whether it holds its records for that.
+        holds_records: bool,
+    },
+}
+
+impl CopyState {
+    /// Whether it keeps records from leaving, which causes other findings.
+    pub const fn holds_records(&self) -> bool {
+        matches!(
+            self,
+            Self::Unread(_)
+                | Self::Unrestored {
+                    holds_records: true,
+                    ..
+                }
+        )
+    }
+
+    /// A missing copy harms no running site, so it is only a note, of which the doctor warns.
+    pub fn finding(&self) -> Finding {
+        let ok = |detail: &str| Finding::ok(CHECK, detail);
+        match self {
+            Self::Unconfirmed => ok("it waits for the centre"),
+            Self::Current => ok("the centre has the settings and users for a new card"),
+            Self::Unneeded => ok("the bundle has all that a new card needs"),
+            Self::WithoutUsers => ok("the users and ACLs are too many for the copy at the centre")
+                .advise("put them into `users` and `acls` in the site's directory"),
+            Self::NotKept { reason, advice } => ok(&format!(
+                "no copy is kept at the centre, so a new card would lack the applied settings and \
+                 the users: {reason}"
+            ))
+            .advise(advice),
+            Self::Unread(reason) => {
+                let detail = format!(
+                    "records are held back until this new gateway has asked the centre for the \
+                     copy of its settings: {reason}"
+                );
+                Finding::warning(CHECK, detail)
+                    .advise("repair the connection; `sluice site apply` also ends the wait")
+            }
+            Self::Unrestored {
+                reason,
+                holds_records,
+            } => {
+                let effect = match holds_records {
+                    true => "records are held back, because this site had a redaction",
+                    false => "this gateway has older settings than its site had, and keeps no copy",
+                };
+                Finding::warning(CHECK, format!("{effect}: {reason}")).advise(
+                    "supply what is missing, or apply the site's file with `sluice site apply`; \
+                     records then leave by that file",
+                )
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CopyState;
+
+    #[test]
+    fn only_a_gateway_that_lacks_its_settings_changes_the_verdict() {
+        let text = || "the cause".to_owned();
+        let unrestored = |holds_records| CopyState::Unrestored {
+            reason: text(),
+            holds_records,
+        };
+        let not_kept = CopyState::NotKept {
+            reason: text(),
+            advice: text(),
+        };
+        for (state, is_warning, is_note) in [
+            (CopyState::Unconfirmed, false, false),
+            (CopyState::Current, false, false),
+            (CopyState::Unneeded, false, false),
+            (CopyState::WithoutUsers, false, true),
+            (not_kept, false, true),
+            (CopyState::Unread(text()), true, false),
+            (unrestored(true), true, false),
+            (unrestored(false), true, false),
+        ] {
+            let finding = state.finding();
+            assert_eq!(finding.needs_attention(), is_warning, "{state:?}");
+            assert_eq!(finding.is_note(), is_note, "{state:?}");
+            assert_eq!(finding.detail.contains("held back"), state.holds_records());
+            assert!(!is_warning || finding.detail.ends_with("the cause"));
+        }
+    }
+}

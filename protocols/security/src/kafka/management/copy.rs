@@ -1,0 +1,137 @@
+//! The users and ACLs in a gateway's copy at the centre, and how a new card takes them.
+//!
+//! The card has imported its bundle before it reaches the centre. The result is as if it had got
+//! the copy first, so a login that a newer bundle revokes never works again, even for a moment.
+
+use std::collections::BTreeMap;
+
+use kafka_lite::catalog::CatalogSnapshot;
+
+use super::bundle::{self, SERIAL_KEY};
+use crate::user::DECOY_ENTRY;
+use crate::{acl, user};
+
+/// Entries of the catalog, by space and key.
+pub type Entries = BTreeMap<(String, String), Vec<u8>>;
+
+/// The spaces that [`export`] reads.
+pub const SPACES: [&str; 4] = [user::SPACE, acl::SPACE, bundle::SPACE, DECOY_ENTRY.0];
+
+/// The users and ACLs, with the list of those that a bundle has set. The bundle's serial is left
+/// out, since it changes with each renewal.
+#[must_use]
+pub fn export(catalog: &CatalogSnapshot) -> Entries {
+    let mut entries = Entries::new();
+    for space in SPACES {
+        for (key, value) in catalog.entries(space) {
+            if (space, key) != (bundle::SPACE, SERIAL_KEY) {
+                entries.insert((space.to_owned(), key.to_owned()), value.to_vec());
+            }
+        }
+    }
+    entries
+}
+
+/// An [`export`] of an earlier card.
+pub struct Restore<'a> {
+    /// Its entries.
+    pub saved: &'a Entries,
+    /// The serial of that card's bundle.
+    pub saved_serial: u64,
+    /// This card has imported a bundle with a higher serial.
+    pub has_newer_bundle: bool,
+    /// The users and ACLs that were created on this card stay.
+    pub keeps_own: bool,
+}
+
+impl Restore<'_> {
+    /// The entries of [`SPACES`] after the restore.
+    #[must_use]
+    pub fn entries(&self, catalog: &CatalogSnapshot) -> Entries {
+        let own = export(catalog);
+        let [own_listed, saved_listed] = [&own, self.saved].map(|entries| {
+            let listed = entries
+                .iter()
+                .filter(|((space, _), _)| space == bundle::SPACE);
+            bundle::decode_listed(listed.map(|(_, chunk)| chunk.as_slice()))
+        });
+        let mut entries = Entries::new();
+        for name in own.keys().chain(self.saved.keys()) {
+            let (space, key) = (name.0.as_str(), name.1.as_str());
+            let item = bundle::digest(space, key);
+            let is_own = if space == bundle::SPACE {
+                self.has_newer_bundle
+            } else if space == DECOY_ENTRY.0 {
+                !self.saved.contains_key(name)
+            } else {
+                let is_created_here = own.contains_key(name) && !own_listed.contains_key(&item);
+                self.has_newer_bundle && own_listed.get(&item) != saved_listed.get(&item)
+                    || self.keeps_own && is_created_here
+            };
+            let source = if is_own { &own } else { self.saved };
+            entries.extend(source.get(name).map(|value| (name.clone(), value.clone())));
+        }
+        let serial = match self.has_newer_bundle {
+            true => bundle::imported_serial(catalog),
+            false => Some(self.saved_serial),
+        };
+        let name = (bundle::SPACE.to_owned(), SERIAL_KEY.to_owned());
+        entries.extend(serial.map(|serial| (name, serial.to_be_bytes().to_vec())));
+        entries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_lite::catalog::{Catalog, Command};
+
+    use super::{Restore, bundle, export, user};
+
+    /// Each user is a letter with a digit for its password.
+    fn card(of_bundle: &str, in_force: &str) -> Catalog {
+        let mut catalog = Catalog::new();
+        let mut set = |space: &str, key: &str, value: Vec<u8>| {
+            let (space, key, value) = (space.to_owned(), key.to_owned(), Some(value));
+            catalog.apply(&Command::SetEntry { space, key, value });
+        };
+        for (name, password) in in_force.split_whitespace().map(|text| text.split_at(1)) {
+            set(user::SPACE, name, password.into());
+        }
+        let texts = of_bundle.split_whitespace().flat_map(|text| {
+            let (name, password) = text.split_at(1);
+            [name, password]
+        });
+        let listed = texts.flat_map(|text| bundle::digest(user::SPACE, text));
+        set(bundle::SPACE, "0", listed.collect());
+        catalog
+    }
+
+    #[test]
+    fn changes_at_the_site_return_unless_a_newer_bundle_overrules_them() {
+        // At the site, b has got another password, c was deleted and s was created.
+        let saved = export(card("a1 b1 c1", "a1 b2 s1").view());
+        for (of_bundle, own, has_newer_bundle, keeps_own, expected) in [
+            ("a1 b1 c1", "a1 b1 c1", false, true, "a1 b2 s1"),
+            ("a1 b1 c1", "a1 b1 c1", true, true, "a1 b2 s1"),
+            ("b3 c3 n1", "b3 c3 n1", true, true, "b3 c3 n1 s1"),
+            ("", "", true, true, "s1"),
+            ("a0 x0", "a0 x0", false, true, "a1 b2 s1"),
+            ("a1 b1 c1", "a1 b1 c1 s5 t5", false, true, "a1 b2 s5 t5"),
+            ("a1 b1 c1", "a1 b1 c1 s0 t0", false, false, "a1 b2 s1"),
+        ] {
+            let restore = Restore {
+                saved: &saved,
+                saved_serial: 1,
+                has_newer_bundle,
+                keeps_own,
+            };
+            let entries = restore.entries(card(of_bundle, own).view());
+            let users = entries
+                .iter()
+                .filter(|((space, _), _)| space == user::SPACE);
+            let text = |name, password: &[u8]| format!("{name}{}", char::from(password[0]));
+            let users = Vec::from_iter(users.map(|((_, name), password)| text(name, password)));
+            assert_eq!(users.join(" "), expected, "{of_bundle}: {own}");
+        }
+    }
+}
