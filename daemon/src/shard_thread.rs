@@ -254,7 +254,8 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
         for connection in shard.service::<KafkaService>().connections() {
             let idle = connection.last_active().elapsed();
             busy |= idle < interval;
-            if !idle_max.is_zero() && idle > idle_max && connection.in_flight() == 0 {
+            let is_waiting = connection.in_flight() > 0 || connection.is_paused();
+            if !idle_max.is_zero() && idle > idle_max && !is_waiting {
                 IDLE_CONNECTION.reached(format_args!("client {}", connection.peer()));
                 connection.close("idle timeout (connections.max.idle.ms)");
             }

@@ -11,6 +11,7 @@ pub mod audit;
 mod chain;
 mod client;
 pub mod entrance;
+pub mod inflow;
 pub mod limits;
 pub mod listener;
 pub mod loopback;
@@ -61,6 +62,7 @@ pub struct AccessService {
     /// The turns at the thread for ordinary passwords.
     hashes: Arc<Admission>,
     hashers: Hashers,
+    sockets: inflow::Sockets,
     shard: OnceCell<Weak<Shard>>,
     /// The version of the catalog at which users or disconnects last changed.
     users_changed_at: Cell<u64>,
@@ -78,6 +80,7 @@ impl AccessService {
             handshakes: admission::handshakes_of_shard(shard),
             hashes: Admission::new(&limits::LOGIN_QUEUE, limits::HASHES_MAX, 1),
             hashers: Hashers::default(),
+            sockets: inflow::Sockets::default(),
             shard: OnceCell::new(),
             users_changed_at: Cell::new(0),
             audit_pending: Notify::default(),

@@ -143,6 +143,7 @@ impl Connection {
         let (since, timeout) = match (self.progress.blocked_since.get(), self.progress.phase.get())
         {
             (Some(since), _) => (since, WRITE_TIMEOUT),
+            (None, _) if self.progress.is_paused() => return None,
             (None, Phase::Head(since)) => (since, HEAD_TIMEOUT),
             (None, Phase::Idle(since)) => return Some(since + IDLE_TIMEOUT),
             (None, Phase::Serving | Phase::Flushing) => return None,

@@ -10,12 +10,15 @@ use std::os::fd::RawFd;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use access::inflow::{ClientReader, ClientSocket};
 use bytes::Bytes;
 use hyper::rt::ReadBufCursor;
 use node::shard::Shard;
-use runtime::stream::{Reader, Stream, Writer};
+use runtime::backpressure::input::Buffered;
+use runtime::notify::Notify;
+use runtime::stream::{Stream, Writer};
 use runtime::sys::socket;
 use runtime::task;
 
@@ -44,6 +47,15 @@ pub(crate) struct Progress {
     pub(crate) is_head_refused: Cell<bool>,
     /// A byte has arrived.
     pub(crate) has_input: Cell<bool>,
+    /// The body that is being read has its memory.
+    has_body_memory: Cell<bool>,
+    /// Since when the socket is not read, for lack of memory.
+    paused_since: Cell<Option<Instant>>,
+    /// The total of the earlier pauses.
+    earlier_pauses: Cell<Duration>,
+    is_finished: Cell<bool>,
+    /// Ends a pause, when `has_body_memory` or `is_finished` is set.
+    changed: Notify,
 }
 
 impl Progress {
@@ -53,7 +65,60 @@ impl Progress {
             blocked_since: Cell::default(),
             is_head_refused: Cell::default(),
             has_input: Cell::default(),
+            has_body_memory: Cell::default(),
+            paused_since: Cell::default(),
+            earlier_pauses: Cell::default(),
+            is_finished: Cell::default(),
+            changed: Notify::default(),
         })
+    }
+
+    /// A body that has its memory waits for no other, whose holders may be waiting for the body's.
+    pub(crate) fn set_body_memory(&self, has_memory: bool) {
+        if self.has_body_memory.replace(has_memory) != has_memory {
+            self.changed.notify();
+        }
+    }
+
+    /// Whether the socket is not read, for lack of memory.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused_since.get().is_some()
+    }
+
+    /// The total time of such pauses.
+    pub(crate) fn paused_time(&self) -> Duration {
+        let current = self.paused_since.get().map(|since| since.elapsed());
+        self.earlier_pauses.get() + current.unwrap_or_default()
+    }
+
+    /// Returns when the next read has its memory.
+    async fn prepare_read(&self, shard: &Shard, reader: &mut ClientReader) -> io::Result<()> {
+        while reader.must_reserve(self.has_body_memory.get()).await? {
+            if self.is_finished.get() {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+            Box::pin(self.reserve_input(shard, reader.socket())).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the memory of a large TLS record. That time counts towards no timeout.
+    async fn reserve_input(&self, shard: &Shard, socket: &ClientSocket) {
+        let start = Instant::now();
+        self.paused_since.set(Some(start));
+        let is_needless = || self.has_body_memory.get() || self.is_finished.get();
+        task::select! {
+            biased;
+            () = socket.reserve(shard, Buffered::default()) => {}
+            () = self.changed.until(is_needless) => {}
+        }
+        self.earlier_pauses.set(self.paused_time());
+        self.paused_since.set(None);
+        self.phase.update(|phase| match phase {
+            Phase::Idle(since) => Phase::Idle(since + start.elapsed()),
+            Phase::Head(since) => Phase::Head(since + start.elapsed()),
+            Phase::Serving | Phase::Flushing => phase,
+        });
     }
 }
 
@@ -94,7 +159,7 @@ pub(crate) struct Transport {
     descriptor: RawFd,
     /// Reads that filled the buffer, since the last yield.
     full_reads: u32,
-    reading: Half<(Reader, Vec<u8>)>,
+    reading: Half<(ClientReader, Vec<u8>)>,
     /// Bytes at the end of the read buffer that hyper has not taken.
     unread_bytes: usize,
     writing: Half<Writer>,
@@ -103,11 +168,13 @@ pub(crate) struct Transport {
 
 impl Transport {
     pub(crate) fn new(shard: Rc<Shard>, stream: Stream, progress: Rc<Progress>) -> Self {
+        let descriptor = stream.descriptor();
+        let reader = ClientReader::new(&shard, stream.reader);
         Self {
             shard,
             full_reads: 0,
-            descriptor: stream.descriptor(),
-            reading: Half::new((stream.reader, Vec::with_capacity(READ_BUFFER_BYTES))),
+            descriptor,
+            reading: Half::new((reader, Vec::with_capacity(READ_BUFFER_BYTES))),
             unread_bytes: 0,
             writing: Half::new(stream.writer),
             progress,
@@ -118,15 +185,19 @@ impl Transport {
         self.reading.start(|(mut reader, mut buffer)| {
             // With epoll, the reads of a fast sender never wait, and would keep the shard.
             self.full_reads += u32::from(buffer.len() == buffer.capacity());
-            let yielding = (self.full_reads >= FULL_READS_PER_TURN).then(|| {
+            let must_yield = self.full_reads >= FULL_READS_PER_TURN;
+            if must_yield {
                 self.full_reads = 0;
-                Rc::clone(&self.shard)
-            });
+            }
+            let (shard, progress) = (Rc::clone(&self.shard), Rc::clone(&self.progress));
             Box::pin(async move {
-                if let Some(shard) = yielding {
+                if must_yield {
                     shard.yield_now().await;
                 }
                 buffer.clear();
+                if let Err(error) = progress.prepare_read(&shard, &mut reader).await {
+                    return ((reader, buffer), Err(error));
+                }
                 let (result, buffer) = reader.read(buffer).await;
                 ((reader, buffer), result)
             })
@@ -148,6 +219,8 @@ impl Transport {
         }
         if self.reading.operation.is_some() || self.writing.operation.is_some() {
             socket::shut_down(self.descriptor);
+            self.progress.is_finished.set(true);
+            self.progress.changed.notify();
             drop(poll_fn(|context| self.reading.poll_operation(context)).await);
             drop(poll_fn(|context| self.writing.poll_operation(context)).await);
         }

@@ -88,7 +88,7 @@ impl Upload {
         let mut spool = Spool::new(bounds, is_gzip, announced);
         let allowed = BODY_TIMEOUT / connection.shard.config().timeout_divisor();
         let (mut deadline, mut progress_bytes) = (Instant::now() + allowed, 0);
-        while let Some(data) = self.next_data(connection, &memory, deadline).await? {
+        while let Some(data) = self.next_data(connection, &memory, &mut deadline).await? {
             // A client on a slow link would repeat its backlog for ever.
             progress_bytes += data.len();
             if progress_bytes >= BODY_PROGRESS_BYTES
@@ -99,12 +99,15 @@ impl Upload {
             let length = spool.push(&data)?;
             if length > SMALL_BODY_BYTES {
                 if memory.own.is_none() {
+                    let start = Instant::now();
                     Box::pin(memory.wait_for(connection, CHUNKED_BODY_BYTES)).await?;
+                    deadline += start.elapsed();
                 }
                 memory.grow_to(connection, spool.memory_bytes())?;
             }
         }
         self.state = State::Complete;
+        connection.progress.set_body_memory(false);
         let expected = spool.expected_bytes();
         if expected > SMALL_BODY_BYTES && memory.grow_to(connection, wanted(expected)?).is_err() {
             memory.hold_parts(connection).await?;
@@ -121,8 +124,10 @@ impl Upload {
         &mut self,
         connection: &Connection,
         memory: &Memory,
-        deadline: Instant,
+        deadline: &mut Instant,
     ) -> Result<Option<bytes::Bytes>, Refusal> {
+        let progress = &connection.progress;
+        progress.set_body_memory(memory.own.is_some());
         while !self.body.is_end_stream() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -131,7 +136,11 @@ impl Upload {
                     format!("the body took more than {BODY_TIMEOUT:?}"),
                 ));
             }
-            match timeout(left.min(BODY_PAUSE_MAX), self.body.frame()).await {
+            let paused_before = progress.paused_time();
+            let frame = timeout(left.min(BODY_PAUSE_MAX), self.body.frame()).await;
+            let paused = progress.paused_time().saturating_sub(paused_before);
+            *deadline += paused;
+            match frame {
                 Ok(None) => break,
                 Ok(Some(Ok(frame))) => return Ok(Some(frame.into_data().unwrap_or_default())),
                 Ok(Some(Err(error))) => {
@@ -140,6 +149,7 @@ impl Upload {
                         "the body is incomplete: {cause}"
                     )));
                 }
+                Err(_) if !paused.is_zero() => {}
                 Err(_) if memory.own.is_some() && connection.service().uploads.is_waited_for() => {
                     let message = "the body paused while other requests needed its memory";
                     return Err(Refusal::new(408, message));

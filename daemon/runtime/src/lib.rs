@@ -19,7 +19,6 @@ pub mod lock;
 pub mod lookups;
 pub mod machine;
 pub mod mail;
-pub mod memory_budget;
 pub mod metrics;
 pub mod net;
 pub mod notify;
@@ -35,3 +34,5 @@ pub mod task;
 mod test_directory;
 
 pub use storage::OnCorruption;
+
+pub use backpressure::{self, memory_budget};

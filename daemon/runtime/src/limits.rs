@@ -31,6 +31,10 @@ pub const TLS_CHUNK_BYTES: usize = 64 * 1024;
 /// a larger buffer is taken until that input is decrypted.
 pub const TLS_IDLE_BUFFER_BYTES: usize = 1024;
 
+/// Bytes of the buffer that the connections of a shard borrow for what has arrived. The rest waits
+/// for the next read.
+pub const SHARED_READ_BYTES: usize = 64 * 1024;
+
 /// Bytes that a client sends in an ordinary TLS handshake, with a chain of three RSA certificates.
 /// Above it, a listener reads on only with a permit: TLS buffers messages of up to 64 KiB.
 pub const TLS_SMALL_HANDSHAKE_BYTES: i64 = 6 * 1024;

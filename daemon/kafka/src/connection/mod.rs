@@ -81,6 +81,8 @@ pub struct Connection {
     closed: Cell<bool>,
     reading: Cell<bool>,
     last_active: Cell<Instant>,
+    /// The reader waits for memory.
+    is_paused: Cell<bool>,
     /// When memory was reserved for the large frame that is being read.
     frame_since: Cell<Option<Instant>>,
     /// Checks for stalled connections since the last byte of that frame arrived.
@@ -150,6 +152,7 @@ impl Connection {
             closed: Cell::new(false),
             reading: Cell::new(true),
             last_active: Cell::new(Instant::now()),
+            is_paused: Cell::new(false),
             frame_since: Cell::new(None),
             silent_checks: Cell::new(0),
             stall: Cell::new(None),
@@ -231,6 +234,11 @@ impl Connection {
     /// Requests that are not answered on the wire.
     pub fn in_flight(&self) -> usize {
         self.answers.borrow().slots.len()
+    }
+
+    /// Whether the broker does not read it for lack of memory, so that it is not idle.
+    pub fn is_paused(&self) -> bool {
+        self.is_paused.get()
     }
 
     /// When the last byte arrived or left.

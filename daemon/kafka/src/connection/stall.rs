@@ -48,6 +48,7 @@ pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
     loop {
         task::sleep(ANSWER_LOOK_INTERVAL).await;
         shard.look_at_memory();
+        access::inflow::review(&shard);
         let looks_max = match shard.budgets().are_answers_waited_for() {
             true => ANSWER_LOOKS_MAX_CROWDED,
             false => ANSWER_LOOKS_MAX.div_ceil(shard.config().timeout_divisor()),

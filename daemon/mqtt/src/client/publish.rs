@@ -347,7 +347,8 @@ impl<'a> Intake<'a> {
         };
         let memory = memory.or_else(|| {
             let small = &shard.budgets().small_requests;
-            (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_leaving_half(bytes))?
+            let is_quiet = !may_wait || connection.is_quiet(length);
+            (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_as_guest(bytes, is_quiet))?
         });
         if memory.is_none() && may_wait && !stall::is_stalled(shard) {
             connection.wait_for(shard, Wait::Memory, async move |shard, _| {

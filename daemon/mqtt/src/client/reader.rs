@@ -1,24 +1,24 @@
 //! The reading half of an MQTT connection.
 //!
-//! What it is        one task per connection; it reads into a small buffer and hands the bytes on.
-//!                   While the connection cannot take what was read, it reads a little ahead, so
-//!                   that a PINGREQ is seen, and then no more.
-//! Invariants        1. no read is ever cancelled: closing shuts the socket down and the read
-//!                      returns.
-//!                   2. a packet larger than the read buffer is read only after its memory is
-//!                      reserved.
+//! One task per connection waits with a small buffer. It borrows the shard's buffer for the rest of
+//! what has arrived, so that the packets of one write take effect before another client can react
+//! to the first of them.
+//!
+//! Invariants:
+//! 1. No read is ever cancelled: closing shuts the socket down and the read returns.
+//! 2. More than the small buffer is read only after its memory is reserved.
 
-use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 
 use access::Session;
+use access::inflow::ClientReader;
 use mqtt::tls_records::RecordSplitter;
 use node::shard::{ConnectionId, Shard};
-use runtime::stream::{Reader, Stream};
+use runtime::backpressure::limits::SMALL_BUFFER_BYTES;
+use runtime::stream::Stream;
 
-use crate::base::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
-use crate::base::{BaseState, stall};
+use crate::base::{BaseState, refusals, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::sender::Sender;
 use crate::client::turns::{run_in_turn, turn_size};
@@ -59,18 +59,20 @@ pub fn serve(
     }
     let descriptor = stream.descriptor();
     let (half, write_half) = stream.split();
+    let mut half = ClientReader::new(&shard, half);
     let clients = Rc::clone(ClientState::of(&shard));
     let connection = MqttConnection::new(
         &shard,
         id,
         (session, framing),
+        Rc::clone(half.socket()),
         Sender::new(descriptor, write_half),
     );
     clients.add(&connection);
     BaseState::of(&shard).metrics.count_opened();
     connection.watch_timeout(&shard);
     Box::pin(async move {
-        let half = read_all(&shard, &connection, half).await;
+        read_all(&shard, &connection, &mut half).await;
         // Apart, so that its state takes memory at the end of a connection only.
         Box::pin(end(&shard, &connection)).await;
         clients.remove(&connection);
@@ -104,27 +106,29 @@ async fn release(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     connection.finish_sending().await;
 }
 
-async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: Reader) -> Reader {
+async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, half: &mut ClientReader) {
     let metrics = &BaseState::of(shard).metrics;
     let router = &RoutingState::of(shard).router;
-    let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
-    // Bytes since the socket was last empty: the short end of a packet is no reason to shrink.
-    let mut burst_bytes = 0_usize;
-    while !connection.is_closed() {
+    let mut buffer = Vec::with_capacity(SMALL_BUFFER_BYTES);
+    loop {
         shard.watch_memory();
-        connection.wait_for_room(shard).await;
-        shard.wait_until_not_congested().await;
-        if connection.is_closed() {
+        let Some(front) = connection.wait_until_readable(shard).await else {
             break;
-        }
-        let result;
-        (result, buffer) = half.read(buffer).await;
-        let Ok(1..) = result else { break };
-        let rest = read_rest(&mut half, &mut buffer);
-        let count = buffer.len();
-        shard.metrics().count_received(count);
+        };
+        shard.wait_until_not_congested().await;
+        let Ok(has_more) = half.read_small(&mut buffer, front).await else {
+            break;
+        };
+        let bytes_max = match has_more {
+            true => half.readable_bytes(connection.buffered(shard)),
+            false => 0,
+        };
         let publishes = metrics.received.get().publishes;
-        if !connection.handle_bytes(shard, &buffer) || rest.is_err() {
+        let ((count, goes_on), rest) = half.take_arrived(&buffer, bytes_max, |bytes| {
+            shard.metrics().count_received(bytes.len());
+            (bytes.len(), connection.handle_bytes(shard, bytes))
+        });
+        if !goes_on || rest.is_err() {
             break;
         }
         if connection.publishes.cadence.take_held() {
@@ -134,32 +138,10 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         if router.is_late() && metrics.received.get().publishes > publishes {
             Box::pin(router.pause_publisher()).await;
         }
-        let is_full = buffer.capacity() == count;
-        buffer.clear();
-        burst_bytes = burst_bytes.saturating_add(count);
-        resize(&mut buffer, is_full, burst_bytes);
-        burst_bytes *= usize::from(is_full);
         connection.throttle(shard, count).await;
     }
-    half
-}
-
-/// Extends a full buffer by what has arrived, so that the packets of one write take effect before
-/// another client can react to the first of them.
-pub(crate) fn read_rest(half: &mut Reader, buffer: &mut Vec<u8>) -> io::Result<()> {
-    while buffer.len() == buffer.capacity() && buffer.len() < MQTT_READ_AHEAD_BYTES {
-        buffer.reserve_exact((4 * buffer.len()).min(MQTT_READ_AHEAD_BYTES) - buffer.len());
-        half.read_arrived(buffer)?;
-    }
-    Ok(())
-}
-
-/// A busy connection gets a larger buffer, a quiet one a small one.
-pub(crate) fn resize(buffer: &mut Vec<u8>, is_full: bool, count: usize) {
-    if is_full && buffer.capacity() < MQTT_READ_AHEAD_BYTES {
-        buffer.reserve_exact((buffer.capacity() * 4).min(MQTT_READ_AHEAD_BYTES));
-    } else if count < MQTT_READ_BUFFER_IDLE_BYTES && buffer.capacity() > MQTT_READ_BUFFER_IDLE_BYTES
-    {
-        *buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
+    if half.socket().is_overdue() {
+        let (client_id, peer) = (connection.client_id(), connection.peer());
+        refusals::PACKET_TIMEOUT.reached(format_args!("client {client_id:?} at {peer}"));
     }
 }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use config::plan::ShardPlan;
+use runtime::backpressure::input::InputBudgets;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::metrics::{Collector, Family, Kind};
 
@@ -30,6 +31,12 @@ pub struct ShardBudgets {
     /// What requests that fit a read buffer may take beyond that: clients that send large ones
     /// slowly must not keep heartbeats and small records waiting.
     pub small_requests: Rc<MemoryBudget>,
+    /// See [`MemoryBudget::reserve_in_turn`]; for `small_requests`.
+    pub backlog_turn: Rc<MemoryBudget>,
+    /// Bytes that were read and are not requests or messages yet.
+    pub input: InputBudgets,
+    /// What the kernel holds in the sockets that wait for any of these budgets.
+    pub unread_bytes: Cell<u64>,
     /// Fetch requests while half of `requests` is used: they wait for records, and must not keep
     /// the memory from those who bring them. Used up: the next fetch waits.
     pub long_polls: Rc<MemoryBudget>,
@@ -97,6 +104,9 @@ impl ShardBudgets {
             has_mirrors: Cell::new(plan.mirror_bytes > 0),
             requests: MemoryBudget::new("requests", plan.requests_bytes - small_bytes),
             small_requests: MemoryBudget::new("small_requests", small_bytes),
+            backlog_turn: MemoryBudget::new("turn", 1),
+            input: InputBudgets::new(plan.requests_bytes),
+            unread_bytes: Cell::new(0),
             long_polls: MemoryBudget::new("long_polls", plan.requests_bytes >> 1),
             read_buffers: MemoryBudget::new("read_buffers", plan.connections_bytes),
             long_lists: MemoryBudget::new("long_lists", plan.requests_bytes >> 1),
@@ -168,9 +178,10 @@ impl ShardBudgets {
     }
 
     /// The large budgets for which clients wait, and are not refused.
-    fn elastic(&self) -> [&Rc<MemoryBudget>; 5] {
+    fn elastic(&self) -> [&Rc<MemoryBudget>; 6] {
         [
             &self.requests,
+            &self.input.shared,
             &self.long_polls,
             &self.long_lists,
             &self.responses,
@@ -183,6 +194,8 @@ impl ShardBudgets {
         let all = [
             &self.requests,
             &self.small_requests,
+            &self.input.shared,
+            &self.input.quiet,
             &self.long_polls,
             &self.long_lists,
             &self.responses,

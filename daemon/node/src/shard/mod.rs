@@ -713,6 +713,13 @@ impl Process {
             .map(|count| u64::from(count.load(Ordering::Relaxed)))
             .sum()
     }
+
+    /// The open connections of all protocols.
+    pub fn client_count(&self) -> u64 {
+        let protocols = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http];
+        let counts = protocols.map(|protocol| self.connection_count(protocol));
+        counts.iter().sum()
+    }
 }
 
 static HELPER_JOBS: Family = Family {

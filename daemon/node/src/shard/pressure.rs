@@ -14,7 +14,7 @@ use runtime::frame_pool::free_kept_frames;
 use runtime::sys::memory::{self, ResidentMemory};
 use storage::disk::Clock;
 
-use super::{Protocol, Shard};
+use super::Shard;
 use crate::limits::{
     IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
     PRESSURE_WITH_SOCKETS_PERCENT,
@@ -70,11 +70,11 @@ impl Shard {
     }
 
     /// What the kernel charges to the service beside its resident memory, and what the stalled
-    /// subscribers of this shard take.
+    /// subscribers of this shard take. The other shards count as having as many unread bytes.
     fn socket_bytes(&self) -> u64 {
-        let protocols = [Protocol::Kafka, Protocol::Mqtt, Protocol::Http];
-        let counts = protocols.map(|protocol| self.process.connection_count(protocol));
-        counts.iter().sum::<u64>() * prices::SOCKET_BYTES + self.table_bytes(Kind::Unsent)
+        self.process.client_count() * prices::SOCKET_BYTES
+            + self.budgets.unread_bytes.get() * u64::from(self.shard_count())
+            + self.table_bytes(Kind::Unsent)
     }
 
     fn give_back_memory(&self) {

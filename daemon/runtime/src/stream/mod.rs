@@ -14,6 +14,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::future::ready;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
@@ -21,6 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backpressure::input::Tls;
 use bytes::{Buf, Bytes};
 use monoio::BufResult;
 use monoio::buf::{IoBuf, IoBufMut, SliceMut};
@@ -30,10 +32,16 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use self::session::{Receiving, Sending, Session};
+use crate::limits::SHARED_READ_BYTES;
 #[cfg(doc)]
 use crate::limits::{TLS_CHUNK_BYTES, TLS_SMALL_HANDSHAKE_BYTES};
 use crate::sys::socket;
 use crate::task;
+
+thread_local! {
+    /// See [`Reader::take_arrived`].
+    static SHARED_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// A connection. It starts in clear text; a handshake turns it into TLS.
 pub struct Stream {
@@ -197,19 +205,101 @@ impl Reader {
         }
     }
 
-    /// Appends what has arrived to the buffer, up to its capacity, without waiting.
+    /// Waits for input without enlarging any buffer, and puts its start into `buffer`. That stays
+    /// empty if a large TLS record has begun. Returns whether more may have arrived.
     ///
     /// # Errors
-    /// An error of the socket or of TLS. The buffer has the bytes before it.
-    pub fn read_arrived(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
-        let result = match &mut self.tls {
-            None => socket::try_receive(self.descriptor, buffer).map(drop),
-            Some(tls) => tls.read_arrived(buffer),
-        };
-        match result {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
-            other => other,
+    /// `UnexpectedEof` at the end of the stream, or an error of the socket or of TLS.
+    pub async fn read_small(&mut self, buffer: &mut Vec<u8>) -> io::Result<bool> {
+        if crate::net::uses_epoll() {
+            task::checkpoint().await;
         }
+        buffer.clear();
+        if let Some(tls) = &mut self.tls {
+            return Box::pin(tls.read_small(&mut self.half, buffer)).await;
+        }
+        let result;
+        (result, *buffer) = self.half.read(std::mem::take(buffer)).await;
+        match result? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            count => Ok(count == buffer.capacity()),
+        }
+    }
+
+    /// Calls `take` with `start`, what has arrived after it up to `bytes_max` in all, and the state
+    /// of TLS. The bytes are in a buffer that the thread's readers share. An error of the socket or
+    /// of TLS follows them.
+    pub fn take_arrived<T>(
+        &mut self,
+        start: &[u8],
+        bytes_max: usize,
+        take: impl FnOnce(&[u8], Tls) -> T,
+    ) -> (T, io::Result<()>) {
+        let more_bytes = bytes_max.min(SHARED_READ_BYTES).saturating_sub(start.len());
+        if more_bytes == 0 {
+            return (take(start, self.tls_buffers()), Ok(()));
+        }
+        let mut buffer = SHARED_BUFFER.take();
+        buffer.clear();
+        buffer.reserve_exact(SHARED_READ_BYTES);
+        buffer.extend_from_slice(start);
+        let result = match &mut self.tls {
+            None => socket::try_receive(self.descriptor, &mut buffer, more_bytes).map(drop),
+            Some(tls) => {
+                let mut rest = SliceMut::new(buffer, start.len(), start.len() + more_bytes);
+                let result = tls.read_arrived(&mut rest);
+                buffer = rest.into_inner();
+                result
+            }
+        };
+        let taken = take(&buffer, self.tls_buffers());
+        SHARED_BUFFER.set(buffer);
+        (taken, result)
+    }
+
+    /// The socket.
+    pub const fn descriptor(&self) -> RawFd {
+        self.descriptor
+    }
+
+    /// Whether a handshake has turned it into TLS.
+    pub const fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Frees the large buffers of TLS if they are drained, and says what it still holds.
+    #[inline]
+    pub fn tls_buffers(&mut self) -> Tls {
+        self.tls.as_mut().map_or(Tls::Off, |tls| tls.trim())
+    }
+
+    /// Whether TLS is to fetch nothing beyond the end of a record.
+    pub fn end_at_record(&mut self, must_end: bool) {
+        if let Some(tls) = &mut self.tls {
+            tls.end_at_record(must_end);
+        }
+    }
+
+    /// Waits with the small buffers of TLS until they have decrypted bytes, a large record has
+    /// begun or the stream has ended. Returns whether more may have arrived.
+    ///
+    /// # Errors
+    /// An error of the socket or of TLS.
+    pub async fn wait_for_record(&mut self) -> io::Result<bool> {
+        match &mut self.tls {
+            Some(tls) => Ok(Box::pin(tls.prefetch(&mut self.half)).await? && tls.has_more()),
+            None => Ok(false),
+        }
+    }
+
+    /// Has TLS fetch about `bytes` more, if they have arrived.
+    ///
+    /// # Errors
+    /// An error of the socket.
+    pub fn fetch_arrived(&mut self, bytes: usize) -> io::Result<()> {
+        self.tls
+            .as_mut()
+            .map_or(Ok(()), |tls| tls.fetch_once(bytes))
     }
 
     /// Waits with a small buffer until the peer sends something after its handshake. False if the

@@ -22,5 +22,6 @@ pub(crate) mod credentials;
 pub mod file;
 pub mod memory;
 pub mod process;
+pub mod receive_queue;
 pub mod socket;
 pub mod tcp_status;

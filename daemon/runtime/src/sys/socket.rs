@@ -28,18 +28,26 @@ pub fn try_send(descriptor: RawFd, slices: &[IoSlice<'_>]) -> io::Result<usize> 
     Ok(sendmsg(socket, slices, &mut ancillary, flags)?)
 }
 
-/// Appends what has arrived to the buffer, up to its capacity, and returns the count of bytes;
-/// `WouldBlock` when nothing has.
+/// Appends up to `bytes_max` of what has arrived to the buffer, and returns their count. That is 0
+/// if nothing has, and at the end of the stream.
 ///
 /// The caller owns the socket: `descriptor` is open during the call.
 ///
 /// # Errors
 /// What the system says.
-pub fn try_receive(descriptor: RawFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
+pub fn try_receive(descriptor: RawFd, buffer: &mut Vec<u8>, bytes_max: usize) -> io::Result<usize> {
     // SAFETY: the caller owns the open socket and keeps it open during this call.
     let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
-    let spare = rustix::buffer::spare_capacity(buffer);
-    Ok(rustix::net::recv(socket, spare, rustix::net::RecvFlags::DONTWAIT)?.0)
+    buffer.reserve_exact(bytes_max);
+    let spare = buffer.spare_capacity_mut().split_at_mut(bytes_max).0;
+    let count = match rustix::net::recv(socket, spare, rustix::net::RecvFlags::DONTWAIT) {
+        Ok(((received, _), _)) => received.len(),
+        Err(rustix::io::Errno::AGAIN) => 0,
+        Err(error) => return Err(error.into()),
+    };
+    // SAFETY: the kernel has written so many bytes of the spare capacity.
+    unsafe { buffer.set_len(buffer.len() + count) };
+    Ok(count)
 }
 
 /// Ends both directions of a socket, so that every pending operation on it returns.
@@ -146,9 +154,9 @@ pub fn send_memory_bytes(descriptor: RawFd) -> Option<u32> {
     (code == 0).then_some(queued_bytes)
 }
 
-fn queued_bytes(descriptor: RawFd, request: libc::Ioctl) -> Option<u32> {
+pub(super) fn queued_bytes(descriptor: RawFd, request: libc::Ioctl) -> Option<u32> {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: both requests write one int, and `bytes` is one that lives during the call.
+    // SAFETY: these requests write one int, and `bytes` is one that lives during the call.
     let failed = unsafe { libc::ioctl(descriptor, request, &raw mut bytes) } != 0;
     match failed {
         true => None,
@@ -161,13 +169,21 @@ fn queued_bytes(descriptor: RawFd, request: libc::Ioctl) -> Option<u32> {
 ///
 /// The caller owns the socket. After an error it only takes more.
 pub fn limit_unsent(descriptor: RawFd, bytes: usize) {
-    const LENGTH: libc::socklen_t = libc::c_int::BITS >> 3;
-    let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
-    let value = (&raw const bytes).cast();
     let option = libc::TCP_NOTSENT_LOWAT;
-    // SAFETY: the kernel reads one int, and `bytes` is one that lives during the call.
-    let _ignored =
-        unsafe { libc::setsockopt(descriptor, libc::IPPROTO_TCP, option, value, LENGTH) };
+    set_option(descriptor, libc::IPPROTO_TCP, option, bytes as u64);
+}
+
+/// Sets an integer option. Returns whether the kernel has accepted it.
+pub(super) fn set_option(
+    descriptor: RawFd,
+    level: libc::c_int,
+    option: libc::c_int,
+    value: u64,
+) -> bool {
+    const LENGTH: libc::socklen_t = libc::c_int::BITS >> 3;
+    let value = libc::c_int::try_from(value).unwrap_or(libc::c_int::MAX);
+    // SAFETY: the kernel reads one int, and `value` is one that lives during the call.
+    unsafe { libc::setsockopt(descriptor, level, option, (&raw const value).cast(), LENGTH) == 0 }
 }
 
 /// Waits until the socket takes a write, or has ended.

@@ -161,6 +161,16 @@ impl<M, A> WaitState<M, A> {
         usize::from(self.held().is_some()) + self.postponed_count()
     }
 
+    /// The size of the held publish, unless it has its memory.
+    #[must_use]
+    pub fn unreserved_bytes(&self) -> usize {
+        let queue = self.queue.as_ref().filter(|queue| queue.memory.is_none());
+        match queue.and_then(|queue| queue.held.as_ref()) {
+            Some(Output::Publish { message, .. }) => message.content_bytes(),
+            Some(_) | None => 0,
+        }
+    }
+
     /// What the connection waits for.
     #[must_use]
     pub fn wait(&self) -> Option<Wait> {

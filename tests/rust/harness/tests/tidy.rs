@@ -13,12 +13,13 @@ mod arrows;
 use arrows::ARROWS;
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 32] = [
+const CORES: [&str; 33] = [
     "operations/fleet",
     "operations/fleet/status",
     "operations/admin-api",
     "processing/routes",
     "operations/health",
+    "protocols/backpressure",
     "protocols/json",
     "protocols/sparkplug",
     "protocols/http-api",

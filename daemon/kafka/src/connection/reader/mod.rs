@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use access::Session;
+use access::inflow::ClientReader;
 use access::limits::{EOF_GRACE, READ_BUFFER_BYTES};
 use bytes::{Bytes, BytesMut};
 use kafka_lite::api::ApiKey;
@@ -24,6 +25,8 @@ use kafka_lite::frame::{FrameError, FrameSplitter, FrameStatus, LENGTH_PREFIX_BY
 use kafka_lite::header::{RequestHeader, Support};
 use kafka_lite::limits::REQUEST_FRAME_BYTES_MIN;
 use node::shard::{ConnectionId, Protocol, Shard};
+use runtime::backpressure::input::Buffered;
+use runtime::backpressure::limits::QUIET_BYTES_MAX;
 use runtime::frame_pool;
 use runtime::memory_budget::Reservation;
 use runtime::net::IoBufMut;
@@ -91,10 +94,27 @@ pub async fn serve(shard: Rc<Shard>, mut stream: Stream, session: Session, id: C
         .remove_connection(&shard, &connection);
 }
 
+/// Keeps the time for which the broker does not read out of the connection's idle time.
+struct Pause<'a>(&'a Connection);
+
+impl<'a> Pause<'a> {
+    fn of(connection: &'a Connection) -> Self {
+        connection.is_paused.set(true);
+        Self(connection)
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.is_paused.set(false);
+        self.0.touch();
+    }
+}
+
 struct Reader<'a> {
     shard: &'a Rc<Shard>,
     connection: &'a Rc<Connection>,
-    half: stream::Reader,
+    half: ClientReader,
     splitter: FrameSplitter,
     buffer: BytesMut,
     /// How large the read buffer is made when it is empty.
@@ -112,7 +132,7 @@ impl<'a> Reader<'a> {
         Self {
             shard,
             connection,
-            half,
+            half: ClientReader::new(shard, half),
             splitter: FrameSplitter::for_requests(
                 usize::try_from(frame_bytes_max).unwrap_or(usize::MAX),
             ),
@@ -270,18 +290,28 @@ impl<'a> Reader<'a> {
         if let Some(memory) = borrowed.or_else(|| own.try_reserve(bytes)) {
             return memory;
         }
-        let budget = match frame_bytes <= READ_BUFFER_BYTES {
-            true => &budgets.small_requests,
-            false => own,
+        let is_quiet = key != Some(ApiKey::Produce)
+            || (frame_bytes <= QUIET_BYTES_MAX && self.connection.in_flight() == 0);
+        let small = &budgets.small_requests;
+        let reserving = async move {
+            match (frame_bytes <= READ_BUFFER_BYTES, is_quiet) {
+                (true, true) => small.reserve(bytes).await,
+                (true, false) => small.reserve_in_turn(bytes, &budgets.backlog_turn).await,
+                (false, _) => own.reserve(bytes).await,
+            }
         };
         // Boxed, so that connections that never wait do not carry the timer.
-        Box::pin(self.outwait_slow_frames(budget.reserve(bytes))).await
+        Box::pin(self.outwait_slow_frames(reserving)).await
     }
 
     /// Waits for memory, and closes those who hold it for frames that never end. The place in the
     /// queue is kept.
     async fn outwait_slow_frames(&self, reserve: impl Future<Output = Reservation>) -> Reservation {
         let mut reserve = pin!(reserve);
+        let _paused = (
+            self.half.socket().pause(self.shard),
+            Pause::of(self.connection),
+        );
         loop {
             match task::timeout(SLOW_FRAME_TIME, &mut reserve).await {
                 Ok(memory) => return memory,
@@ -292,6 +322,19 @@ impl<'a> Reader<'a> {
                 }
             }
         }
+    }
+
+    /// Waits for the memory of a large TLS record. A large frame has its memory already.
+    async fn wait_for_input_memory(&mut self) -> Result<(), End> {
+        let is_covered = self.connection.frame_since.get().is_some();
+        let must_reserve = self.half.must_reserve(is_covered).await;
+        if must_reserve.map_err(|_| End::Close("connection reset by client"))? {
+            let _paused = Pause::of(self.connection);
+            let reserving = self.half.socket().reserve(self.shard, Buffered::default());
+            let reserved = Box::pin(self.connection.unless_closed(reserving)).await;
+            reserved.ok_or(End::Close("closed"))?;
+        }
+        Ok(())
     }
 
     /// Waits for the memory of a request that lists very much. Who has such memory waits for no
@@ -318,6 +361,7 @@ impl<'a> Reader<'a> {
 
     /// Reads at least one byte into the read buffer, which has room for `needed_bytes` in all.
     async fn read_more(&mut self, needed_bytes: usize) -> Result<(), End> {
+        self.wait_for_input_memory().await?;
         let mut buffer = std::mem::take(&mut self.buffer);
         if buffer.is_empty() {
             // From its start again if no request holds it: at its end a frame takes two reads.
@@ -354,6 +398,7 @@ impl<'a> Reader<'a> {
         frame.extend_from_slice(&self.buffer);
         self.buffer.clear();
         while frame.len() < frame_end {
+            self.wait_for_input_memory().await?;
             let start = frame.len();
             let (result, slice) = self.half.read(frame.slice_mut(start..frame_end)).await;
             frame = slice.into_inner();
@@ -364,6 +409,12 @@ impl<'a> Reader<'a> {
 
     fn handle_read(&self, result: std::io::Result<usize>) -> Result<usize, End> {
         match result {
+            Ok(0) if self.half.socket().is_overdue() => {
+                refusals::SLOW_REQUEST.reached(format_args!("client {}", self.connection.peer()));
+                Err(End::Close(
+                    "timeout reading a request while others wait for memory",
+                ))
+            }
             Ok(0) => Err(End::Eof),
             Ok(count) => {
                 self.connection.touch();

@@ -36,6 +36,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use access::inflow::ClientSocket;
 use access::limits::EOF_GRACE;
 use mqtt::connection::{Accepted, Closing, Connection, Obtained, Output, Wait};
 use mqtt::framing::FrameStatus;
@@ -54,7 +55,7 @@ use security::acl::ANONYMOUS;
 use tracing::debug;
 
 use self::pacing::PacketMemory;
-use crate::base::limits::{MQTT_READ_AHEAD_BYTES, MQTT_RESUME_CONNACK_WAIT};
+use crate::base::limits::MQTT_RESUME_CONNACK_WAIT;
 use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
 use crate::client::publish::{Intake, Taken, must_wait_for_qos2};
@@ -81,6 +82,7 @@ pub(crate) struct MqttConnection {
     /// Who the client is and what it may do; not its MQTT session.
     pub(crate) session: access::Session,
     pub(crate) core: RefCell<Connection>,
+    socket: Rc<ClientSocket>,
     pub(crate) sender: Sender,
     /// The layer between the socket and MQTT, where there is one.
     websocket: Option<Box<RefCell<WebSocket>>>,
@@ -117,6 +119,7 @@ impl MqttConnection {
         shard: &Shard,
         id: ConnectionId,
         (session, framing): (access::Session, Framing),
+        socket: Rc<ClientSocket>,
         sender: Sender,
     ) -> Rc<Self> {
         let options = ClientState::of(shard).options;
@@ -124,6 +127,7 @@ impl MqttConnection {
             id,
             session,
             core: RefCell::new(Connection::new(now_ms(shard), options)),
+            socket,
             sender,
             websocket: (framing == Framing::WebSocket).then(Box::default),
             accepted_ms: now_ms(shard),
@@ -238,7 +242,7 @@ impl MqttConnection {
             None => (true, bytes),
             Some(websocket) => (self.handle_framed(shard, websocket, bytes), &[][..]),
         };
-        if self.packet_memory.borrow().is_some() {
+        if self.packet_memory.borrow().is_some() || self.waiting.borrow().wait().is_some() {
             self.core.borrow_mut().handle_progress(now_ms(shard));
         }
         // What came before the end is still taken.
@@ -254,6 +258,7 @@ impl MqttConnection {
     ) -> bool {
         let mut websocket = websocket.borrow_mut();
         let guard: Guard<'_> = &|handshake| super::origin::admit(shard, &self.session, handshake);
+        self.pending.borrow_mut().reserve_exact(bytes.len());
         let taken = websocket.handle_guarded_bytes(bytes, &mut self.pending.borrow_mut(), guard);
         let answer = websocket.poll_send();
         drop(websocket);
@@ -286,19 +291,18 @@ impl MqttConnection {
                 let used = self.take_frames(shard, fresh);
                 bytes = fresh.get(used..).unwrap_or_default().to_vec();
             } else {
+                bytes.reserve_exact(fresh.len());
                 bytes.extend_from_slice(fresh);
-                let used = self.take_frames(shard, &bytes);
-                if used == bytes.len() || used > MQTT_READ_AHEAD_BYTES {
-                    // Frees the buffer of a large packet.
+                if let used @ 1.. = self.take_frames(shard, &bytes) {
+                    // The capacity has to shrink with the reservation.
                     bytes = bytes.split_off(used);
-                } else {
-                    bytes.drain(..used);
                 }
             }
             self.take_overtaking_frames(shard, &mut bytes);
             *self.pending.borrow_mut() = bytes;
         }
         self.is_busy.set(false);
+        self.settle_input(shard);
         if let Some(fault) = self.core.borrow_mut().poll_fault() {
             refusals::report(self.peer(), &self.client_id.borrow(), &fault);
         }
@@ -605,6 +609,7 @@ impl MqttConnection {
         self.waiting.borrow_mut().discard();
         self.pending.take();
         self.packet_memory.take();
+        self.socket.release();
     }
 
     /// Ends the connection from this side.

@@ -1,4 +1,4 @@
-//! When a connection is read, and how long it may take: backpressure, memory for a large packet,
+//! When a connection is read, and how long it may take: backpressure, memory for its input,
 //! and timeouts.
 
 use std::rc::Rc;
@@ -6,6 +6,8 @@ use std::rc::Rc;
 use access::limits::REQUEST_OVERHEAD_BYTES;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
+use runtime::backpressure::input::{Buffered, Front, Step};
+use runtime::backpressure::limits::QUIET_BYTES_MAX;
 use runtime::memory_budget::Reservation;
 use runtime::task;
 
@@ -17,6 +19,9 @@ use crate::base::stall::{self, Purpose};
 use crate::base::{now_ms, refusals};
 use crate::client::ClientState;
 use crate::client::timers::SLOW_PACKET_MS;
+
+/// Bytes of a fixed header that may still lack the end of its length.
+const INCOMPLETE_HEADER_BYTES_MAX: usize = 4;
 
 /// The memory of a large packet that is being read.
 pub(super) struct PacketMemory {
@@ -55,10 +60,7 @@ impl MqttConnection {
     /// The time that the core or a slow packet has is over, perhaps.
     pub(crate) fn handle_timeout(self: &Rc<Self>, shard: &Rc<Shard>) {
         let now_ms = now_ms(shard);
-        // The socket is not read until the packet has its memory.
-        let awaits_memory = self.needed_bytes.get() > MQTT_READ_AHEAD_BYTES
-            && self.packet_memory.borrow().is_none();
-        if awaits_memory || self.delays_connack() {
+        if !self.socket.is_read() || self.delays_connack() {
             self.core.borrow_mut().handle_progress(now_ms);
         }
         self.core.borrow_mut().handle_timeout(now_ms);
@@ -110,15 +112,85 @@ impl MqttConnection {
             .map(|memory| memory.due_ms)
     }
 
-    /// Waits while more is read ahead than may be, and for the memory of a large packet.
-    pub(crate) async fn wait_for_room(self: &Rc<Self>, shard: &Rc<Shard>) {
-        while self.is_full() && !self.is_closed() {
-            self.room.wait().await;
+    /// Whether a message of this length is all that the client has sent, so that it need not wait
+    /// behind backlogs.
+    pub(crate) fn is_quiet(&self, message_bytes: usize) -> bool {
+        message_bytes <= QUIET_BYTES_MAX
+            && self.core.borrow().waiting_publishes() <= 1
+            && !self.socket.has_backlog()
+    }
+
+    /// What it has read and not passed on.
+    pub(crate) fn buffered(&self, shard: &Shard) -> Buffered {
+        let (core, waiting) = (self.core.borrow(), self.waiting.borrow());
+        let (bytes, needed) = (self.pending.borrow().len(), self.needed_bytes.get());
+        let is_blocked =
+            waiting.wait().is_some() || core.is_opening() || bytes > INCOMPLETE_HEADER_BYTES_MAX;
+        let front = if waiting.is_taken_over() {
+            Front::Covered(needed.max(MQTT_TAKEOVER_READ_BYTES))
+        } else if !core.is_open() && !core.is_opening() {
+            // A client that has not logged in must not make others wait. Its CONNECT is bounded.
+            Front::Covered(needed.max(bytes + 1))
+        } else if needed > 0 && self.packet_memory.borrow().is_some() {
+            Front::Covered(needed)
+        } else if needed > 0 {
+            Front::Incomplete(needed)
+        } else if !is_blocked {
+            Front::Unknown
+        } else if stall::is_stalled(shard) {
+            Front::Stalled
+        } else {
+            Front::Blocked
+        };
+        Buffered {
+            bytes,
+            message_bytes: waiting.unreserved_bytes(),
+            front,
         }
+    }
+
+    /// Gives back the memory of the input that has been passed on.
+    pub(super) fn settle_input(&self, shard: &Shard) {
+        if self.socket.has_reservation() {
+            self.socket.settle(shard, self.buffered(shard));
+        }
+    }
+
+    /// Waits until the socket may be read. Returns the state of the first packet, or `None` if the
+    /// connection is closed.
+    pub(crate) async fn wait_until_readable(self: &Rc<Self>, shard: &Rc<Shard>) -> Option<Front> {
+        while !self.is_closed() {
+            // Boxed, so that connections that never wait do not carry these states.
+            if self.needed_bytes.get() > MQTT_READ_AHEAD_BYTES
+                && self.packet_memory.borrow().is_none()
+            {
+                Box::pin(self.reserve_large_packet(shard)).await;
+                continue;
+            }
+            let buffered = self.buffered(shard);
+            match self.socket.poll_step(shard, buffered) {
+                Step::Read => return Some(buffered.front),
+                Step::Reserve => Box::pin(self.reserve_input(shard, buffered)).await,
+                Step::Pause => {
+                    let _paused = self.socket.pause(shard);
+                    self.room.wait().await;
+                }
+            }
+            self.core.borrow_mut().handle_progress(now_ms(shard));
+        }
+        None
+    }
+
+    async fn reserve_input(&self, shard: &Shard, buffered: Buffered) {
+        task::select! {
+            biased;
+            () = self.socket.reserve(shard, buffered) => {}
+            () = self.room.until(|| self.is_closed() || self.is_taken_over()) => {}
+        }
+    }
+
+    async fn reserve_large_packet(self: &Rc<Self>, shard: &Rc<Shard>) {
         let needed = self.needed_bytes.get();
-        if needed <= MQTT_READ_AHEAD_BYTES || self.packet_memory.borrow().is_some() {
-            return;
-        }
         // A retained message is held beside its batch until that is committed.
         let is_retained = self
             .pending
@@ -127,7 +199,8 @@ impl MqttConnection {
             .is_some_and(|first| first & 0xf1 == 0x31);
         let bytes = needed * (1 + usize::from(is_retained));
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX) + REQUEST_OVERHEAD_BYTES;
-        let reserved = self.unless_closed(Box::pin(reserve_packet(shard, needed, bytes)));
+        let _paused = self.socket.pause(shard);
+        let reserved = self.unless_closed(reserve_packet(shard, needed, bytes));
         let Some((reservation, is_transit)) = reserved.await else {
             return;
         };
@@ -142,14 +215,5 @@ impl MqttConnection {
         }));
         self.core.borrow_mut().handle_progress(now_ms(shard));
         self.watch_timeout(shard);
-    }
-
-    fn is_full(&self) -> bool {
-        let read_ahead = self.pending.borrow().len();
-        let bytes_max = match self.is_taken_over() {
-            true => MQTT_TAKEOVER_READ_BYTES,
-            false => MQTT_READ_AHEAD_BYTES,
-        };
-        read_ahead >= bytes_max.max(self.needed_bytes.get())
     }
 }

@@ -6,13 +6,9 @@ use std::time::Duration;
 /// alive, which starts again at each.
 pub const MQTT_THROTTLE_STEP: Duration = Duration::from_millis(500);
 
-/// Read buffer of an MQTT connection in bytes while little arrives: a packet of a sensor.
-pub const MQTT_READ_BUFFER_IDLE_BYTES: usize = 256;
-
-/// Read buffer of a busy MQTT connection in bytes, and how much is read ahead of what can be taken:
-/// a client that waits for acknowledgements sends PINGREQ, which must be seen. Beyond it the socket
-/// is not read; a larger packet waits for memory first.
-pub const MQTT_READ_AHEAD_BYTES: usize = 16 * 1024;
+/// Bytes that are read ahead of what can be taken: a client that waits for acknowledgements sends
+/// PINGREQ, which must be seen. A larger packet waits for the memory of a request first.
+pub const MQTT_READ_AHEAD_BYTES: usize = runtime::backpressure::limits::READ_AHEAD_BYTES;
 
 /// Bytes that wait for an MQTT client which does not read. Beyond it the connection closes.
 pub const MQTT_SEND_BYTES_MAX: usize = 512 * 1024;
@@ -175,6 +171,9 @@ pub const MQTT_UNCHECKED_SOCKETS_MAX: usize = 256;
 
 /// Time between two records of the memory that the MQTT home needs.
 pub const MQTT_MEMORY_RECORD_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Unsent bytes in a client's tunnel from which a relay stops reading its backlog.
+pub const MQTT_TUNNEL_UNSENT_BYTES: usize = 2 * 1024;
 
 /// Bytes that a relay leaves unsent in a client's socket, beside one write.
 pub const MQTT_RELAY_UNSENT_BYTES: usize = 16 * 1024;

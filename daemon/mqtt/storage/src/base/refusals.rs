@@ -25,7 +25,7 @@ limits! {
     PACKET_SIZE = "mqtt_packet_size", "refusing MQTT input: packet too large",
         "raise mqtt.packet.max.bytes";
     PACKET_TIMEOUT = "mqtt_packet_timeout",
-        "closing an MQTT connection: timeout receiving a large packet",
+        "closing an MQTT connection: timeout receiving a packet that holds shared memory",
         "check the client's link, or raise memory if other clients were waiting";
     PROTOCOL = "mqtt_protocol", "refusing an MQTT packet",
         "fix the client; no key changes this rule";

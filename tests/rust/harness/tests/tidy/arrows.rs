@@ -1,7 +1,7 @@
 //! The dependencies between the crates, as ARCHITECTURE.md describes them.
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-pub(crate) const ARROWS: [(&str, &[&str]); 55] = [
+pub(crate) const ARROWS: [(&str, &[&str]); 56] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -48,6 +48,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 55] = [
         "bridge",
         &["kafka-lite", "mirror", "mqtt-mapping", "mqtt-wire"],
     ),
+    ("backpressure", &[]),
     ("json-fields", &[]),
     ("mqtt-wire", &[]),
     ("mqtt-mapping", &["json-fields", "kafka-lite", "mqtt-wire"]),
@@ -84,7 +85,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 55] = [
     ("fleet-status", &["fleet", "health", "kafka-lite"]),
     ("schema", &[]),
     ("tier", &["kafka-coordinator", "kafka-lite", "storage"]),
-    ("daemon-runtime", &["kafka-lite", "storage"]),
+    ("daemon-runtime", &["backpressure", "kafka-lite", "storage"]),
     (
         "daemon-config",
         &[

@@ -9,14 +9,15 @@
 //!                   3. the home learns of a revoked certificate before the client's tunnel ends,
 //!                      which would publish its will.
 
+mod copy;
+
 use std::cell::Cell;
 use std::future::ready;
-use std::io::{ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
-use std::pin::pin;
 use std::rc::Rc;
 
+use access::inflow::ClientReader;
 use access::ticket::{ConnectionTicket, Transport};
 use access::{Client, Listener, Session};
 use config::listener::Authentication;
@@ -25,7 +26,7 @@ use mqtt::keep_alive::{KeepAlive, KeepAliveReader};
 use node::memory::{Kind, prices};
 use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
-use runtime::stream::{Reader, Stream, Writer};
+use runtime::stream::Stream;
 use runtime::sys::socket;
 use runtime::task;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -33,8 +34,7 @@ use storage::disk::Clock as _;
 use tracing::debug;
 
 use crate::base::limits::{
-    MQTT_HOME_WAIT, MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_READ_BUFFER_IDLE_BYTES,
-    MQTT_RELAY_CHECK_INTERVAL, MQTT_RELAY_UNSENT_BYTES,
+    MQTT_HOME_WAIT, MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_RELAY_UNSENT_BYTES,
 };
 use crate::base::{BaseState, refusals, role};
 use crate::client::reader::{self, Framing};
@@ -149,7 +149,7 @@ async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) 
 
 /// Copies bytes in both directions until the home ends the connection or goes down.
 async fn relay(
-    shard: &Shard,
+    shard: &Rc<Shard>,
     (client, framing): (Stream, Framing),
     tunnel: Tunnel,
     revocable: Option<&Relayed>,
@@ -164,17 +164,17 @@ async fn relay(
     };
     let (to_client, to_home) = (client.descriptor(), tunnel.stream.descriptor());
     socket::limit_unsent(to_client, MQTT_RELAY_UNSENT_BYTES);
-    let (mut client_reader, mut client_writer) = client.split();
+    let (client_reader, mut client_writer) = client.split();
+    let mut client_reader = ClientReader::new(shard, client_reader);
     let (mut home_reader, mut home_writer) = tunnel.stream.split();
     let upstream = async {
-        // On flash, the home may hold the response that would carry TCP's acknowledgement.
-        let acknowledged = shard.process().is_on_flash.then_some(to_client);
         let inspect = probe_without_keep_alive(to_client, framing);
-        copy(
+        let sockets = (to_client, to_home);
+        copy::to_home(
+            shard,
             &mut client_reader,
             &mut home_writer,
-            None,
-            acknowledged,
+            sockets,
             inspect,
         )
         .await;
@@ -183,8 +183,7 @@ async fn relay(
         drop(home_writer);
     };
     let downstream = async {
-        let watched = Some((to_home, to_client));
-        copy(&mut home_reader, &mut client_writer, watched, None, |_| {}).await;
+        copy::to_client(&mut home_reader, &mut client_writer, (to_home, to_client)).await;
         client_writer.send_close_notify();
         socket::shut_down(to_client);
         report().await;
@@ -222,64 +221,6 @@ async fn report_revocation(shard: &Shard, client: &Client) {
         && let Err(error) = peers::open_tunnel(shard, node, TunnelKind::Mqtt, &notice).await
     {
         debug!(node, %error, "failed to report a revoked client to the MQTT home");
-    }
-}
-
-/// Copies until either side ends. With `watched`, the sockets of reader and writer, a write that
-/// blocks is given up when the reader's peer has closed. With `acknowledged`, the reader's socket,
-/// TCP acknowledges each read at once. `inspect` sees each read.
-async fn copy(
-    reader: &mut Reader,
-    writer: &mut Writer,
-    watched: Option<(RawFd, RawFd)>,
-    acknowledged: Option<RawFd>,
-    mut inspect: impl FnMut(&[u8]),
-) {
-    let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
-    loop {
-        let result;
-        (result, buffer) = reader.read(buffer).await;
-        let Ok(1..) = result else { return };
-        let rest = reader::read_rest(reader, &mut buffer);
-        inspect(&buffer);
-        let count = buffer.len();
-        let is_full = buffer.capacity() == count;
-        while !buffer.is_empty() {
-            let mut result = writer.try_send(&[IoSlice::new(&buffer)]);
-            if result
-                .as_ref()
-                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
-            {
-                (result, buffer) = Box::pin(write(writer, buffer, watched)).await;
-            }
-            let Ok(written @ 1..) = result else { return };
-            buffer.drain(..written.min(buffer.len()));
-        }
-        if rest.is_err() {
-            return;
-        }
-        if let Some(descriptor) = acknowledged {
-            socket::acknowledge_now(descriptor);
-        }
-        reader::resize(&mut buffer, is_full, count);
-    }
-}
-
-async fn write(
-    writer: &mut Writer,
-    bytes: Vec<u8>,
-    watched: Option<(RawFd, RawFd)>,
-) -> (std::io::Result<usize>, Vec<u8>) {
-    let mut writing = pin!(writer.write(bytes));
-    let Some((source, target)) = watched else {
-        return writing.await;
-    };
-    loop {
-        match task::timeout(MQTT_RELAY_CHECK_INTERVAL, &mut writing).await {
-            Ok(written) => return written,
-            Err(_elapsed) if socket::peer_end(source).is_some() => socket::shut_down(target),
-            Err(_elapsed) => {}
-        }
     }
 }
 

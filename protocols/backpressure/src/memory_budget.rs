@@ -98,8 +98,29 @@ impl MemoryBudget {
 
     /// As [`MemoryBudget::try_reserve`], for a guest: half of the mark stays free for others.
     pub fn try_reserve_leaving_half(self: &Rc<Self>, bytes: u64) -> Option<Reservation> {
-        let fits = self.used_bytes().saturating_add(bytes) <= self.mark_bytes() >> 1;
+        self.try_reserve_below(bytes, self.mark_bytes() >> 1)
+    }
+
+    /// As [`MemoryBudget::try_reserve_leaving_half`], but a guest with a backlog also leaves half
+    /// of that to the quiet ones.
+    pub fn try_reserve_as_guest(
+        self: &Rc<Self>,
+        bytes: u64,
+        is_quiet: bool,
+    ) -> Option<Reservation> {
+        self.try_reserve_below(bytes, self.mark_bytes() >> if is_quiet { 1 } else { 2 })
+    }
+
+    fn try_reserve_below(self: &Rc<Self>, bytes: u64, used_bytes_max: u64) -> Option<Reservation> {
+        let fits = self.used_bytes().saturating_add(bytes) <= used_bytes_max;
         fits.then(|| self.try_reserve(bytes))?
+    }
+
+    /// As [`MemoryBudget::reserve`], for a client with a backlog. `turn` is a budget of 1, which
+    /// lets only one of these into the queue at a time. So the others wait behind one at most.
+    pub async fn reserve_in_turn(self: &Rc<Self>, bytes: u64, turn: &Rc<Self>) -> Reservation {
+        let _turn = turn.reserve(1).await;
+        self.reserve(bytes).await
     }
 
     /// Reserves, after all who came before.
@@ -228,6 +249,14 @@ impl Reservation {
     /// Bytes reserved.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Gives back what exceeds `bytes`.
+    pub fn shrink_to(&mut self, bytes: u64) {
+        if bytes < self.bytes {
+            let excess_bytes = std::mem::replace(&mut self.bytes, bytes) - bytes;
+            self.budget.release(excess_bytes);
+        }
     }
 
     /// Takes what is missing to `bytes` if it is there at once; whether nothing is missing now.
@@ -378,6 +407,33 @@ mod tests {
         drop((large, small));
         assert_eq!(budget.used_bytes(), 0);
         assert_eq!(budget.high_water_bytes(), 90);
+    }
+
+    #[test]
+    fn a_quiet_client_waits_behind_one_backlog_only() {
+        let (budget, turn) = (MemoryBudget::new("test", 100), MemoryBudget::new("turn", 1));
+        let context = &mut Context::from_waker(Waker::noop());
+        let mut taken = budget.try_reserve(80).unwrap();
+        let mut backlogs = [(); 3].map(|()| Box::pin(budget.reserve_in_turn(50, &turn)));
+        for backlog in &mut backlogs {
+            assert!(backlog.as_mut().poll(context).is_pending());
+        }
+        let mut quiet = budget.reserve(10);
+        assert!(poll(&mut quiet).is_pending());
+        taken.shrink_to(40);
+        drop((ready(&mut quiet), taken));
+        for backlog in &mut backlogs {
+            assert!(backlog.as_mut().poll(context).is_ready());
+        }
+    }
+
+    #[test]
+    fn guests_with_a_backlog_leave_memory_to_quiet_ones() {
+        let budget = MemoryBudget::new("test", 100);
+        let _backlog = budget.try_reserve_as_guest(25, false).unwrap();
+        assert!(budget.try_reserve_as_guest(1, false).is_none());
+        let _quiet = budget.try_reserve_as_guest(25, true).unwrap();
+        assert!(budget.try_reserve_as_guest(1, true).is_none());
     }
 
     #[test]

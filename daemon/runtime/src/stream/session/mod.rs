@@ -5,18 +5,21 @@
 //!                      and not while the sending half waits for the socket.
 //!                   3. the session is given input only when it holds no decrypted bytes.
 
+mod receiving;
+
 use std::cell::{Cell, RefCell};
-use std::io::{self, BufRead, IoSlice, Read, Write};
+use std::io::{self, BufRead, IoSlice, Write};
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
 use monoio::buf::IoBufMut;
-use monoio::io::{AsyncReadRent, AsyncWriteRentExt, OwnedReadHalf, OwnedWriteHalf};
+use monoio::io::{AsyncWriteRentExt, OwnedWriteHalf};
 use monoio::net::TcpStream;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 
-use crate::limits::{TLS_CHUNK_BYTES, TLS_IDLE_BUFFER_BYTES, TLS_SMALL_HANDSHAKE_BYTES};
+pub(super) use self::receiving::Receiving;
+use crate::limits::{TLS_CHUNK_BYTES, TLS_SMALL_HANDSHAKE_BYTES};
 use crate::sys::buffer::Filler;
 use crate::sys::socket;
 
@@ -39,14 +42,6 @@ pub(super) struct Session {
 #[derive(Default)]
 struct Traffic(Cell<i64>);
 
-/// The state of the receiving half.
-pub(super) struct Receiving {
-    session: Rc<Session>,
-    /// Bytes from the socket; the session has taken those before `start`.
-    input: Vec<u8>,
-    start: usize,
-}
-
 /// The state of the sending half.
 pub(super) struct Sending {
     session: Rc<Session>,
@@ -56,9 +51,6 @@ pub(super) struct Sending {
 
 /// Writes to a socket without waiting.
 struct Socket(RawFd);
-
-/// A source that never has anything.
-struct NoInput;
 
 pub(super) fn io_error(error: rustls::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
@@ -143,123 +135,6 @@ impl Traffic {
         let surplus = self.0.get().max(0);
         self.0.set(self.0.get() - surplus);
         surplus.unsigned_abs()
-    }
-}
-
-impl Receiving {
-    pub(super) fn new(session: Rc<Session>) -> Self {
-        Self {
-            session,
-            input: Vec::new(),
-            start: 0,
-        }
-    }
-
-    pub(super) fn session(&self) -> &Session {
-        &self.session
-    }
-
-    /// Decrypts into the buffer until it is full or the socket would have to be waited for again.
-    pub(super) async fn read<B: IoBufMut>(
-        &mut self,
-        half: &mut OwnedReadHalf<TcpStream>,
-        buffer: &mut B,
-    ) -> io::Result<usize> {
-        let mut filler = Filler::new(buffer);
-        loop {
-            let is_open = self.session.take_plaintext(&mut filler)?;
-            let must_wait = self.start == self.input.len();
-            let has_result = filler.remaining() == 0 || (must_wait && filler.filled() > 0);
-            if !is_open || has_result || !self.receive(half, filler.remaining()).await? {
-                return Ok(filler.filled());
-            }
-        }
-    }
-
-    /// Waits until a read has something to begin with. False if the stream ends or fails first.
-    pub(super) async fn wait_for_input(&mut self, half: &mut OwnedReadHalf<TcpStream>) -> bool {
-        let has_input =
-            self.start < self.input.len() || !self.session.connection.borrow().wants_read();
-        has_input || matches!(self.fetch(half, 0).await, Ok(true))
-    }
-
-    /// Gives the session more input, waiting for it if necessary. Returns false at the end of the
-    /// stream. About `wanted_bytes` are fetched at once if they have arrived.
-    pub(super) async fn receive(
-        &mut self,
-        half: &mut OwnedReadHalf<TcpStream>,
-        wanted_bytes: usize,
-    ) -> io::Result<bool> {
-        if self.start == self.input.len() && !self.fetch(half, wanted_bytes).await? {
-            return Ok(false);
-        }
-        self.decrypt()
-    }
-
-    /// Appends to the buffer until it is full, the stream ends or the socket says `WouldBlock`.
-    pub(super) fn read_arrived(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
-        let mut part = Vec::with_capacity(buffer.capacity() - buffer.len());
-        let result = self.fill_without_waiting(&mut Filler::new(&mut part));
-        buffer.append(&mut part);
-        result
-    }
-
-    fn fill_without_waiting(&mut self, filler: &mut Filler<'_, Vec<u8>>) -> io::Result<()> {
-        while self.session.take_plaintext(filler)? && filler.remaining() > 0 {
-            if self.start == self.input.len() {
-                self.start = 0;
-                self.input.clear();
-                socket::try_receive(self.session.descriptor, &mut self.input)?;
-            }
-            if self.input.is_empty() || !self.decrypt()? {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Gives the session the input that was fetched. Returns false if it takes no more.
-    fn decrypt(&mut self) -> io::Result<bool> {
-        let mut rest = self.input.get(self.start..).unwrap_or_default();
-        let mut connection = self.session.connection.borrow_mut();
-        let count = connection.read_tls(&mut rest)?;
-        self.start += count;
-        self.session.received.add(count);
-        let processed = connection.process_new_packets();
-        drop(connection);
-        if let Err(error) = processed {
-            // The alert tells the peer why, if it still listens.
-            let _best_effort: io::Result<()> = self.session.try_flush();
-            return Err(io_error(error));
-        }
-        Ok(count > 0)
-    }
-
-    /// Waits with a small buffer, and takes a larger one only for bytes that are there.
-    async fn fetch(
-        &mut self,
-        half: &mut OwnedReadHalf<TcpStream>,
-        wanted_bytes: usize,
-    ) -> io::Result<bool> {
-        let mut input = std::mem::take(&mut self.input);
-        self.start = 0;
-        input.clear();
-        if input.capacity() != TLS_IDLE_BUFFER_BYTES {
-            input = Vec::with_capacity(TLS_IDLE_BUFFER_BYTES);
-            // The session shrinks its own buffer when it is asked to read.
-            let mut connection = self.session.connection.borrow_mut();
-            let _would_block: io::Result<usize> = connection.read_tls(&mut NoInput);
-        }
-        let (result, mut input) = half.read(input).await;
-        if result? == input.capacity() {
-            input.reserve_exact(wanted_bytes.clamp(3 * TLS_IDLE_BUFFER_BYTES, TLS_CHUNK_BYTES));
-            match socket::try_receive(self.session.descriptor, &mut input) {
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                Ok(_) | Err(_) => {}
-            }
-        }
-        self.input = input;
-        Ok(!self.input.is_empty())
     }
 }
 
@@ -391,11 +266,5 @@ impl Write for Socket {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-impl Read for NoInput {
-    fn read(&mut self, _buffer: &mut [u8]) -> io::Result<usize> {
-        Err(io::ErrorKind::WouldBlock.into())
     }
 }

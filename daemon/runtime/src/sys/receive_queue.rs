@@ -1,0 +1,57 @@
+//! The kernel's queue of bytes that have arrived on a socket and are not read yet.
+//!
+//! The caller owns each socket. After an error, its queue only keeps its size.
+
+use std::os::fd::{BorrowedFd, RawFd};
+
+use backpressure::limits::{QUEUE_BYTES_DEFAULT, QUEUE_GROWTH_FACTOR};
+use backpressure::receive_queue::Size;
+
+use super::socket::{queued_bytes, set_option};
+
+/// Since Linux 5.14. It says which buffers the kernel may not resize.
+const SO_BUF_LOCK: libc::c_int = 72;
+const SOCK_RCVBUF_LOCK: u64 = 2;
+
+/// The bytes in the queue, without the kernel's overhead.
+pub fn unread_bytes(descriptor: RawFd) -> usize {
+    queued_bytes(descriptor, libc::FIONREAD).map_or(0, |bytes| bytes as usize)
+}
+
+/// The memory that the queue may take.
+pub fn size_bytes(descriptor: RawFd) -> u64 {
+    // SAFETY: the caller owns the open socket and keeps it open during this call.
+    let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
+    rustix::net::sockopt::socket_recv_buffer_size(socket).map_or(0, |bytes| bytes as u64)
+}
+
+/// Sets that size. What is queued already stays.
+pub fn resize(descriptor: RawFd, size: Size) {
+    let lock = |flags| set_option(descriptor, libc::SOL_SOCKET, SO_BUF_LOCK, flags);
+    match size {
+        Size::Capped(bytes) => {
+            // Locking keeps a size above `net.core.rmem_max`, which could not be set.
+            let has_size = bytes > QUEUE_BYTES_DEFAULT && bytes == size_bytes(descriptor);
+            if !has_size || !lock(SOCK_RCVBUF_LOCK) {
+                cap(descriptor, bytes);
+            }
+        }
+        Size::Automatic => {
+            let bytes = size_bytes(descriptor);
+            if bytes < QUEUE_BYTES_DEFAULT {
+                cap(descriptor, QUEUE_BYTES_DEFAULT);
+            }
+            if !lock(0) {
+                let bytes = QUEUE_GROWTH_FACTOR * bytes.max(QUEUE_BYTES_DEFAULT);
+                cap(descriptor, bytes);
+            }
+        }
+    }
+}
+
+fn cap(descriptor: RawFd, bytes: u64) {
+    // The kernel doubles the value.
+    set_option(descriptor, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes >> 1);
+    // On an open connection, the limit of the window does not follow by itself.
+    set_option(descriptor, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, bytes);
+}

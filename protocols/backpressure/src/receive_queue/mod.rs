@@ -1,0 +1,220 @@
+//! The sizes of the kernel's receive queues, which a cgroup charges to the broker.
+//!
+//! With few connections the kernel sizes them. With many, half of the pool's unused memory is
+//! divided into equal *shares*, and a quarter is *spare*. A sender that is limited by its queue
+//! borrows from the spare: first Linux's default size, and then the kernel's automatic sizing.
+//!
+//! Invariants:
+//! 1. A queue counts as its share and its loan. A new loan never exceeds what is left of the spare.
+//! 2. If a sender is refused, the next review ends the loans of slow senders, and divides the spare
+//!    equally among the fast ones.
+
+#[cfg(test)]
+mod simulation;
+
+use crate::limits::{
+    FAST_SENDER_MS, QUEUE_BYTES_DEFAULT, QUEUE_BYTES_MIN, QUEUE_GROWTH_FACTOR, SPARE_BYTES_MIN,
+    UNCAPPED_CONNECTIONS_MAX,
+};
+
+/// A share that covers the growth of a queue of the default size.
+const AUTOMATIC_BYTES_MIN: u64 = QUEUE_GROWTH_FACTOR * QUEUE_BYTES_DEFAULT;
+
+/// What a socket is to be set to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Size {
+    /// The kernel sizes its queue.
+    Automatic,
+    /// Its queue has so many bytes.
+    Capped(u64),
+}
+
+/// The state of the process.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// The client connections of all shards.
+    pub connection_count: u64,
+    /// What nothing uses of the pool.
+    pub unused_bytes: u64,
+    /// At least 1.
+    pub shard_count: u64,
+}
+
+/// The account of one socket.
+#[derive(Debug)]
+pub struct Queue {
+    size: Size,
+    /// Its cap, or its size at the last measurement.
+    bytes: u64,
+    loan_bytes: u64,
+    /// Since `checked_ms`.
+    read_bytes: u64,
+    checked_ms: u64,
+    fast_until_ms: u64,
+}
+
+/// The account of a shard. Its methods take `measure`, which asks the kernel for the present size
+/// of the socket's queue, and return the new size if that has changed.
+#[derive(Debug, Default)]
+pub struct Queues {
+    /// `None` while there are few connections.
+    share_bytes: Option<u64>,
+    spare_bytes: u64,
+    lent_bytes: u64,
+    /// The fast senders at the last review.
+    fast_count: u64,
+    has_refused: bool,
+}
+
+impl Queue {
+    /// A socket that was just accepted. [`Queues::review`] gives it its size.
+    #[must_use]
+    pub const fn new(now_ms: u64) -> Self {
+        Self {
+            size: Size::Automatic,
+            bytes: QUEUE_BYTES_DEFAULT,
+            loan_bytes: 0,
+            read_bytes: 0,
+            checked_ms: now_ms,
+            fast_until_ms: 0,
+        }
+    }
+
+    /// Counts a read. Returns whether [`Queues::check`] is due.
+    #[inline]
+    pub const fn handle_read(&mut self, bytes: u64) -> bool {
+        self.read_bytes += bytes;
+        self.read_bytes >= self.bytes >> 1
+    }
+
+    /// Whether it has recently passed a quarter of its size in a second. Its overhead and TCP's
+    /// window leave a sender about that much in each round trip.
+    #[must_use]
+    pub const fn is_fast(&self, now_ms: u64) -> bool {
+        now_ms < self.fast_until_ms
+    }
+
+    /// Its cap, or its size at the last measurement.
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
+
+impl Queues {
+    /// Computes the share. Returns whether it has changed, so that all queues need a review. It
+    /// changes in steps, and rises only with `may_rise`, so that reviews are rare.
+    pub fn handle_load(&mut self, load: Load, may_rise: bool) -> bool {
+        let spare_bytes = (load.unused_bytes >> 2).max(SPARE_BYTES_MIN);
+        self.spare_bytes = spare_bytes.div_euclid(load.shard_count);
+        let fitting_bytes = (load.unused_bytes >> 1).div_euclid(load.connection_count.max(1));
+        let target_bytes = (fitting_bytes - (fitting_bytes >> 3)).max(QUEUE_BYTES_MIN);
+        let is_shared = load.connection_count > UNCAPPED_CONNECTIONS_MAX;
+        let target = is_shared.then_some(target_bytes);
+        let is_changed = match self.share_bytes {
+            None => is_shared,
+            Some(_) if !is_shared => may_rise,
+            Some(bytes) if bytes > fitting_bytes.max(QUEUE_BYTES_MIN) => true,
+            Some(bytes) => may_rise && target_bytes > bytes + (bytes >> 2),
+        };
+        if is_changed {
+            self.share_bytes = target;
+        }
+        is_changed
+    }
+
+    /// Whether queues are capped at all.
+    #[must_use]
+    pub const fn is_shared(&self) -> bool {
+        self.share_bytes.is_some()
+    }
+
+    /// Whether the loans need a review.
+    #[must_use]
+    pub const fn is_short(&self) -> bool {
+        self.has_refused || self.lent_bytes > self.spare_bytes
+    }
+
+    /// Precedes a review of all queues, of which so many are [fast](Queue::is_fast).
+    pub const fn begin_review(&mut self, fast_count: u64) {
+        (self.fast_count, self.has_refused) = (fast_count, false);
+    }
+
+    /// Sizes a queue by the present share.
+    pub fn review(
+        &mut self,
+        queue: &mut Queue,
+        now_ms: u64,
+        measure: impl FnOnce() -> u64,
+    ) -> Option<Size> {
+        let may_borrow = queue.is_fast(now_ms);
+        self.resize(queue, may_borrow, measure)
+    }
+
+    /// Lets the queue of a fast sender grow. See [`Queue::handle_read`].
+    pub fn check(
+        &mut self,
+        queue: &mut Queue,
+        now_ms: u64,
+        measure: impl FnOnce() -> u64,
+    ) -> Option<Size> {
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut queue.checked_ms, now_ms));
+        let read_bytes = std::mem::take(&mut queue.read_bytes);
+        if read_bytes.saturating_mul(1000) >= (queue.bytes >> 2).saturating_mul(elapsed_ms) {
+            queue.fast_until_ms = now_ms + FAST_SENDER_MS;
+        } else if queue.size != Size::Automatic {
+            return None;
+        }
+        self.resize(queue, true, measure)
+    }
+
+    /// Ends the loan of a socket.
+    pub fn handle_closed(&mut self, queue: &mut Queue) {
+        self.lent_bytes -= std::mem::take(&mut queue.loan_bytes);
+    }
+
+    fn resize(
+        &mut self,
+        queue: &mut Queue,
+        may_borrow: bool,
+        measure: impl FnOnce() -> u64,
+    ) -> Option<Size> {
+        self.handle_closed(queue);
+        let size = match self.share_bytes {
+            None => Size::Automatic,
+            Some(share_bytes) if !may_borrow && share_bytes < AUTOMATIC_BYTES_MIN => {
+                Size::Capped(share_bytes)
+            }
+            Some(share_bytes) => {
+                // The system's limit may have kept an earlier cap from taking effect.
+                queue.bytes = measure().max(queue.bytes.min(QUEUE_BYTES_DEFAULT));
+                self.grow(queue, share_bytes, may_borrow)
+            }
+        };
+        queue.bytes = match size {
+            Size::Automatic => queue.bytes.max(QUEUE_BYTES_DEFAULT),
+            Size::Capped(bytes) => bytes,
+        };
+        (std::mem::replace(&mut queue.size, size) != size).then_some(size)
+    }
+
+    /// The next larger size, or else what is available.
+    fn grow(&mut self, queue: &mut Queue, share_bytes: u64, may_borrow: bool) -> Size {
+        let fair_bytes = self.spare_bytes.div_euclid(self.fast_count.max(1));
+        let free_bytes = self.spare_bytes.saturating_sub(self.lent_bytes);
+        let available_bytes = share_bytes + u64::from(may_borrow) * free_bytes.min(fair_bytes);
+        let bytes = queue.bytes.max(QUEUE_BYTES_DEFAULT);
+        let is_small = queue.bytes < QUEUE_BYTES_DEFAULT && share_bytes < AUTOMATIC_BYTES_MIN;
+        let wanted_bytes = bytes * if is_small { 1 } else { QUEUE_GROWTH_FACTOR };
+        let (size, counted_bytes) = if !is_small && wanted_bytes <= available_bytes {
+            (Size::Automatic, wanted_bytes)
+        } else {
+            let cap_bytes = bytes.clamp(share_bytes, available_bytes);
+            (Size::Capped(cap_bytes), cap_bytes)
+        };
+        self.has_refused |= may_borrow && wanted_bytes > available_bytes;
+        queue.loan_bytes = counted_bytes.saturating_sub(share_bytes);
+        self.lent_bytes += queue.loan_bytes;
+        size
+    }
+}

@@ -1,0 +1,192 @@
+//! Senders on links of 100 ms, and a kernel that doubles the queues which limit them.
+//!
+//! A tick is one round trip, in which a sender passes up to half of its queue.
+
+use mqtt_wire::testing::Random;
+
+use super::{Load, Queue, Queues, Size};
+use crate::limits::{QUEUE_BYTES_DEFAULT, QUEUE_BYTES_MIN, SPARE_BYTES_MIN};
+
+const TICK_MS: u64 = 100;
+const REVIEW_MS: u64 = 2000;
+const KERNEL_BYTES_MAX: u64 = 6 << 20;
+
+struct Socket {
+    queue: Queue,
+    size: Size,
+    kernel_bytes: u64,
+    /// What its sender would pass in a tick.
+    demand_bytes: u64,
+}
+
+#[derive(Default)]
+struct Shard {
+    queues: Queues,
+    sockets: Vec<Socket>,
+    unused_bytes: u64,
+    now_ms: u64,
+}
+
+impl Socket {
+    fn apply(&mut self, size: Option<Size>) {
+        let Some(size) = size else { return };
+        self.size = size;
+        self.kernel_bytes = match size {
+            Size::Automatic => self.kernel_bytes.max(QUEUE_BYTES_DEFAULT),
+            Size::Capped(bytes) => bytes,
+        };
+    }
+
+    fn review(&mut self, queues: &mut Queues, now_ms: u64) {
+        let size = queues.review(&mut self.queue, now_ms, || self.kernel_bytes);
+        self.apply(size);
+    }
+
+    fn passed_bytes(&self) -> u64 {
+        self.demand_bytes.min(self.kernel_bytes >> 1)
+    }
+}
+
+impl Shard {
+    fn new(unused_bytes: u64) -> Self {
+        Self {
+            unused_bytes,
+            ..Self::default()
+        }
+    }
+
+    fn update_share(&mut self, may_rise: bool) -> bool {
+        let load = Load {
+            connection_count: self.sockets.len() as u64,
+            unused_bytes: self.unused_bytes,
+            shard_count: 1,
+        };
+        self.queues.handle_load(load, may_rise)
+    }
+
+    fn review(&mut self) {
+        let sockets = self.sockets.iter();
+        let fast = sockets.filter(|socket| socket.queue.is_fast(self.now_ms));
+        self.queues.begin_review(fast.count() as u64);
+        for socket in &mut self.sockets {
+            socket.review(&mut self.queues, self.now_ms);
+        }
+    }
+
+    /// Returns how often all sockets were resized.
+    fn accept(&mut self, count: usize, demand_bytes: u64) -> usize {
+        let mut review_count = 0;
+        for _ in 0..count {
+            self.sockets.push(Socket {
+                queue: Queue::new(self.now_ms),
+                size: Size::Automatic,
+                kernel_bytes: QUEUE_BYTES_DEFAULT,
+                demand_bytes,
+            });
+            if self.update_share(false) {
+                self.review();
+                review_count += 1;
+            }
+            (self.sockets.last_mut().unwrap()).review(&mut self.queues, self.now_ms);
+        }
+        review_count
+    }
+
+    fn close(&mut self, count: usize) {
+        for mut socket in self.sockets.drain(..count) {
+            self.queues.handle_closed(&mut socket.queue);
+        }
+    }
+
+    fn run(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.now_ms += TICK_MS;
+            for socket in &mut self.sockets {
+                let bytes = socket.passed_bytes();
+                if socket.size == Size::Automatic && bytes < socket.demand_bytes {
+                    socket.kernel_bytes = (2 * socket.kernel_bytes).min(KERNEL_BYTES_MAX);
+                }
+                if bytes > 0 && socket.queue.handle_read(bytes) {
+                    let measure = || socket.kernel_bytes;
+                    let size = self.queues.check(&mut socket.queue, self.now_ms, measure);
+                    socket.apply(size);
+                }
+            }
+            if self.now_ms.is_multiple_of(REVIEW_MS)
+                && (self.update_share(true) || self.queues.is_short())
+            {
+                self.review();
+            }
+            self.assert_bounded();
+        }
+    }
+
+    fn assert_bounded(&self) {
+        let count = self.sockets.len() as u64;
+        let bytes_max = (self.unused_bytes >> 1).max(count * QUEUE_BYTES_MIN)
+            + (self.unused_bytes >> 2).max(SPARE_BYTES_MIN);
+        let sizes = self.sockets.iter().map(|socket| socket.kernel_bytes);
+        assert!(sizes.clone().all(|bytes| bytes >= QUEUE_BYTES_MIN));
+        let total_bytes: u64 = sizes.sum();
+        assert!(count <= 100 || total_bytes <= bytes_max, "{total_bytes}");
+    }
+
+    fn are_all_automatic(&self) -> bool {
+        (self.sockets.iter()).all(|socket| socket.size == Size::Automatic)
+    }
+}
+
+#[test]
+fn the_kernel_sizes_the_queues_of_few_connections_and_those_of_a_server() {
+    let mut shard = Shard::new(0);
+    shard.accept(100, 10 << 20);
+    shard.run(30);
+    assert!(shard.are_all_automatic());
+    shard.accept(1, 0);
+    shard.assert_bounded();
+    shard.close(1);
+    shard.run(20);
+    assert!(shard.are_all_automatic());
+    let mut server = Shard::new(16 << 30);
+    server.accept(2000, 100_000);
+    server.run(30);
+    assert!(server.are_all_automatic());
+}
+
+#[test]
+fn a_producer_keeps_its_rate_beside_idle_devices() {
+    let mut shard = Shard::new(90_000_000);
+    assert!(shard.accept(2000, 0) < 30);
+    shard.accept(1, 10 << 20);
+    shard.run(12);
+    for _ in 0..100 {
+        shard.run(1);
+        assert_eq!(shard.sockets[2000].kernel_bytes, KERNEL_BYTES_MAX);
+    }
+}
+
+#[test]
+fn queues_stay_within_the_unused_memory_and_fast_senders_get_equal_parts() {
+    for seed in test_seeds::shifted(0..20) {
+        let mut random = Random(seed);
+        let mut shard = Shard::new([0, 10_000_000, 90_000_000][random.below(3)]);
+        for _ in 0..12 {
+            let demand_bytes = [0, 100, 20_000, 10 << 20][random.below(4)];
+            shard.accept(1 + random.below(400), demand_bytes);
+            shard.close(random.below(shard.sockets.len()) >> 2);
+            shard.run(random.below(40));
+        }
+        // Two senders go on, and two new ones must get their part of what others have borrowed.
+        shard.accept(100, 0);
+        for (number, socket) in shard.sockets.iter_mut().enumerate() {
+            socket.demand_bytes = if number < 2 { 10 << 20 } else { 0 };
+        }
+        shard.accept(2, 10 << 20);
+        shard.run(150);
+        for socket in shard.sockets.iter().filter(|it| it.demand_bytes > 0) {
+            assert!(socket.kernel_bytes >= SPARE_BYTES_MIN >> 4, "seed {seed}");
+        }
+        shard.close(shard.sockets.len());
+        assert_eq!(shard.queues.lent_bytes, 0, "seed {seed}");
+    }
+}
