@@ -9,7 +9,7 @@ use super::Lane;
 
 /// The protocol versions of this release. A release that adds a call or a catalog command raises
 /// `max`. Versions 1 and 2 are offered because a catalog may still name them.
-pub const VERSIONS: Versions = Versions { min: 1, max: 3 };
+pub const VERSIONS: Versions = Versions { min: 1, max: 4 };
 
 /// A range of protocol versions, inclusive. A link uses the highest that both ends have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
