@@ -154,6 +154,24 @@ fn what_needs_no_action_or_has_another_check_is_a_remark() {
 }
 
 #[test]
+fn retries_early_closes_and_forgotten_alarms_warn_for_five_minutes() {
+    for (cause, detail) in [
+        (Cause::Retried, "the module failed on 2 records"),
+        (Cause::EarlyClose, "intervals closed early 2 times"),
+        (Cause::ForgottenAlarm, "2 alarms forgotten"),
+    ] {
+        let mut tracker = Tracker::default();
+        for (second, warns) in [(1, true), (300, true), (301, false)] {
+            let mut all = counted(cause, &[(1, 2)]);
+            tracker.handle_sample(Duration::from_secs(second), &mut all);
+            let row = first_row(all, &site("readings"));
+            assert_eq!(row.is_warning(), warns, "{cause:?} at {second}");
+            assert!(row.detail.unwrap().starts_with(detail), "{cause:?}");
+        }
+    }
+}
+
+#[test]
 fn commands_without_a_key_warn_for_five_minutes_unless_corrected() {
     let mut tracker = Tracker::default();
     for (second, misses, corrected_misses, warns) in [

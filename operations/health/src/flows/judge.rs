@@ -103,17 +103,45 @@ fn field(flow: &Flow, misses: &Misses) -> Option<(String, &'static str)> {
         // These need no action, or another check reports them.
         Cause::OptionalField | Cause::CommandKey | Cause::Expired | Cause::Storm => return None,
         Cause::Denied | Cause::Rejected | Cause::Lost => return None,
+        Cause::Retried | Cause::EarlyClose | Cause::ForgottenAlarm => return None,
     };
     let key = [word, &flow.owner, &flow.source, &misses.field].join("\n");
     Some((key, advice))
+}
+
+/// The advice for misses that are a warning only while they are recent.
+fn advice_while_recent(flow: &Flow, misses: &Misses) -> Option<String> {
+    let advice = match misses.cause {
+        Cause::CommandKey if misses.tally.misses > misses.tally.corrected_misses => {
+            "give each record the device's name as its key, or remove {key} from the rule"
+        }
+        Cause::Retried => {
+            return Some(format!(
+                "each failure has cost the module its state, so outputs may be missing; `sluice \
+                 transform logs {}` shows the cause",
+                flow.owner
+            ));
+        }
+        Cause::EarlyClose => {
+            "no reading is left out, but an interval gets several summaries; raise the transform's \
+             `memory`"
+        }
+        Cause::ForgottenAlarm => {
+            "such an alarm may be raised again or never cleared; check WHERE and CLEAR, or give \
+             the input topic more partitions"
+        }
+        Cause::KeyField | Cause::TimeField | Cause::OptionalField | Cause::Member => return None,
+        Cause::Number | Cause::CommandKey | Cause::Expired | Cause::Denied => return None,
+        Cause::Rejected | Cause::Lost | Cause::Storm => return None,
+    };
+    Some(advice.to_owned())
 }
 
 fn of_misses(flow: &Flow, misses: &Misses, site: &Site) -> Note {
     let tally = &misses.tally;
     let all = describe_misses(misses, tally.misses);
     let is_recent = misses.age_seconds.unwrap_or(0) < REFUSAL_WARNING_TIME.as_secs();
-    if misses.cause == Cause::CommandKey && is_recent && tally.misses > tally.corrected_misses {
-        let advice = "give each record the device's name as its key, or remove {key} from the rule";
+    if is_recent && let Some(advice) = advice_while_recent(flow, misses) {
         return Note::new(all, None).advise(advice);
     }
     let Some((mark, advice)) = field(flow, misses) else {
@@ -152,6 +180,14 @@ fn describe_misses(misses: &Misses, number: u64) -> String {
         Cause::Rejected => format!("{records} rejected"),
         Cause::Lost => format!("{records} lost"),
         Cause::Storm => format!("{records} left out in a storm of reconnects"),
+        Cause::Retried => format!("the module failed on {records} before a retry succeeded"),
+        Cause::EarlyClose => {
+            format!(
+                "intervals closed early {} for lack of memory",
+                count(number, "time")
+            )
+        }
+        Cause::ForgottenAlarm => format!("{} forgotten at the limit", count(number, "alarm")),
     }
 }
 

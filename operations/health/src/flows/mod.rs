@@ -122,7 +122,7 @@ pub enum Cause {
     OptionalField,
     /// The value lacks a member that a built-in transform reads.
     Member,
-    /// A filter compares with a number, and the value is none.
+    /// `WHERE` compares with a number, and the value is none.
     Number,
     /// A command has no key from which its MQTT topic could be made.
     CommandKey,
@@ -136,6 +136,12 @@ pub enum Cause {
     Lost,
     /// More connection events waited than the queue takes.
     Storm,
+    /// A module has failed on it, and has finished it in a later attempt.
+    Retried,
+    /// `summary` has closed its intervals early, for lack of memory. This counts the closes.
+    EarlyClose,
+    /// `alarm` has forgotten a key, because too many were raised or waiting.
+    ForgottenAlarm,
 }
 
 /// The records that a flow has missed for one cause.
