@@ -163,6 +163,20 @@ impl Config {
         self.transforms.iter().filter_map(|table| table.sha256)
     }
 
+    /// The declared transforms that begin at the end of their input when they are new: an alarm or
+    /// a command must not come from an old reading.
+    pub fn transforms_starting_at_end(&self) -> impl Iterator<Item = &Definition> {
+        let is_command = |topic: &String| {
+            let rule = self.mqtt_publish_rules.rule(topic);
+            rule.is_some_and(|rule| !rule.retains())
+        };
+        let all = self.transforms.iter().map(|table| &table.definition);
+        all.filter(move |definition| {
+            definition.builtin == Some(Builtin::Alarm)
+                || definition.output_topics.iter().any(is_command)
+        })
+    }
+
     /// The name of the declared transform that runs right before this one in its chain.
     pub(crate) fn previous_in_chain(&self, name: &str) -> Option<&str> {
         let mut earlier = self.transforms.iter().rev().map(|table| &table.definition);
@@ -277,7 +291,8 @@ pub fn start_once(module: &Arc<Module>, definition: &Definition) -> Result<(), S
 }
 
 /// Checks that the pool holds the code of these transforms, each with the size of its file, and any
-/// one instance at its limit. Otherwise a record could wait for memory for ever.
+/// one instance at its limit beside all summaries, which never give way. Otherwise a record could
+/// wait for memory for ever.
 ///
 /// # Errors
 /// What is needed and what there is.
@@ -285,17 +300,25 @@ pub fn check_memory<'a>(
     pool: &MemoryPool,
     transforms: impl Iterator<Item = (&'a Definition, usize)>,
 ) -> Result<(), String> {
-    let (mut code_bytes, mut limit_bytes) = (0, 0);
+    let (mut code_bytes, mut summary_bytes, mut largest_bytes) = (0, 0, 0);
     for (definition, module_bytes) in transforms {
         code_bytes += Module::compiled_bytes(module_bytes);
-        limit_bytes = definition.instance_bytes_max().max(limit_bytes);
+        match definition.builtin == Some(Builtin::Summary) {
+            true => summary_bytes = definition.memory_bytes.saturating_add(summary_bytes),
+            false => largest_bytes = definition.instance_bytes_max().max(largest_bytes),
+        }
     }
-    if code_bytes + limit_bytes <= pool.limit_bytes() {
+    let limit_bytes = summary_bytes.saturating_add(largest_bytes);
+    let users = match summary_bytes {
+        0 => "an instance",
+        _ => "all summaries and one other instance",
+    };
+    if limit_bytes.saturating_add(code_bytes) <= pool.limit_bytes() {
         return Ok(());
     }
     let mib = |bytes: usize| format!("{} MiB", bytes.div_ceil(1 << 20));
     Err(format!(
-        "the transforms need {} for their code and {} for an instance, but get {} ({POOL_PERCENT} % \
+        "the transforms need {} for their code and {} for {users}, but get {} ({POOL_PERCENT} % \
          of `memory`); raise `memory` or lower the transform's memory limit",
         mib(code_bytes),
         mib(limit_bytes),

@@ -69,5 +69,9 @@ fn features_of(applied: &Config) -> Vec<String> {
     if (applied.transforms.iter()).any(|table| table.definition.reads_all_topics()) {
         names.push("redact-all-topics".to_owned());
     }
+    let mut transforms = applied.transforms.iter();
+    if transforms.any(|table| table.definition.has_stored_state()) {
+        names.push("summary-alarm".to_owned());
+    }
     names
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 use health::flows::{Cause, Flow, Kind, Tally};
 use node::shard::Shard;
 use storage::disk::Clock as _;
-use transform::{Definition, Expected, Place, Processor};
+use transform::{Builtin, Definition, Expected, Place, Processor};
 
+use super::limits::STORED_STATE_VERSION;
 use super::running::Running;
 use super::{PAUSED, status};
 
@@ -25,6 +26,17 @@ pub(super) fn describe(shard: &Shard, running: &Running) -> Flow {
     };
     flow.add_missed(Cause::Lost, running.skipped_records(shard));
     running.with_processor(|processor| add_counts(&mut flow, processor, shard.clock().now()));
+    // Release 0.8.0 could not decode the report.
+    if shard.all_members_support(STORED_STATE_VERSION) {
+        let counters = running.with_processor(|processor| *processor.counters());
+        let counters = counters.unwrap_or_default();
+        let overflow = match definition.builtin == Some(Builtin::Summary) {
+            true => Cause::EarlyClose,
+            false => Cause::ForgottenAlarm,
+        };
+        flow.add_missed(overflow, counters.overflows);
+        flow.add_missed(Cause::Retried, counters.retried_records);
+    }
     flow
 }
 

@@ -3,7 +3,11 @@
 //! A lane reads, runs a pass, commits its dead letters and outputs, and only then goes on. It needs
 //! no fencing: watermarks and checkpoints only ever state what is committed.
 
+mod stateful;
+
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +19,7 @@ use kafka_lite::record_batch::DecompressLimits;
 use node::limits::TIER_READ_TIMEOUT;
 use node::losses::{Cause, Recipient};
 use node::partition::{Isolation, Partition, ReadSignal};
+use node::readers::start::transform_start;
 use node::readers::{Position, Reader, ReaderKind};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
@@ -22,6 +27,7 @@ use runtime::task;
 use storage::disk::Clock;
 use transform::delivery::{Delivery, Source, Stream};
 use transform::state::{Checkpoint, StateKey};
+use transform::stateful::PartitionState;
 use transform::{Builtin, Output, Pass, PassOptions};
 
 use super::births::BirthLog;
@@ -43,7 +49,9 @@ pub(super) struct Lane {
     next_offset: Cell<Option<i64>>,
     /// What keeps it from going on.
     pub(super) fault: RefCell<Option<String>>,
-    /// The last committed checkpoint, and when it was written.
+    /// The memory of its [`PartitionState`].
+    pub(super) state_bytes: Cell<usize>,
+    /// The last committed checkpoint without its state, and when it was written.
     stored: RefCell<(Checkpoint, Duration)>,
     /// A checkpoint below this offset is replaced without delay.
     wanted_offset: Cell<i64>,
@@ -110,19 +118,17 @@ impl Lane {
             partition,
             next_offset: Cell::new(None),
             fault: RefCell::default(),
+            state_bytes: Cell::new(0),
             stored: RefCell::default(),
             wanted_offset: Cell::new(0),
             is_stopped: Cell::new(false),
             signal: RefCell::default(),
         });
         let own = Rc::clone(&lane);
+        running.lane_count.update(|count| count + 1);
         task::spawn(async move {
             let Err(Stopped) = own.run().await;
-            if own.checkpoint_due().is_some() {
-                // Without it the next lane replays a few seconds.
-                drop(own.write_checkpoint(None).await);
-                own.report_position();
-            }
+            own.running.lane_count.update(|count| count - 1);
             if own.running.is_retired.get() {
                 // As an orphan, it was loaded before its last checkpoint.
                 node::readers::reload(&own.shard);
@@ -151,16 +157,43 @@ impl Lane {
         }
     }
 
-    async fn run(&self) -> Result<std::convert::Infallible, Stopped> {
-        self.retry(async || self.write_checkpoint(None).await)
-            .await?;
-        let checkpoint = self.stored.borrow().0.next_offset;
-        // Without a checkpoint it begins at the start of the log, and has skipped nothing.
-        let mut offset = if checkpoint == 0 {
-            self.partition.first_offset()
-        } else {
-            checkpoint
-        };
+    async fn run(&self) -> Result<Infallible, Stopped> {
+        let checkpoint = self.first_checkpoint().await?;
+        if self.running.definition().has_stored_state() {
+            return self.run_with_state(checkpoint).await;
+        }
+        let Err(Stopped) = self.run_from(self.resume_offset(&checkpoint)).await;
+        if let Some(offset) = self.next_offset.get()
+            && self.checkpoint_due(offset, None).is_some()
+        {
+            // Without it the next lane replays a few seconds.
+            drop(self.commit(&Checkpoint::at(offset)).await);
+            self.report_position();
+        }
+        Err(Stopped)
+    }
+
+    /// Reads the checkpoint. A new transform that must not act on history stores its start first.
+    async fn first_checkpoint(&self) -> Result<Checkpoint, Stopped> {
+        let empty = Checkpoint::default();
+        let stored = self.retry(async || self.commit(&empty).await).await?;
+        let is_new = stored == empty && self.running.deployment.is_declared;
+        let start = transform_start(&self.shard, self.running.name(), &self.partition);
+        match start.filter(|_| is_new).map(Checkpoint::at) {
+            Some(start) => self.retry(async || self.commit(&start).await).await,
+            None => Ok(stored),
+        }
+    }
+
+    /// Without a checkpoint it begins at the start of the log, and has skipped nothing.
+    fn resume_offset(&self, checkpoint: &Checkpoint) -> i64 {
+        match checkpoint.next_offset {
+            0 => self.partition.first_offset(),
+            offset => offset,
+        }
+    }
+
+    async fn run_from(&self, mut offset: i64) -> Result<Infallible, Stopped> {
         if let Some(births) = self.births() {
             self.retry(async || births.load(offset, || self.check().is_err()).await)
                 .await?;
@@ -170,12 +203,12 @@ impl Lane {
             self.next_offset.set(Some(offset));
             self.check()?;
             self.report_position();
-            let due = self.checkpoint_due();
+            let due = self.checkpoint_due(offset, None);
             if due == Some(Duration::ZERO) {
-                self.retry(async || self.write_checkpoint(None).await)
-                    .await?;
+                let checkpoint = Checkpoint::at(offset);
+                self.retry(async || self.commit(&checkpoint).await).await?;
             } else if offset < self.partition.readable_end(Isolation::ReadCommitted) {
-                offset = self.step(offset).await?;
+                offset = self.step(offset..i64::MAX, None).await?;
                 self.shard.yield_now().await;
             } else {
                 self.wait_for_records(due).await;
@@ -239,13 +272,18 @@ impl Lane {
         }
     }
 
-    /// Transforms the next records; returns the offset after them.
-    async fn step(&self, offset: i64) -> Result<i64, Stopped> {
+    /// Transforms the first records at these offsets; returns the offset after them.
+    async fn step(
+        &self,
+        offsets: Range<i64>,
+        mut state: Option<&mut PartitionState>,
+    ) -> Result<i64, Stopped> {
         // Below the local start, a pass may span offsets that are in neither tier.
         let is_local = !self
             .partition
-            .is_remote(offset.max(self.partition.first_offset()));
-        let (pass, unsaved, _memory) = self.retry(async || self.transform(offset).await).await?;
+            .is_remote(offsets.start.max(self.partition.first_offset()));
+        let attempt = async || self.transform(&offsets, state.as_deref_mut()).await;
+        let (pass, unsaved, _memory) = self.retry(attempt).await?;
         let delivered = self.deliver(&pass).await;
         if !matches!(delivered, Ok(None)) {
             self.running.forget();
@@ -262,15 +300,21 @@ impl Lane {
     }
 
     /// Also returns the Sparkplug births that the pass has read.
-    async fn transform(&self, offset: i64) -> Result<(Pass, Output, Reservation), String> {
-        let (running, partition) = (&self.running, &self.partition);
+    async fn transform(
+        &self,
+        offsets: &Range<i64>,
+        state: Option<&mut PartitionState>,
+    ) -> Result<(Pass, Output, Reservation), String> {
+        let (running, partition, offset) = (&self.running, &self.partition, offsets.start);
         wait_for_input(partition, offset.max(partition.first_offset())).await?;
         let lock = running.lock().await;
         self.check().map_err(|Stopped| STOPPED)?;
         let first = offset.max(partition.first_offset());
-        let end = partition.readable_end(Isolation::ReadCommitted).max(first);
+        let end = partition.readable_end(Isolation::ReadCommitted);
+        let end = end.min(offsets.end).max(first);
         let mut pass = read_pass(&self.shard, running.recipient(), partition, (first, end)).await?;
-        let result = running.run(&self.shard, &lock, &mut pass, || self.check().is_err());
+        let is_stopped = || self.check().is_err();
+        let result = running.run_with_state(&self.shard, &lock, (&mut pass, state), is_stopped);
         let result = result.await.ok_or(STOPPED)?;
         if pass.range().is_empty() && first < end {
             result.map_err(|error| error.to_string())?;
@@ -303,16 +347,17 @@ impl Lane {
             if self.running.definition().builtin == Some(Builtin::Deadband) {
                 delivery.stop_when_covered();
             }
-            self.deliver_to(&source, name, delivery)
+            self.deliver_to(&source, (name, Stream::RefusedBy(name)), delivery)
         });
         let mut results = join_all(deliveries).await.into_iter();
         results.try_fold(None, |stopped_at, result| Ok(result?.or(stopped_at)))
     }
 
+    /// Delivers to the topic `name`. The stream `refused` gets the dead letters.
     async fn deliver_to(
         &self,
         source: &Source<'_>,
-        name: &str,
+        (name, refused): (&str, Stream<'_>),
         mut delivery: Delivery<'_>,
     ) -> Result<Option<i64>, Stopped> {
         loop {
@@ -326,7 +371,7 @@ impl Lane {
             if let Some(letters) = delivery.handle_refused(source, &reason) {
                 let transform = source.transform;
                 metrics::REJECTED.reached(format_args!("transform {transform}: {reason}"));
-                self.send_letters(source.producer_id(Stream::RefusedBy(name)), &letters)
+                self.send_letters(source.producer_id(refused), &letters)
                     .await?;
             }
         }
@@ -348,44 +393,50 @@ impl Lane {
         if chosen().is_none() {
             let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
             let partition = self.partition.index() % count.max(1);
-            self.write_checkpoint(Some((topic_id, partition))).await?;
+            let choice = Checkpoint {
+                targets: vec![(topic_id, partition)],
+                ..Checkpoint::default()
+            };
+            self.commit(&choice).await?;
         }
         let partition = chosen().ok_or("the output partition was not stored")?;
         Ok((topic, partition))
     }
 
-    /// The time until the next checkpoint; `None` if the stored one is up to date.
-    fn checkpoint_due(&self) -> Option<Duration> {
+    /// The time until a checkpoint at `offset` is due; `None` if the stored one is up to date.
+    /// `interval` replaces the usual time between checkpoints.
+    fn checkpoint_due(&self, offset: i64, interval: Option<Duration>) -> Option<Duration> {
         let (stored, written_at) = &*self.stored.borrow();
-        let records = self.next_offset.get()?.saturating_sub(stored.next_offset);
+        let records = offset.saturating_sub(stored.next_offset);
         // A lane that resumes below the log start would list delivered records as lost.
         let wanted_offset = self.partition.first_offset().max(self.wanted_offset.get());
-        let due = match stored.next_offset < wanted_offset {
-            true => *written_at,
-            false if records < SPARSE_RECORDS => {
-                *written_at + node::cadence::position_delay(&self.shard, CHECKPOINT_INTERVAL)
+        let interval = match interval {
+            _ if stored.next_offset < wanted_offset => Duration::ZERO,
+            Some(interval) => interval,
+            None if records < SPARSE_RECORDS => {
+                node::cadence::position_delay(&self.shard, CHECKPOINT_INTERVAL)
             }
-            false => *written_at + CHECKPOINT_INTERVAL,
+            None => CHECKPOINT_INTERVAL,
         };
-        (records > 0).then(|| due.saturating_sub(self.shard.clock().now()))
+        (records > 0).then(|| (*written_at + interval).saturating_sub(self.shard.clock().now()))
     }
 
-    /// Commits the offset and a newly chosen partition, and learns what is stored.
-    async fn write_checkpoint(&self, target: Option<(Uuid, i32)>) -> Result<(), String> {
+    /// Merges a checkpoint into the stored one, and returns the committed result.
+    async fn commit(&self, checkpoint: &Checkpoint) -> Result<Checkpoint, String> {
         let key = StateKey::Checkpoint {
             id: self.running.deployment.id,
             topic_id: self.partition.topic_id(),
             partition: self.partition.index(),
         };
-        let checkpoint = Checkpoint {
-            next_offset: self.next_offset.get().unwrap_or(0),
-            targets: target.into_iter().collect(),
-        };
-        let merged = store::write(&self.shard, key, checkpoint.encode().into()).await?;
-        let merged = Checkpoint::decode(&merged).ok_or("the checkpoint has an unknown format")?;
+        let merged = store::write(&self.shard, key, checkpoint.encode_for_call().into()).await?;
+        let merged = Checkpoint::decode_from_call(&merged);
+        let merged = merged.ok_or("the checkpoint has an unknown format")?;
         let (stored, written_at) = &mut *self.stored.borrow_mut();
-        stored.merge(&merged);
+        stored.merge(&Checkpoint {
+            targets: merged.targets.clone(),
+            ..Checkpoint::at(merged.next_offset)
+        });
         *written_at = self.shard.clock().now();
-        Ok(())
+        Ok(merged)
     }
 }

@@ -47,3 +47,7 @@ pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// On flash, the checkpoint of fewer records waits longer, to save a flush.
 pub(super) const SPARSE_RECORDS: i64 = 64;
+
+/// The protocol version from which all nodes know the state in checkpoints, and the causes of a
+/// flow's misses that came with it.
+pub(super) const STORED_STATE_VERSION: u16 = 4;

@@ -20,7 +20,7 @@ use transform::progress::{EntryChange, Registry};
 use transform::state::StateKey;
 use transform::{Definition, Deployment, Module, ModuleHash, Place, StartOffset};
 
-use super::limits::DEPLOY_STEP_TIMEOUT;
+use super::limits::{DEPLOY_STEP_TIMEOUT, STORED_STATE_VERSION};
 pub use super::modules::HOME_SHARD;
 use super::modules::compiler;
 use super::running::{Backoff, release_idle_instances};
@@ -80,6 +80,7 @@ pub async fn deploy(
     let sizes = Vec::from_iter(sizes.chain([(&definition, bytes.len())]));
     definition
         .check()
+        .and_then(|()| check_members(shard, &definition))
         .and_then(|()| definition.check_among(all.values().map(|one| &one.definition)))
         .and_then(|()| check_mirror(&shard.settings(), &definition))
         .and_then(|()| memory::check(shard, &settings, &sizes))
@@ -131,6 +132,21 @@ pub async fn deploy(
     })
 }
 
+/// Refuses a transform whose checkpoints a member of the cluster could not store.
+pub(super) fn check_members(shard: &Shard, definition: &Definition) -> Result<(), String> {
+    let builtin = definition
+        .builtin
+        .filter(|builtin| builtin.has_stored_state());
+    match builtin.filter(|_| !shard.all_members_support(STORED_STATE_VERSION)) {
+        None => Ok(()),
+        Some(builtin) => Err(format!(
+            "the built-in {} needs the cluster's protocol version {STORED_STATE_VERSION}; upgrade \
+             all nodes from release 0.8.0, and remove any `cluster.protocol.version`",
+            builtin.name()
+        )),
+    }
+}
+
 /// A notice if a replacement runs elsewhere. Its author may have meant to add a second transform.
 fn moved(old: &Definition, new: &Definition) -> Option<String> {
     let [from, to] = [old, new].map(|one| (one.on, &one.input_topic, &one.mirror));
@@ -166,7 +182,8 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
         let name = &added.definition.name;
         let checked = added
             .definition
-            .check_among(all.values().map(|one| &one.definition));
+            .check_among(all.values().map(|one| &one.definition))
+            .and_then(|()| check_members(shard, &added.definition));
         checked.map_err(|reason| next.site_text.locate(format!("transform {name}: {reason}")))?;
         warnings.extend(duplicate_warning(&proposed, name));
         warnings.extend(added_warnings(&catalog, &added.definition));

@@ -117,10 +117,13 @@ pub(super) async fn processor(
         let module = get(shard, deployment, contents).await?;
         return Ok(new_processor(&module, definition));
     }
-    let pool = shard.call(HOME_SHARD, |home: &Rc<Shard>| {
-        compiler(home).map(|compiler| Arc::clone(&compiler.pool))
-    });
-    Processor::builtin(definition, &pool.await?)
+    Processor::builtin(definition, &pool(shard).await?)
+}
+
+/// The memory of all transforms, on any shard.
+pub(super) async fn pool(shard: &Rc<Shard>) -> Result<Arc<MemoryPool>, String> {
+    let shared = |home: &Rc<Shard>| compiler(home).map(|compiler| Arc::clone(&compiler.pool));
+    shard.call(HOME_SHARD, shared).await
 }
 
 async fn get(

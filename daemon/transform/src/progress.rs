@@ -10,14 +10,14 @@ use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::losses::{self, Cause};
 use node::partition::Partition;
-use node::readers::{Reader, ReaderKind};
+use node::readers::{Reader, ReaderKind, start};
 use node::shard::Shard;
 use transform::progress::{Host, Positions, Start};
 use transform::state::{Checkpoint, StateKey};
 use transform::{Definition, StartOffset};
 
 use super::calls::{self, Request, Response, UNEXPECTED};
-use super::manage::{Refusal, change_registry, patiently};
+use super::manage::{Refusal, change_registry, check_members, patiently};
 use super::running::{Backoff, Running};
 use super::{TransformService, metrics, registry, store};
 
@@ -54,6 +54,10 @@ pub(super) async fn claim(shard: Rc<Shard>, running: Rc<Running>) {
 
 async fn try_claim(shard: &Rc<Shard>, running: &Running) -> Result<(), String> {
     let (definition, name) = (running.definition(), running.name().to_owned());
+    check_members(shard, definition)?;
+    if start::is_awaited_by_transform(shard, &name) {
+        return Err("it waits until the end of its input is stored as its start".to_owned());
+    }
     let has_position = |positions: &Positions| positions.progress(running.deployment.id).is_some();
     let mut positions = read_positions(shard, definition, None).await?;
     if shard.is_clustered() && !has_position(&positions) {
@@ -204,10 +208,7 @@ impl Host for Leaders<'_> {
                     topic_id,
                     partition,
                 };
-                let checkpoint = Checkpoint {
-                    next_offset,
-                    targets: Vec::new(),
-                };
+                let checkpoint = Checkpoint::at(next_offset);
                 let write = async || store::write(shard, key, checkpoint.encode().into()).await;
                 patiently(shard, write).await
             });

@@ -11,6 +11,7 @@ use runtime::task;
 use storage::disk::Clock;
 use tracing::warn;
 use transform::mirror_cache::MirrorCache;
+use transform::stateful::PartitionState;
 use transform::{
     Definition, Deployment, Pass, PassError, Place, Processor, Progress, Turn, Unavailable,
 };
@@ -56,6 +57,8 @@ pub(super) struct Running {
     lock: Rc<MemoryBudget>,
     pub(super) uncommitted: Rc<MemoryBudget>,
     pub(super) cache: RefCell<MirrorCache>,
+    /// Its lanes on this shard.
+    pub(super) lane_count: Cell<usize>,
     pub(super) is_paused: Cell<bool>,
     /// It is declared, and may have to take the id of an earlier transform before it runs.
     pub(super) awaits_claim: Cell<bool>,
@@ -90,6 +93,7 @@ impl Running {
             lock: MemoryBudget::new("transform_lock", 1),
             uncommitted: MemoryBudget::new("transform_outputs", UNCOMMITTED_BYTES),
             cache: RefCell::default(),
+            lane_count: Cell::new(0),
             is_paused: Cell::new(false),
             is_retired: Cell::new(false),
             fault: RefCell::default(),
@@ -196,8 +200,20 @@ impl Running {
     pub(super) async fn run(
         &self,
         shard: &Rc<Shard>,
-        _lock: &Reservation,
+        lock: &Reservation,
         pass: &mut Pass,
+        is_cancelled: impl Fn() -> bool,
+    ) -> Option<Result<(), PassError>> {
+        self.run_with_state(shard, lock, (pass, None), is_cancelled)
+            .await
+    }
+
+    /// As [`Self::run`], with the state that `summary` and `alarm` have in the pass's partition.
+    pub(super) async fn run_with_state(
+        &self,
+        shard: &Rc<Shard>,
+        _lock: &Reservation,
+        (pass, mut state): (&mut Pass, Option<&mut PartitionState>),
         is_cancelled: impl Fn() -> bool,
     ) -> Option<Result<(), PassError>> {
         if self.must_forget.take() {
@@ -209,7 +225,8 @@ impl Running {
                 clock: &|| clock.now(),
                 wall_ms: shard.wall_clock_ms(),
             };
-            match self.with_processor(|processor| pass.run(processor, turn)) {
+            let state = state.as_deref_mut();
+            match self.with_processor(|processor| pass.run_with_state(processor, state, turn)) {
                 Some(Ok(Progress::Yield)) if is_cancelled() => {
                     self.with_processor(Processor::reset);
                     return None;

@@ -123,6 +123,10 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
     let of_lane = || partitions.first().and_then(|first| first.fault.clone());
     let counted = running.with_processor(|one| (*one.counters(), one.memory_bytes()));
     let (counters, memory_bytes) = counted.unwrap_or_default();
+    let own_lanes = lanes
+        .iter()
+        .filter(|((name, ..), _)| name == running.name());
+    let state_bytes: usize = own_lanes.map(|(_, lane)| lane.state_bytes.get()).sum();
     TransformStatus {
         name: running.name().to_owned(),
         is_loaded: running.is_loaded(),
@@ -139,7 +143,7 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
             running.dead_letters.get(),
             running.skipped_records(shard),
             counters.failures.iter().sum(),
-            u64::try_from(memory_bytes).unwrap_or(u64::MAX),
+            u64::try_from(memory_bytes + state_bytes).unwrap_or(u64::MAX),
         ],
         partitions,
         log_id: running.log_id,

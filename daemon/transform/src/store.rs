@@ -13,7 +13,7 @@ use bytes::Bytes;
 use cluster::{OnCorruption, StateRecord};
 use kafka_lite::catalog::TRANSFORMS_TOPIC;
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record, RecordHeader};
 use node::controller;
 use node::partition::{Isolation, Leadership, Partition};
 use node::shard::Shard;
@@ -23,7 +23,7 @@ use runtime::task;
 use storage::Urgency;
 use storage::disk::Clock;
 use transform::progress::StoredCheckpoint;
-use transform::state::{Checkpoint, StateKey};
+use transform::state::{Checkpoint, STATE_HEADER, State, StateKey};
 
 use super::calls::{self, Request};
 use super::limits::UNUSED_RECORD_AGE;
@@ -124,8 +124,8 @@ impl Store {
         match (key, record.value) {
             (_, None) => drop(self.entries.borrow_mut().remove(&key)),
             (StateKey::Chunk { .. }, Some(_)) => self.insert(key, Value::Chunk(record.offset)),
-            (StateKey::Checkpoint { .. }, Some(value)) => {
-                let checkpoint = Checkpoint::decode(value).ok_or_else(unknown)?;
+            (StateKey::Checkpoint { .. }, Some(_)) => {
+                let checkpoint = Checkpoint::of_record(record).ok_or_else(unknown)?;
                 self.insert(key, Value::Checkpoint(checkpoint));
             }
         }
@@ -184,7 +184,8 @@ impl Store {
             self.insert(key, Value::Chunk(offset));
             return Ok(Bytes::new());
         }
-        let written = Checkpoint::decode(&value).ok_or("the checkpoint has an unknown format")?;
+        let written = Checkpoint::decode_from_call(&value);
+        let written = written.ok_or("the checkpoint has an unknown format")?;
         // A deployment waits for the first checkpoint of each partition.
         let urgency = match self.entries.borrow().contains_key(&key) {
             true => Urgency::Steady,
@@ -195,14 +196,21 @@ impl Store {
             Some(Value::Chunk(_)) | None => Checkpoint::default(),
         };
         merged.merge(&written);
-        let value = Bytes::from(merged.encode());
+        let (value, state) = (merged.encode(), merged.state.as_ref().map(State::encode));
+        let response = Bytes::from(merged.encode_for_call());
         // Before the append, so that a write that comes meanwhile includes this one.
         self.insert(key, Value::Checkpoint(merged));
         let key = key.encode();
-        let committed =
-            (self.log).commit_with(StateRecord::new(&key, Some(&value)), urgency, || ());
+        let record = StateRecord {
+            header: state.as_deref().map(|state| RecordHeader {
+                key: STATE_HEADER,
+                value: Some(state),
+            }),
+            ..StateRecord::new(&key, Some(&value))
+        };
+        let committed = self.log.commit_with(record, urgency, || ());
         committed.await.map_err(text)?;
-        Ok(value)
+        Ok(response)
     }
 
     /// All checkpoints. The latest ones may not be committed yet.

@@ -15,6 +15,7 @@ use node::controller;
 use node::losses::Cause;
 use node::partition::Partition;
 use node::shard::Shard;
+use storage::Urgency;
 use transform::Output;
 use transform::delivery::{Admission, Delivery, admit, is_about_records};
 
@@ -45,7 +46,11 @@ impl Offers {
             Admission::Append if self.0.borrow_mut().insert(key) => {}
             Admission::Append | Admission::Pending => return Err(pending()),
         }
-        let urgency = partition.copy_cadence.next(shard, batch.len());
+        let mut urgency = partition.copy_cadence.next(shard, batch.len());
+        if (shard.settings().mqtt_publish_rules.rule(partition.topic())).is_some() {
+            // A device waits for it, and its input has waited for a flush already.
+            urgency = urgency.max(Urgency::Lone);
+        }
         let result = append_in(shard, partition, leadership, urgency, batch).await;
         self.0.borrow_mut().remove(&key);
         let Err(fault) = result else {

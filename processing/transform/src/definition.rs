@@ -159,9 +159,15 @@ impl Definition {
         match self.builtin {
             None => self.memory_bytes.saturating_add(INSTANCE_BYTES_MAX),
             Some(Builtin::Sparkplug) => self.memory_bytes,
-            Some(builtin) if builtin.has_state() => self.memory_bytes,
+            Some(builtin) if builtin.has_state() || builtin.has_stored_state() => self.memory_bytes,
             Some(_) => 0,
         }
+    }
+
+    /// Whether it is a built-in that needs a [`crate::stateful::PartitionState`].
+    #[must_use]
+    pub fn has_stored_state(&self) -> bool {
+        self.builtin.is_some_and(Builtin::has_stored_state)
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -229,6 +235,13 @@ impl Definition {
                  mirror can forward; Sparkplug's own subscribers need the original messages"
                     .to_owned(),
             );
+        }
+        if builtin.has_stored_state() && self.on != Place::Topic {
+            return Err(format!(
+                "the built-in {} runs only between topics: give it an output topic, which a mirror \
+                 can forward",
+                builtin.name()
+            ));
         }
         if self
             .births_topic()

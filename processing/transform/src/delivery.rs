@@ -59,6 +59,10 @@ pub enum Stream<'a> {
     RefusedBy(&'a str),
     /// The births that the built-in `sparkplug` has read.
     Births,
+    /// The outputs of the built-in `summary`, whose watermarks are no input offsets.
+    Summaries,
+    /// Dead letters of summaries that their topic refused.
+    RefusedSummaries,
 }
 
 impl Source<'_> {
@@ -70,6 +74,8 @@ impl Source<'_> {
             Stream::Rejected => (1, ""),
             Stream::RefusedBy(topic) => (2, topic),
             Stream::Births => (3, ""),
+            Stream::Summaries => (4, ""),
+            Stream::RefusedSummaries => (5, ""),
         };
         let parts: [&[u8]; 5] = [
             &self.id.to_be_bytes(),
@@ -87,13 +93,14 @@ impl Source<'_> {
         let mut letters = Output::default();
         for rejection in pass.rejections() {
             let error = rejection.failure.to_string();
-            self.add_letter(&mut letters, &rejection.record, &error);
+            let record = &rejection.record;
+            self.add_letter(&mut letters, (record, record.offset), &error);
         }
         letters
     }
 
-    fn add_letter(&self, letters: &mut Output, record: &Record<'_>, error: &str) {
-        let source = format!("{}/{}/{}", self.topic, self.partition, record.offset);
+    fn add_letter(&self, letters: &mut Output, (record, offset): (&Record<'_>, i64), error: &str) {
+        let source = format!("{}/{}/{offset}", self.topic, self.partition);
         let added = [
             (TRANSFORM_HEADER, self.transform),
             (SOURCE_HEADER, &source),
@@ -263,7 +270,8 @@ impl<'a> Delivery<'a> {
     pub fn handle_refused(&mut self, source: &Source<'_>, error: &str) -> Option<Output> {
         let mut letters = Output::default();
         for record in self.take_refused()? {
-            source.add_letter(&mut letters, &record, error);
+            let offset = self.output.input_offset(&record);
+            source.add_letter(&mut letters, (&record, offset), error);
         }
         Some(letters)
     }

@@ -11,6 +11,7 @@ use kafka_lite::record_batch::{
     BatchError, BatchHeader, BatchView, Compression, DecompressLimits, Records, decompress,
     encode_payload,
 };
+use kafka_lite::wall_clock::ClockTag;
 
 /// What comes next.
 #[derive(Debug)]
@@ -74,6 +75,12 @@ impl Input {
     /// First offset that has not been read or passed over.
     pub(crate) fn next_offset(&self) -> i64 {
         self.range.start
+    }
+
+    /// The clock tag of the last record that was read.
+    pub(crate) fn clock_tag(&self) -> ClockTag {
+        let last = self.headers.last();
+        last.map_or(ClockTag::NONE, |header| header.clock_tag())
     }
 
     /// Frees the batches.

@@ -32,6 +32,7 @@ pub mod progress;
 pub mod redaction;
 pub mod request;
 pub mod state;
+pub mod stateful;
 pub mod takeover;
 
 pub use builtin::{Births, Builtin, Expected, Occurrences, Redaction, Redactor};

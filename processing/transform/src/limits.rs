@@ -129,6 +129,24 @@ pub const BUILTIN_RECORD_COST_BYTES: usize = 64;
 /// Memory charged for a key that a built-in remembers: 64 bytes in a B-tree node that is half full.
 pub const KEY_ENTRY_BYTES: usize = 128;
 
+/// Memory charged for an open summary besides its key and figures: its entry, its place in a B-tree
+/// node that is half full, and the rounding of its allocations.
+pub const SUMMARY_ENTRY_BYTES: usize = 112;
+
+/// Keys of a partition for which an alarm is raised or waits. A checkpoint has 26 bytes for each.
+/// Beyond it the oldest is forgotten.
+pub const ALARM_KEYS_MAX: usize = 10_000;
+
+/// With more keys than this, an alarm's checkpoints follow [`ALARM_MANY_KEYS_CHECKPOINT`].
+pub const ALARM_KEYS_MANY: usize = 100;
+
+/// Time between large checkpoints of an alarm, which would otherwise wear a flash card.
+pub const ALARM_MANY_KEYS_CHECKPOINT: Duration = Duration::from_mins(1);
+
+/// Time between the checkpoints of an alarm that has written a change. It is short because a repeat
+/// finds that change again only with the same variables.
+pub const ALARM_CHANGE_CHECKPOINT: Duration = Duration::from_secs(1);
+
 /// Records on a shard after which a member that none of them had is reported.
 pub const UNSEEN_MEMBER_RECORDS: u64 = 100;
 

@@ -69,6 +69,13 @@ impl Charge {
         }
         is_granted
     }
+
+    /// Returns what it has above `bytes`.
+    pub(crate) fn lower_to(&mut self, bytes: usize) {
+        let excess = self.bytes.saturating_sub(bytes);
+        self.pool.used_bytes.fetch_sub(excess, Ordering::Relaxed);
+        self.bytes -= excess;
+    }
 }
 
 impl Drop for Charge {

@@ -29,6 +29,8 @@ pub struct Output {
     entries: Vec<Entry>,
     /// The input offsets at which the clock tag changes. Outputs keep the timestamps of inputs.
     clock_tags: Vec<(i64, ClockTag)>,
+    /// What `summary` has added to the offset of each input, so that the offsets only rise.
+    pub(crate) offset_shift: i64,
 }
 
 impl Output {
@@ -59,10 +61,24 @@ impl Output {
         self.clock_tags.dedup_by_key(|(_, tag)| *tag);
     }
 
+    /// Sets the clock tag from an offset on, which is above all earlier ones.
+    pub(crate) fn set_clock_tag(&mut self, offset: i64, tag: ClockTag) {
+        if self.clock_tag(offset) != tag {
+            self.clock_tags.push((offset, tag));
+        }
+    }
+
     /// The clock tag of the input at this offset.
     pub(crate) fn clock_tag(&self, offset: i64) -> ClockTag {
-        let found = self.clock_tags.iter().rfind(|(first, _)| *first <= offset);
+        let count = (self.clock_tags).partition_point(|(first, _)| *first <= offset);
+        let found = self.clock_tags.get(..count).and_then(<[_]>::last);
         found.map_or(ClockTag::NONE, |(_, tag)| *tag)
+    }
+
+    /// The offset of the input that one of its records comes from.
+    #[must_use]
+    pub fn input_offset(&self, record: &Record<'_>) -> i64 {
+        record.offset - self.offset_shift
     }
 
     pub(crate) fn payload_bytes(&self) -> usize {

@@ -16,6 +16,7 @@ use crate::input::{Input, Unreadable};
 use crate::limits::{PASS_OUTPUT_BYTES, PASS_TIME};
 use crate::output::Output;
 use crate::processor::{Outcome, Processor, Progress, Turn};
+use crate::stateful::PartitionState;
 
 /// When a pass ends before its input does.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +113,19 @@ impl Pass {
         processor: &mut Processor,
         turn: Turn<'_>,
     ) -> Result<Progress, PassError> {
+        self.run_with_state(processor, None, turn)
+    }
+
+    /// As [`Self::run`]. `summary` and `alarm` need the state of the input partition.
+    ///
+    /// # Errors
+    /// [`PassError`].
+    pub fn run_with_state(
+        &mut self,
+        processor: &mut Processor,
+        mut state: Option<&mut PartitionState>,
+        turn: Turn<'_>,
+    ) -> Result<Progress, PassError> {
         let began = *self.began.get_or_insert_with(|| {
             processor.begin();
             processor.counters.busy
@@ -119,18 +133,27 @@ impl Pass {
         if processor.counters.busy.saturating_sub(began) > self.options.time {
             self.work.output_bytes_max = 0;
         }
-        let result = self.step(processor, turn);
+        let result = self.step(processor, state.as_deref_mut(), turn);
         if result != Ok(Progress::Yield) {
             self.work.input.close();
             self.work.output.set_clock_tags(&self.work.input.headers);
             self.count(processor);
+            if let Some(state) = state {
+                state.handle_read(self.work.next_offset());
+                processor.counters.overflows += state.take_overflow_count();
+            }
         }
         result
     }
 
-    fn step(&mut self, processor: &mut Processor, turn: Turn<'_>) -> Result<Progress, PassError> {
+    fn step(
+        &mut self,
+        processor: &mut Processor,
+        state: Option<&mut PartitionState>,
+        turn: Turn<'_>,
+    ) -> Result<Progress, PassError> {
         let outcome = match self.work.advance() {
-            true => processor.run(&mut self.work, turn)?,
+            true => processor.run(&mut self.work, state, turn)?,
             false => Outcome::Drained,
         };
         let hides_value = processor.hides_rejected_values();

@@ -15,6 +15,8 @@ use crate::limits::{ATTEMPTS_MAX, START_TIMEOUT, TURN};
 use crate::log::Log;
 use crate::memory::MemoryPool;
 use crate::module::Module;
+use crate::output::Output;
+use crate::stateful::PartitionState;
 
 /// The clocks for one call.
 #[derive(Clone, Copy)]
@@ -48,6 +50,10 @@ pub struct Counters {
     pub written_bytes: u64,
     /// Records that were given up.
     pub rejected_records: u64,
+    /// Records that the module has failed on, and has finished in a later attempt.
+    pub retried_records: u64,
+    /// Closes of `summary` for lack of memory, or keys that `alarm` has forgotten.
+    pub overflows: u64,
     /// Instances that were stopped, by [`FailureKind::ALL`].
     pub failures: [u64; 6],
     /// Time in guest code and its host calls.
@@ -126,6 +132,13 @@ impl Processor {
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters
+    }
+
+    /// Counts the summaries of [`crate::stateful::Action::Write`].
+    pub fn count_summaries(&mut self, state: &mut PartitionState, summaries: &Output) {
+        self.counters.written_records += summaries.len() as u64;
+        self.counters.written_bytes += summaries.payload_bytes() as u64;
+        self.counters.overflows += state.take_overflow_count();
     }
 
     /// What the module has printed, and its failures.
@@ -213,7 +226,7 @@ impl Processor {
     /// # Errors
     /// [`Unavailable`].
     pub fn start(&mut self, turn: Turn<'_>) -> Result<Progress, Unavailable> {
-        match self.run(&mut Work::default(), turn)? {
+        match self.run(&mut Work::default(), None, turn)? {
             Outcome::Yield => Ok(Progress::Yield),
             Outcome::Drained | Outcome::Rejected(_) => Ok(Progress::Done),
         }
@@ -228,13 +241,18 @@ impl Processor {
     }
 
     /// Runs the module for one turn.
-    pub(crate) fn run(&mut self, work: &mut Work, turn: Turn<'_>) -> Result<Outcome, Unavailable> {
+    pub(crate) fn run(
+        &mut self,
+        work: &mut Work,
+        mut state: Option<&mut PartitionState>,
+        turn: Turn<'_>,
+    ) -> Result<Outcome, Unavailable> {
         self.context.wall_ms = turn.wall_ms;
         let began = (turn.clock)();
         let mut before = began;
         loop {
             let position = self.position(work);
-            let slice = self.run_slice(work);
+            let slice = self.run_slice(work, state.as_deref_mut());
             let now = (turn.clock)();
             let elapsed = now.saturating_sub(std::mem::replace(&mut before, now));
             self.counters.busy += elapsed;
@@ -244,6 +262,7 @@ impl Processor {
                 self.spent = Duration::ZERO;
             }
             if position.0 != finished_count {
+                self.counters.retried_records += u64::from(self.attempts > 0);
                 self.attempts = 0;
             }
             let timeout = match has_started {
@@ -280,10 +299,10 @@ impl Processor {
         (work.finished_count, has_started)
     }
 
-    fn run_slice(&mut self, work: &mut Work) -> Slice {
+    fn run_slice(&mut self, work: &mut Work, state: Option<&mut PartitionState>) -> Slice {
         let module = match &mut self.code {
             Code::Module(module) => module,
-            Code::Builtin(native) => return native.run(work),
+            Code::Builtin(native) => return native.run(work, state),
         };
         if let Some(instance) = &mut self.instance {
             return instance.run(&mut self.context, work);

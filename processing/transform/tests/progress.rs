@@ -253,8 +253,8 @@ impl World {
         let checkpoints = &mut self.stored.borrow_mut().checkpoints;
         let stored = checkpoints.entry(key).or_default();
         stored.merge(&Checkpoint {
-            next_offset,
             targets,
+            ..Checkpoint::at(next_offset)
         });
         Ok(stored.next_offset)
     }

@@ -25,6 +25,8 @@ type Mask = u64;
 pub struct Position {
     paths: Mask,
     matched_bytes: usize,
+    /// The members that have this value.
+    found: Mask,
 }
 
 impl Position {
@@ -33,6 +35,13 @@ impl Position {
     #[inline]
     pub fn is_on_path(self) -> bool {
         self.paths != 0
+    }
+
+    /// The index of the first wanted member that has this value.
+    #[must_use]
+    #[inline]
+    pub fn member_index(self) -> Option<usize> {
+        (self.found != 0).then(|| self.found.trailing_zeros() as usize)
     }
 }
 
@@ -106,6 +115,12 @@ impl Members {
         self.present = Mask::MAX;
     }
 
+    /// Counts the member with this index as seen: the value is itself that member.
+    pub fn mark_seen(&mut self, index: usize) {
+        self.seen |= 1 << index;
+        self.present |= 1 << index;
+    }
+
     /// Frees the memory that a long name has taken.
     pub fn release_scratch(&mut self) {
         self.scratch = Vec::new();
@@ -118,6 +133,7 @@ impl Members {
         Position {
             paths: Mask::MAX,
             matched_bytes: 0,
+            found: 0,
         }
     }
 
@@ -144,6 +160,7 @@ impl Members {
         let inner = Position {
             paths,
             matched_bytes: outer.matched_bytes + name.len() + 1,
+            found,
         };
         (found != 0, inner)
     }

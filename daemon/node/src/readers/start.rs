@@ -1,5 +1,5 @@
 //! Where a mirror or a bridge with `start = "latest"` begins: the end of each partition at the
-//! moment when it was first configured.
+//! moment when it was first configured. So does a declared transform for alarms or commands.
 //!
 //! Invariants:
 //! 1. The ends are stored once, in one change of the catalog, before the reader runs.
@@ -70,6 +70,38 @@ pub fn omitted_end(catalog: &CatalogSnapshot, reader: &Reader, key: LogKey) -> O
     values.find_map(|value| omitted::find(value, key))
 }
 
+/// The input is part of the name, because a transform is new in each input.
+fn transform_reader(name: &str, input_topic: &str) -> Reader {
+    Reader::new(ReaderKind::Transform, &format!("{name}/{input_topic}"))
+}
+
+fn transform_readers(settings: &Config) -> impl Iterator<Item = Reader> {
+    let transforms = settings.transforms_starting_at_end();
+    transforms.map(|transform| transform_reader(&transform.name, &transform.input_topic))
+}
+
+/// Whether a declared transform must not run yet, because its start is not stored.
+pub fn is_awaited_by_transform(shard: &Shard, name: &str) -> bool {
+    let settings = shard.settings();
+    let mut transforms = settings.transforms_starting_at_end();
+    transforms.any(|transform| {
+        let reader = transform_reader(&transform.name, &transform.input_topic);
+        transform.name == name && !is_stored(&shard.catalog(), &reader)
+    })
+}
+
+/// Where a declared transform without a position begins, unless that is the start of the log.
+pub fn transform_start(shard: &Shard, name: &str, input: &Partition) -> Option<i64> {
+    let reader = transform_reader(name, input.topic());
+    let end = omitted_end(&shard.catalog(), &reader, input.log().key())?;
+    let offset = end.offset.min(input.end_of_epoch(end.leader_epoch));
+    Some(
+        offset
+            .min(input.last_stable_offset())
+            .max(input.first_offset()),
+    )
+}
+
 /// Stores the start of each new reader of these settings, before they come into force. After a
 /// timeout it returns, and the reader waits instead.
 #[inline(never)]
@@ -84,11 +116,53 @@ pub fn store(shard: Rc<Shard>, settings: &Config) -> impl Future<Output = ()> + 
             done.take();
         });
     }
+    // A transform that leaves the settings is measured again if it returns.
+    let current = Vec::from_iter(transform_readers(settings));
     task::boxed(async move {
+        for target in 0..shard.shard_count() {
+            let current = current.clone();
+            let keep_current = move |there: &Rc<Shard>| {
+                let mut measured = there.readers.measured.0.borrow_mut();
+                measured.retain(|known, _| {
+                    known.kind != ReaderKind::Transform || current.contains(known)
+                });
+            };
+            shard.call(target, keep_current).await;
+        }
+        let _elapsed = task::timeout(POSITIONS_CALL_TIMEOUT, remove_others(&shard, &current)).await;
         for done in steps {
             let _elapsed: Result<(), _> = task::timeout(POSITIONS_CALL_TIMEOUT, done.taken()).await;
         }
     })
+}
+
+/// Removes the starts of all transforms but these. After a failure, the next change does.
+async fn remove_others(shard: &Rc<Shard>, transforms: &[Reader]) {
+    let catalog = shard.catalog();
+    let is_obsolete = |key: &&str| {
+        let reader = key
+            .split_once('/')
+            .filter(|(kind, _)| *kind == ReaderKind::Transform.name());
+        let name = reader.and_then(|(_, rest)| Some(rest.rsplit_once('/')?.0));
+        name.is_some_and(|name| transforms.iter().all(|current| current.name != name))
+    };
+    let keys = catalog.entries(SPACE).map(|(key, _)| key);
+    let keys = Vec::from_iter(keys.filter(is_obsolete).map(str::to_owned));
+    if keys.is_empty() || shard.config().is_witness {
+        return;
+    }
+    let removed = controller::change(shard, move |catalog, context| {
+        let layers = (catalog.view()).layers(context.node_id, &context.static_configs);
+        let mut planner = context.planner(catalog, layers);
+        let remove = |key: &String| planner.set_entry(SPACE, key, None).ok();
+        (Vec::from_iter(keys.iter().filter_map(remove)), ())
+    });
+    if let Err(code) = removed.await {
+        warn!(
+            error = code.name(),
+            "failed to remove the start of a transform"
+        );
+    }
 }
 
 /// Measures for the settings with which a shard starts, before the logs of a cluster catch up.
@@ -110,6 +184,7 @@ fn undecided(shard: &Shard, settings: &Config) -> Vec<Reader> {
             readers.push(Reader::new(ReaderKind::Bridge, &bridge.name));
         }
     }
+    readers.extend(transform_readers(settings));
     readers.retain(|reader| !shard.config().is_witness && !is_stored(&shard.catalog(), reader));
     readers
 }
@@ -134,6 +209,13 @@ async fn try_store(shard: &Rc<Shard>, reader: &Reader) -> Result<(), String> {
         if let Ok(((), payload)) = response {
             ends.extend(postcard::from_bytes::<Ends>(&payload).unwrap_or_default());
         }
+    }
+    if reader.kind == ReaderKind::Transform {
+        // Its lanes use the ends only where it has no position.
+        let input = reader.name.split_once('/').map(|(_, input)| input);
+        let input_id = input.and_then(|input| Some(shard.catalog().topic(input)?.topic_id));
+        ends.retain(|(key, _)| Some(key.topic_id) == input_id);
+        return commit(shard, reader.clone(), omitted::encode(&ends)).await;
     }
     let readers = load_readers(shard, reader.kind).await?;
     let is_new = !readers.contains_key(&reader.name);

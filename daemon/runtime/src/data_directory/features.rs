@@ -11,7 +11,7 @@ pub const ALWAYS_REQUIRED: &str = "extended-rules";
 /// [`set_required_features`](super::set_required_features).
 ///
 /// A name has lower-case letters, digits, `-` and `.`. It is stored, so it never changes.
-pub static LATER_FEATURES: &[&str] = &["local-topics", "redact-all-topics"];
+pub static LATER_FEATURES: &[&str] = &["local-topics", "redact-all-topics", "summary-alarm"];
 
 /// The names that releases up to 0.8.0 have stored. [`ALWAYS_REQUIRED`] stands for them all.
 pub static EARLIER_FEATURES: &[&str] = &[

@@ -1,4 +1,4 @@
-//! `filter`: passes the records for which a comparison holds.
+//! `filter`: passes the records for which a comparison holds. `alarm` uses the same comparisons.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,7 @@ use json_fields::members::Members;
 use json_fields::reader::{Parsed, Reader, number_of, text_of, trimmed};
 
 use super::variables::{Policy, Variables};
-use super::{Decision, Refusal};
+use super::{BARE_VALUE, Decision, Refusal};
 
 const EXAMPLE: &str = "'temperature > 80'";
 
@@ -71,45 +71,78 @@ impl Operand {
     }
 }
 
+/// A path, an operator and an operand.
 #[derive(Debug)]
-pub(super) struct Filter {
+pub(super) struct Comparison {
     /// `None` compares the whole value.
     pub(super) member: Option<Members>,
     test: Test,
     operand: Operand,
-    missing: Policy,
-    not_json: Policy,
+    /// Whether a bare number counts as the member.
+    takes_bare_number: bool,
     /// Whether the last value was comparable with a number or has passed. `None` if it had nothing
     /// but `null` to compare, or the operand is no number.
     pub(super) has_number: Option<bool>,
 }
 
-impl Filter {
-    pub(super) fn new(variables: Variables<'_>) -> Result<Self, String> {
-        let (member, test, operand) = variables.required("WHERE", EXAMPLE, parse_comparison)?;
+/// What a comparison has found in a value.
+#[derive(Default)]
+pub(super) struct Found {
+    /// Whether the value has the member.
+    is_present: bool,
+    /// Whether the comparison holds for anything at the path. `!=` also holds for another kind.
+    holds: bool,
+    /// Whether it holds for anything that can be compared with the operand; `None` if nothing can.
+    pub(super) verdict: Option<bool>,
+}
+
+impl Comparison {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let expected = || format!("expected ==, !=, <, <=, > or >= as in {EXAMPLE}, got `{text}`");
+        let (path, rest) = text.split_at(text.find(OPERATOR_SIGNS).ok_or_else(expected)?);
+        let mut operators = OPERATORS.into_iter();
+        let found = operators.find_map(|(sign, test)| Some((sign, test, rest.strip_prefix(sign)?)));
+        let (sign, test, operand) = found.ok_or_else(expected)?;
+        let operand = Operand::parse(operand.trim())?;
+        if sign.starts_with(['<', '>']) && matches!(operand, Operand::Text(_)) {
+            return Err(format!("`{sign}` needs a number"));
+        }
+        let member = (!path.trim().is_empty()).then(|| Members::at_paths([path]));
         Ok(Self {
-            member,
+            member: member.transpose()?,
             test,
             operand,
+            takes_bare_number: false,
             has_number: None,
-            missing: variables.optional("MISSING", "drop", Policy::parse)?,
-            not_json: variables.optional("NOT_JSON", "reject", Policy::parse)?,
         })
     }
 
-    pub(super) fn decide(&mut self, value: &[u8], scratch: &mut Vec<u8>) -> Decision {
-        let (mut is_present, mut holds) = (false, false);
+    /// Lets the path `value` also stand for a bare number.
+    pub(super) fn with_bare_value(mut self) -> Self {
+        let paths = self.member.as_ref().map(Members::paths);
+        self.takes_bare_number = matches!(paths, Some([path]) if path == BARE_VALUE);
+        self
+    }
+
+    /// Errors: it has a path, and the value is not JSON.
+    pub(super) fn evaluate(&mut self, value: &[u8], scratch: &mut Vec<u8>) -> Parsed<Found> {
+        let mut result = Found::default();
         self.has_number = None;
         let is_whole = matches!(&self.operand, Operand::Text(own) if own.starts_with('['));
+        let is_numeric = matches!(self.operand, Operand::Number(..));
         let mut compare_one = |found: &[u8]| {
             let order = self.operand.order_of(text_of(found, scratch));
-            holds |= (self.test)(order);
-            if found != b"null" && matches!(self.operand, Operand::Number(..)) {
-                self.has_number = self.has_number.max(Some(holds || order.is_some()));
+            let (holds, is_null) = ((self.test)(order), found == b"null");
+            result.is_present = true;
+            result.holds |= holds;
+            if order.is_some() || !(is_numeric || is_null) {
+                result.verdict = result.verdict.max(Some(holds));
+            }
+            if is_numeric && !is_null {
+                self.has_number = self.has_number.max(Some(result.holds || order.is_some()));
             }
         };
         let mut compare = |found: &[u8]| {
-            is_present = true;
             let is_array = found.starts_with(b"[")
                 && !is_whole
                 && Reader::new(found).documents(Reader::skip).is_ok();
@@ -120,13 +153,37 @@ impl Filter {
         };
         match &mut self.member {
             None => compare(trimmed(value)),
-            Some(member) => {
-                if member.for_each(value, compare).is_err() {
-                    return self.not_json.decide(Refusal::NotJson);
-                }
+            Some(member) if self.takes_bare_number && number_of(trimmed(value)).is_some() => {
+                member.mark_all_seen();
+                compare(trimmed(value));
             }
+            Some(member) => member.for_each(value, compare)?,
         }
-        match (is_present, holds) {
+        Ok(result)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Filter {
+    pub(super) comparison: Comparison,
+    missing: Policy,
+    not_json: Policy,
+}
+
+impl Filter {
+    pub(super) fn new(variables: Variables<'_>) -> Result<Self, String> {
+        Ok(Self {
+            comparison: variables.required("WHERE", EXAMPLE, Comparison::parse)?,
+            missing: variables.optional("MISSING", "drop", Policy::parse)?,
+            not_json: variables.optional("NOT_JSON", "reject", Policy::parse)?,
+        })
+    }
+
+    pub(super) fn decide(&mut self, value: &[u8], scratch: &mut Vec<u8>) -> Decision {
+        let Ok(found) = self.comparison.evaluate(value, scratch) else {
+            return self.not_json.decide(Refusal::NotJson);
+        };
+        match (found.is_present, found.holds) {
             (false, _) => self.missing.decide(Refusal::Missing),
             (true, true) => Decision::Pass,
             (true, false) => Decision::Drop,
@@ -150,18 +207,4 @@ fn each_element(reader: &mut Reader<'_>, visit: &mut dyn FnMut(&[u8])) -> Parsed
         visit(b"null");
     }
     Ok(())
-}
-
-fn parse_comparison(text: &str) -> Result<(Option<Members>, Test, Operand), String> {
-    let expected = || format!("expected ==, !=, <, <=, > or >= as in {EXAMPLE}, got `{text}`");
-    let (path, rest) = text.split_at(text.find(OPERATOR_SIGNS).ok_or_else(expected)?);
-    let mut operators = OPERATORS.into_iter();
-    let found = operators.find_map(|(sign, test)| Some((sign, test, rest.strip_prefix(sign)?)));
-    let (sign, test, operand) = found.ok_or_else(expected)?;
-    let operand = Operand::parse(operand.trim())?;
-    if sign.starts_with(['<', '>']) && matches!(operand, Operand::Text(_)) {
-        return Err(format!("`{sign}` needs a number"));
-    }
-    let member = (!path.trim().is_empty()).then(|| Members::at_paths([path]));
-    Ok((member.transpose()?, test, operand))
 }

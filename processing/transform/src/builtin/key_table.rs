@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kafka_lite::record_batch::Record;
+use kafka_lite::record_batch::{Record, RecordHeader};
 
 use crate::guest::MQTT_TOPIC_HEADER;
 use crate::limits::KEY_ENTRY_BYTES;
@@ -17,6 +17,11 @@ use crate::module::ModuleHash;
 
 /// The partition, and the key with its length or else the key's hash.
 type Id = (i32, u8, [u8; 32]);
+
+pub(super) fn mqtt_topic<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
+    let is_topic = |header: &RecordHeader<'_>| header.key == MQTT_TOPIC_HEADER;
+    record.headers.filter(is_topic).last()?.value
+}
 
 /// A table with a selected key, which the other functions act on.
 #[derive(Debug)]
@@ -60,14 +65,7 @@ impl<T: Copy> KeyTable<T> {
             Some(start) => start.copy_from_slice(key),
             None => bytes = ModuleHash::of(key).0,
         }
-        let header = record
-            .headers
-            .filter(|one| one.key == MQTT_TOPIC_HEADER)
-            .last();
-        if let Some(topic) = header
-            .and_then(|one| one.value)
-            .filter(|topic| *topic != key)
-        {
+        if let Some(topic) = mqtt_topic(record).filter(|topic| *topic != key) {
             for (byte, mask) in bytes.iter_mut().zip(ModuleHash::of(topic).0) {
                 *byte ^= mask;
             }

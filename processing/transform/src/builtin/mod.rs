@@ -2,8 +2,10 @@
 //!
 //! Invariants        1. a built-in for JSON reads each value once and allocates nothing for it.
 //!                   2. no refusal, log line or warning quotes a record.
-//! Reading order     [`Builtin`], [`Native`]; `json` and `members`; `redact`, `filter` and `thin`.
+//! Reading order     [`Builtin`], [`Native`]; `json` and `members`; `redact`, `filter` and `thin`;
+//!                   `summary` and `alarm`, whose state is in [`crate::stateful`].
 
+mod alarm;
 mod filter;
 mod key_table;
 mod occurrences;
@@ -11,6 +13,7 @@ mod presence;
 mod redact;
 mod redactor;
 mod sparkplug;
+mod summary;
 mod thin;
 mod variables;
 
@@ -24,9 +27,12 @@ use json_fields::presence::Summary;
 use json_fields::reader::JsonError;
 use kafka_lite::partitioner::murmur2;
 use kafka_lite::record_batch::Record;
+use kafka_lite::wall_clock::ClockTag;
 use serde::{Deserialize, Serialize};
 
-use self::filter::Filter;
+use self::alarm::Alarm;
+pub(crate) use self::alarm::AlarmKeys;
+use self::filter::{Comparison, Filter};
 use self::key_table::KeyTable;
 pub use self::occurrences::Occurrences;
 pub use self::presence::Expected;
@@ -35,6 +41,7 @@ use self::redact::Rewrite;
 pub use self::redactor::{Redaction, Redactor};
 pub use self::sparkplug::Births;
 use self::sparkplug::Sparkplug;
+pub(crate) use self::summary::Summarizer;
 use self::thin::{Deadband, Downsample};
 use self::variables::Variables;
 use crate::definition::Definition;
@@ -43,6 +50,10 @@ use crate::guest::{Slice, Work};
 use crate::limits::{BUILTIN_RECORD_COST_BYTES, BUILTIN_SLICE_BYTES, UNSEEN_MEMBER_RECORDS};
 use crate::log::one_line;
 use crate::memory::MemoryPool;
+use crate::stateful::{PartitionState, Tables};
+
+/// The member that a bare number stands for.
+const BARE_VALUE: &str = "value";
 
 /// A transform that needs no module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -60,17 +71,23 @@ pub enum Builtin {
     Filter,
     /// Turns Sparkplug B payloads into JSON.
     Sparkplug,
+    /// Writes the statistics of each key and interval.
+    Summary,
+    /// Writes a record when a condition begins or ceases to hold for a key.
+    Alarm,
 }
 
 impl Builtin {
     /// Every built-in.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 8] = [
         Self::Redact,
         Self::Keep,
         Self::Deadband,
         Self::Downsample,
         Self::Filter,
         Self::Sparkplug,
+        Self::Summary,
+        Self::Alarm,
     ];
 
     /// The value of `--builtin`.
@@ -83,6 +100,8 @@ impl Builtin {
             Self::Downsample => "downsample",
             Self::Filter => "filter",
             Self::Sparkplug => "sparkplug",
+            Self::Summary => "summary",
+            Self::Alarm => "alarm",
         }
     }
 
@@ -95,6 +114,8 @@ impl Builtin {
             Self::Downsample => &["INTERVAL"],
             Self::Filter => &["WHERE", "MISSING", "NOT_JSON"],
             Self::Sparkplug => &["NOT_SPARKPLUG"],
+            Self::Summary => &["INTERVAL", "FIELDS", "GRACE"],
+            Self::Alarm => &["WHERE", "FOR", "CLEAR", "RAISED", "CLEARED"],
         }
     }
 
@@ -114,6 +135,12 @@ impl Builtin {
         matches!(self, Self::Deadband | Self::Downsample)
     }
 
+    /// Whether it needs a [`PartitionState`], and so runs only between topics.
+    #[must_use]
+    pub const fn has_stored_state(self) -> bool {
+        matches!(self, Self::Summary | Self::Alarm)
+    }
+
     /// Whether it is there to remove data, so that its dead letters must not hold the value.
     pub(crate) const fn removes_data(self) -> bool {
         matches!(self, Self::Redact | Self::Keep)
@@ -125,7 +152,8 @@ impl Builtin {
     #[must_use]
     pub fn placeholder_module(self) -> Vec<u8> {
         let sized = |bytes: &[u8]| [&[u8::try_from(bytes.len()).unwrap_or(0)], bytes].concat();
-        let name = format!("{} (needs release 0.2.0)", self.name());
+        let minor = if self.has_stored_state() { 9 } else { 2 };
+        let name = format!("{} (needs release 0.{minor}.0)", self.name());
         let (from, name) = (sized(b"builtin"), sized(name.as_bytes()));
         // One import: a function of type 0.
         let imports = [&[1][..], &from, &name, &[0, 0]].concat();
@@ -187,6 +215,15 @@ impl fmt::Display for Refusal {
     }
 }
 
+/// Where a record comes from.
+struct Origin<'a> {
+    partition: i32,
+    /// That of its batch.
+    tag: ClockTag,
+    /// The state of `summary` or `alarm` in that partition.
+    tables: Option<&'a mut Tables>,
+}
+
 #[derive(Debug)]
 enum Rule {
     Redact(Rewrite),
@@ -195,6 +232,9 @@ enum Rule {
     Downsample(Downsample),
     Filter(Filter),
     Sparkplug(Sparkplug),
+    /// Its fields.
+    Summary(Members),
+    Alarm(Alarm),
 }
 
 impl Rule {
@@ -221,11 +261,35 @@ impl Rule {
                 let births = Births::new(&definition.name, pool, limit_bytes);
                 Sparkplug::new(variables, births).map(Self::Sparkplug)
             }
+            Builtin::Summary => {
+                let settings = summary::Settings::new(&definition.variables)?;
+                Ok(Self::Summary(settings.members))
+            }
+            Builtin::Alarm => Alarm::new(&definition.name, variables).map(Self::Alarm),
         }
     }
 
-    fn decide(&mut self, partition: i32, record: &Record<'_>, buffer: &mut Vec<u8>) -> Decision {
+    fn decide(
+        &mut self,
+        origin: &mut Origin<'_>,
+        record: &Record<'_>,
+        buffer: &mut Vec<u8>,
+    ) -> Decision {
+        let (partition, tag) = (origin.partition, origin.tag);
         match (self, record.value.unwrap_or_default()) {
+            (Self::Summary(members), _) => {
+                let Some(Tables::Summary(summarizer)) = &mut origin.tables else {
+                    unreachable!("a pass of `summary` has its state");
+                };
+                summarizer.add(record, tag, members);
+                Decision::Drop
+            }
+            (Self::Alarm(alarm), _) => {
+                let Some(Tables::Alarm { keys, .. }) = &mut origin.tables else {
+                    unreachable!("a pass of `alarm` has its state");
+                };
+                alarm.decide(keys, (record, tag), buffer)
+            }
             (Self::Deadband(deadband), _) => deadband.decide(partition, record, buffer),
             (Self::Downsample(downsample), _) => downsample.decide(partition, record),
             (Self::Sparkplug(one), _) => one.decide(partition, record, buffer),
@@ -237,12 +301,25 @@ impl Rule {
         }
     }
 
-    fn members(&mut self) -> Option<&mut Members> {
+    fn members(&mut self) -> impl Iterator<Item = &mut Members> {
+        let all = match self {
+            Self::Redact(rewrite) | Self::Keep(rewrite) => [Some(&mut rewrite.members), None],
+            Self::Deadband(deadband) => [Some(&mut deadband.member), None],
+            Self::Downsample(_) | Self::Sparkplug(_) => [None, None],
+            Self::Filter(filter) => [filter.comparison.member.as_mut(), None],
+            Self::Summary(members) => [Some(members), None],
+            Self::Alarm(alarm) => alarm.members(),
+        };
+        all.into_iter().flatten()
+    }
+
+    /// Its `WHERE`.
+    fn comparison(&self) -> Option<&Comparison> {
         match self {
-            Self::Redact(rewrite) | Self::Keep(rewrite) => Some(&mut rewrite.members),
-            Self::Deadband(deadband) => Some(&mut deadband.member),
-            Self::Downsample(_) | Self::Sparkplug(_) => None,
-            Self::Filter(filter) => filter.member.as_mut(),
+            Self::Filter(filter) => Some(&filter.comparison),
+            Self::Alarm(alarm) => Some(&alarm.raise),
+            Self::Redact(_) | Self::Keep(_) | Self::Deadband(_) => None,
+            Self::Downsample(_) | Self::Sparkplug(_) | Self::Summary(_) => None,
         }
     }
 
@@ -253,6 +330,7 @@ impl Rule {
             Self::Downsample(one) => (one.passed.memory_bytes(), one.passed.has_overflowed),
             Self::Sparkplug(one) => (one.births.memory_bytes(), one.births.has_overflowed),
             Self::Redact(_) | Self::Keep(_) | Self::Filter(_) => (0, false),
+            Self::Summary(_) | Self::Alarm(_) => (0, false),
         }
     }
 }
@@ -263,7 +341,7 @@ pub(crate) struct Native {
     pub(crate) builtin: Builtin,
     rule: Rule,
     records_count: u64,
-    /// One for each member of the rule, and then one for the number that a filter compares.
+    /// One for each member of the rule, and then one for the number that `WHERE` compares.
     fields: Vec<Field>,
     /// A field has occurred for the first time, or its loss has begun or ended.
     pub(crate) has_field_changed: bool,
@@ -287,10 +365,12 @@ impl Native {
             true => Expected::Member,
             false => Expected::DefaultMember,
         };
-        let paths = rule.members().map(|it| it.paths()).unwrap_or_default();
-        let mut fields = Vec::from_iter(paths.iter().map(|path| Field::new(expected, path)));
-        if builtin == Builtin::Filter {
-            fields.push(Field::new(Expected::Number, &paths.concat()));
+        let paths = rule.members().flat_map(|members| members.paths());
+        let mut fields = Vec::from_iter(paths.map(|path| Field::new(expected, path)));
+        if let Some(comparison) = rule.comparison() {
+            let paths = comparison.member.as_ref().map(Members::paths);
+            let path = paths.unwrap_or_default().concat();
+            fields.push(Field::new(Expected::Number, &path));
         }
         Ok(Self {
             builtin,
@@ -304,17 +384,19 @@ impl Native {
     }
 
     /// Processes records for about as long as a module runs on one slice of fuel.
-    pub(crate) fn run(&mut self, work: &mut Work) -> Slice {
-        let (partition, mut cost_bytes) = (work.partition, 0);
+    pub(crate) fn run(&mut self, work: &mut Work, mut state: Option<&mut PartitionState>) -> Slice {
+        let mut cost_bytes = 0;
         while cost_bytes < BUILTIN_SLICE_BYTES {
-            if !work.advance() {
-                if let Some(members) = self.rule.members() {
-                    members.release_scratch();
-                }
+            if state.as_deref_mut().is_some_and(PartitionState::is_full) || !work.advance() {
+                self.rule.members().for_each(Members::release_scratch);
                 return Slice::Waiting;
             }
-            self.records_count += 1;
-            match work.apply(|record, buffer| self.decide(partition, record, buffer)) {
+            let origin = Origin {
+                partition: work.partition,
+                tag: work.input.clock_tag(),
+                tables: state.as_deref_mut().map(|state| &mut state.tables),
+            };
+            match work.apply(|record, buffer| self.decide(origin, record, buffer)) {
                 Ok(record_bytes) => cost_bytes += record_bytes + BUILTIN_RECORD_COST_BYTES,
                 Err(refusal) => {
                     let failure = Failure::new(FailureKind::Interface, refusal.to_string());
@@ -325,12 +407,22 @@ impl Native {
         Slice::Running
     }
 
-    fn decide(&mut self, partition: i32, record: &Record<'_>, buffer: &mut Vec<u8>) -> Decision {
-        let decision = self.rule.decide(partition, record, buffer);
+    fn decide(
+        &mut self,
+        mut origin: Origin<'_>,
+        record: &Record<'_>,
+        buffer: &mut Vec<u8>,
+    ) -> Decision {
+        let is_repeat = matches!(
+            &origin.tables,
+            Some(Tables::Summary(summarizer)) if summarizer.is_repeat(record)
+        );
+        let decision = self.rule.decide(&mut origin, record, buffer);
         let has_value = record.value.is_some_and(|value| !value.is_empty());
         // Such a record counts as rejected.
         let is_not_json = matches!(decision, Decision::Reject(Refusal::NotJson));
-        if has_value && !is_not_json && !self.fields.is_empty() {
+        self.records_count += u64::from(!is_repeat);
+        if has_value && !is_not_json && !is_repeat && !self.fields.is_empty() {
             self.count_fields(record.key.unwrap_or_default());
         }
         decision
@@ -338,13 +430,9 @@ impl Native {
 
     fn count_fields(&mut self, key: &[u8]) {
         let key_hash = murmur2(key);
-        let members = self.rule.members().map(Members::take_presence);
-        let has_number = match &self.rule {
-            Rule::Filter(filter) => filter.has_number,
-            Rule::Redact(_) | Rule::Keep(_) | Rule::Deadband(_) => None,
-            Rule::Downsample(_) | Rule::Sparkplug(_) => None,
-        };
-        let hits = members.into_iter().flatten().chain([has_number]);
+        let has_number = self.rule.comparison().and_then(|it| it.has_number);
+        let members = self.rule.members().flat_map(Members::take_presence);
+        let hits = members.chain([has_number]);
         for (field, is_hit) in self.fields.iter_mut().zip(hits) {
             if let Some(is_hit) = is_hit {
                 // A key is part of the record, so the source gets no name.
@@ -364,6 +452,7 @@ impl Native {
             Rule::Downsample(downsample) => downsample.passed.clear(),
             Rule::Sparkplug(sparkplug) => sparkplug.births.discard_unsaved(),
             Rule::Redact(_) | Rule::Keep(_) | Rule::Filter(_) => {}
+            Rule::Summary(_) | Rule::Alarm(_) => {}
         }
     }
 
@@ -379,7 +468,8 @@ impl Native {
     }
 
     pub(crate) fn occurrences(&mut self) -> Occurrences {
-        let unseen = |members: &mut Members| members.unseen().map(str::to_owned).collect();
+        let unseen = self.rule.members().flat_map(|members| members.unseen());
+        let unseen = Vec::from_iter(unseen.map(str::to_owned));
         let number = self
             .fields
             .iter()
@@ -388,7 +478,7 @@ impl Native {
             records_count: self.records_count,
             is_comparable: number.and_then(|field| field.presence.has_occurred()),
             unresolved_count: self.births().map_or(0, |births| births.unresolved_count()),
-            unseen: self.rule.members().map_or_else(Vec::new, unseen),
+            unseen,
         }
     }
 

@@ -8,9 +8,9 @@ use json_fields::reader::{number_of, text_of, trimmed};
 use kafka_lite::record_batch::Record;
 use kafka_lite::wall_clock::{Arrival, arrival_ms};
 
-use super::Decision;
 use super::key_table::KeyTable;
 use super::variables::{Variables, duration_ms};
+use super::{BARE_VALUE, Decision};
 
 /// 2^53: from here on different integers, such as 64-bit status words, parse to the same `f64`.
 const EXACT_INTEGERS_END: f64 = 9_007_199_254_740_992.0;
@@ -52,7 +52,7 @@ impl Deadband {
             band.ok_or_else(|| format!("expected a number of 0 or more such as 0.5, got `{text}`"))
         };
         Ok(Self {
-            member: variables.optional("FIELD", "value", |path| Members::at_paths([path]))?,
+            member: variables.optional("FIELD", BARE_VALUE, |path| Members::at_paths([path]))?,
             band: variables.required("DEADBAND", "0.5", band)?,
             heartbeat_ms: variables.optional("HEARTBEAT", "15m", duration_ms)?,
             passed,

@@ -50,6 +50,20 @@ impl<'a> Variables<'a> {
         let text = self.0.get(name).map_or(default, |text| text.trim());
         parse(text).map_err(|reason| format!("variable {name}: {reason}"))
     }
+
+    pub(super) fn if_set<T>(
+        self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, String> {
+        let parsed = self.verbatim(name).map(|_| self.optional(name, "", parse));
+        parsed.transpose()
+    }
+
+    /// The value with any white space around it.
+    pub(super) fn verbatim(self, name: &str) -> Option<&'a str> {
+        self.0.get(name).map(String::as_str)
+    }
 }
 
 /// What becomes of a record that a built-in cannot judge.
@@ -86,4 +100,15 @@ pub(super) fn duration_ms(text: &str) -> Result<i64, String> {
     found.ok_or_else(|| {
         format!("expected a whole number above 0 with ms, s, m, h or d, such as 30s, got `{text}`")
     })
+}
+
+/// Reads a duration that may be zero.
+pub(super) fn delay_ms(text: &str) -> Result<i64, String> {
+    let is_unit = |unit: &str| unit.is_empty() || DURATION_UNITS.contains(&unit.trim_start());
+    match text.strip_prefix('0').is_some_and(is_unit) {
+        true => Ok(0),
+        false => duration_ms(text).map_err(|_| {
+            format!("expected a whole number with ms, s, m, h or d, such as 2s, got `{text}`")
+        }),
+    }
 }

@@ -85,6 +85,7 @@ fn stored_forms_are_those_of_the_format_page() {
     let checkpoint = Checkpoint {
         next_offset: 7,
         targets: vec![(topic_id, 2)],
+        state: None,
     };
     let bytes = [&[1][..], &seven, &[9; 16], &[0, 0, 0, 2]].concat();
     assert_eq!(checkpoint.encode(), bytes);
@@ -114,10 +115,12 @@ fn an_older_checkpoint_moves_neither_the_offset_nor_a_target() {
     let mut stored = Checkpoint {
         next_offset: 9,
         targets: vec![(kept, 0)],
+        state: None,
     };
     let older = Checkpoint {
         next_offset: 4,
         targets: vec![(kept, 1), (new, 1)],
+        state: None,
     };
     stored.merge(&older);
     assert_eq!(stored.next_offset, 9);

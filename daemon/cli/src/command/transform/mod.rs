@@ -42,7 +42,9 @@ Built-in transforms, with their variables:
   deadband    DEADBAND=0.5 [FIELD=value] [HEARTBEAT=15m]
   downsample  INTERVAL=1m
   filter      'WHERE=celsius > 80' [MISSING=drop|pass|reject] [NOT_JSON=reject|pass|drop]
-  sparkplug   [NOT_SPARKPLUG=pass|drop|reject]";
+  sparkplug   [NOT_SPARKPLUG=pass|drop|reject]
+  summary     INTERVAL=10s [FIELDS=jitter,motor.rpm] [GRACE=1s]
+  alarm       'WHERE=bar > 8' [FOR=0s] ['CLEAR=bar < 7'] [RAISED=TEXT] [CLEARED=TEXT]";
 
 /// The columns of `list`. In lower case and with underscores they are the fields of the response.
 const HEADINGS: &[&str] = &[
@@ -101,7 +103,8 @@ struct ModuleOptions {
     /// The WebAssembly module
     #[arg(long, value_name = "FILE", value_parser = path_parser())]
     file: Option<PathBuf>,
-    /// A built-in instead of a module: redact, keep, deadband, downsample, filter or sparkplug
+    /// A built-in instead of a module: redact, keep, deadband, downsample, filter, sparkplug,
+    /// summary or alarm
     #[arg(long, value_name = "NAME", conflicts_with = "file", value_parser = Builtin::parse)]
     builtin: Option<Builtin>,
     /// Where it runs: topic (between topics), ingest (before records are stored) or mirror

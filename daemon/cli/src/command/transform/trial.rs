@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use clap::Args;
 use config::transform::{new_processor, run_blocking};
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record, RecordHeader};
+use transform::state::Checkpoint;
+use transform::stateful::{Action, PartitionState};
 use transform::{
-    Definition, MemoryPool, Module, OutputRecord, Pass, PassOptions, Place, Processor,
+    Definition, MemoryPool, Module, Output, OutputRecord, Pass, PassOptions, Place, Processor,
 };
 
 use super::{EXAMPLES, ModuleOptions};
@@ -57,18 +59,21 @@ impl TrialArguments {
         let mut reader = InputReader::new(&format, stdin, false);
         let is_raw = terminal::has_raw_records(self.raw);
         let mut out = BufWriter::new(terminal::stdout().unless(is_raw));
+        let mut summaries = Summaries::new(self, &definition)?;
         let mut offset = 0;
         while let Some(record) = reader.read().map_err(failed)? {
-            let batch = batch_of(&record, offset).map_err(failed)?;
+            let timestamp = record.timestamp.unwrap_or_else(now_ms);
+            summaries.print_ended(&mut processor, timestamp, &mut out)?;
+            let batch = batch_of(&record, timestamp, offset).map_err(failed)?;
             let mut pass = Pass::new(
                 vec![batch.into()],
                 offset..offset + 1,
                 PassOptions::default(),
             );
-            run_blocking(|turn| pass.run(&mut processor, turn)).map_err(failed)?;
-            for output in pass.output().iter() {
-                self.print(&definition, &output, &mut out)?;
-            }
+            let state = &mut summaries.state;
+            run_blocking(|turn| pass.run_with_state(&mut processor, state.as_mut(), turn))
+                .map_err(failed)?;
+            self.print_all(&definition, pass.output(), &mut out)?;
             out.flush()?;
             if let Some(rejection) = pass.rejections().next() {
                 // Each attempt has logged the same.
@@ -82,6 +87,8 @@ impl TrialArguments {
             show_log(&mut processor);
             offset += 1;
         }
+        summaries.print_rest(&mut processor, &mut out)?;
+        out.flush()?;
         for warning in processor.take_warnings(true) {
             complain(format!("warning: {warning}"));
         }
@@ -117,6 +124,22 @@ impl TrialArguments {
         definition
     }
 
+    fn print_all(
+        &self,
+        definition: &Definition,
+        all: &Output,
+        out: &mut impl Write,
+    ) -> io::Result<()> {
+        for output in all.iter() {
+            let record = Record {
+                offset: all.input_offset(&output.record),
+                ..output.record
+            };
+            self.print(definition, &OutputRecord { record, ..output }, out)?;
+        }
+        Ok(())
+    }
+
     fn print(
         &self,
         definition: &Definition,
@@ -136,7 +159,67 @@ impl TrialArguments {
     }
 }
 
-fn batch_of(record: &InputRecord, base_offset: i64) -> Result<Vec<u8>, BuildError> {
+/// The state of `summary` or `alarm`, and the summaries that it writes. The latest timestamp of the
+/// input takes the place of the clock.
+struct Summaries<'a> {
+    arguments: &'a TrialArguments,
+    definition: &'a Definition,
+    state: Option<PartitionState>,
+    clock_ms: i64,
+}
+
+impl<'a> Summaries<'a> {
+    fn new(
+        arguments: &'a TrialArguments,
+        definition: &'a Definition,
+    ) -> Result<Self, CommandError> {
+        let pool = MemoryPool::new(usize::MAX);
+        let restore = || PartitionState::restore(definition, &pool, &Checkpoint::default(), 0..0);
+        let state = definition.has_stored_state().then(restore);
+        Ok(Self {
+            arguments,
+            definition,
+            state: state.transpose().map_err(failed)?,
+            clock_ms: i64::MIN,
+        })
+    }
+
+    /// Prints the summaries that are due when a record with this timestamp arrives.
+    fn print_ended(
+        &mut self,
+        processor: &mut Processor,
+        timestamp: i64,
+        out: &mut impl Write,
+    ) -> io::Result<()> {
+        self.clock_ms = self.clock_ms.max(timestamp);
+        let Some(state) = &mut self.state else {
+            return Ok(());
+        };
+        loop {
+            match state.poll(self.clock_ms, state.next_offset()) {
+                Action::Store(checkpoint) => {
+                    let stored = state.handle_stored(&checkpoint, &checkpoint);
+                    assert!(stored.is_ok(), "no other checkpoint exists");
+                }
+                Action::Write(summaries) => {
+                    self.arguments.print_all(self.definition, &summaries, out)?;
+                    processor.count_summaries(state, &summaries);
+                    state.handle_written();
+                }
+                Action::Read(_) | Action::Wait(_) | Action::WaitForMemory => return Ok(()),
+            }
+        }
+    }
+
+    fn print_rest(&mut self, processor: &mut Processor, out: &mut impl Write) -> io::Result<()> {
+        if let Some(state) = &mut self.state {
+            state.handle_end_of_input();
+        }
+        self.print_ended(processor, self.clock_ms, out)
+    }
+}
+
+fn batch_of(record: &InputRecord, timestamp: i64, base_offset: i64) -> Result<Vec<u8>, BuildError> {
     let mut builder = BatchBuilder::new(BatchOptions {
         base_offset,
         ..BatchOptions::default()
@@ -146,7 +229,7 @@ fn batch_of(record: &InputRecord, base_offset: i64) -> Result<Vec<u8>, BuildErro
         value: value.as_deref(),
     });
     builder.append(
-        record.timestamp.unwrap_or_else(now_ms),
+        timestamp,
         record.key.as_deref(),
         record.value.as_deref(),
         &headers.collect::<Vec<_>>(),
