@@ -114,8 +114,12 @@ impl Routes {
 
     fn add_protections(&self, redaction: &mut ReadRedaction, protections: &[&Protection]) {
         let present = self.redactions_of(protections);
-        for transform in &present {
-            redaction.add(transform, None);
+        let is_generated = protections.iter().any(|it| self.is_generated(&it.topic));
+        for &transform in &present {
+            match transform.builtin == Some(Builtin::Keep) && is_generated {
+                true => redaction.add(&keeping_generated_members(transform), None),
+                false => redaction.add(transform, None),
+            }
         }
         for protection in protections {
             if let Redacted::Field(field) = &protection.redacted
@@ -124,6 +128,15 @@ impl Routes {
                 redaction.add(&remembered(field), None);
             }
         }
+    }
+
+    /// Whether a topic has the outputs of a `summary` or an `alarm`, or is derived from them.
+    fn is_generated(&self, topic: &str) -> bool {
+        let all = self.site.transforms.definitions.iter();
+        let writers =
+            all.filter(|it| matches!(it.builtin, Some(Builtin::Summary | Builtin::Alarm)));
+        let mut outputs = writers.flat_map(|writer| &writer.output_topics);
+        outputs.any(|output| self.site.with_derived(output).contains(&topic))
     }
 
     /// Adds what the [early records](crate::early) of a topic have missed.
@@ -144,6 +157,15 @@ impl Routes {
             }
         }
     }
+}
+
+/// A `keep` that also leaves what `summary` and `alarm` have added after it.
+fn keeping_generated_members(keep: &Definition) -> Definition {
+    let mut widened = keep.clone();
+    if let Some(fields) = widened.variables.get_mut("FIELDS") {
+        fields.push_str(",interval_ms,alarm.name,alarm.state");
+    }
+    widened
 }
 
 /// Stands for a redaction that is gone. Its `NOT_JSON` is unknown, so this has the form for all

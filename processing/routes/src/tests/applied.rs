@@ -113,6 +113,28 @@ fn keep_is_applied_only_from_ingest() {
 }
 
 #[test]
+fn summaries_and_alarms_are_redacted_and_keep_their_own_members() {
+    let alarm = r#"{"bar":3,"ssn":1,"alarm":{"name":"a","state":"raised"}}"#;
+    let summary = r#"{"interval_ms":1000,"bar":{"count":1},"ssn":{"count":1}}"#;
+    for (builtin, value) in [("alarm", alarm), ("summary", summary)] {
+        for kind in ["redact ssn", "keep bar"] {
+            let wanted = redacting("ingest")
+                .transform("private", kind, "gate", "ingest")
+                .transform("a", builtin, "gate", "topic out");
+            let mut gateway = Gateway::new(wanted.clone().without("private"), "gate out");
+            restart_with_records(&mut gateway, wanted);
+            let sent = sent(&gateway.routes(), &mirror("hq"), "out", value);
+            let mut expected: serde_json::Value = serde_json::from_str(value).unwrap();
+            expected["ssn"].take();
+            if kind == "keep bar" {
+                expected.as_object_mut().unwrap().remove("ssn");
+            }
+            assert_eq!(serde_json::from_str(&sent).ok(), Some(expected), "{kind}");
+        }
+    }
+}
+
+#[test]
 fn a_converted_topic_is_held_also_after_its_converter_is_gone() {
     for converter in ["module", "sparkplug"] {
         let base = redacting("mirror hq").uplink(mirror("hq"), "gate", "");
