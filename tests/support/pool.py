@@ -1,6 +1,7 @@
 """Fills a broker with thousands of lasting objects, and reads its pool of memory."""
 
 import contextlib
+import itertools
 import resource
 import socket
 import struct
@@ -15,6 +16,8 @@ from support.mqtt_publishers import retain_all
 
 INVALID_PARTITIONS = 37
 AT_ONCE = 100
+
+_ballast_numbers = itertools.count(1)
 
 
 @contextlib.contextmanager
@@ -66,10 +69,15 @@ def create_topics(
 
 def leave_free(broker: Broker, free_bytes: int) -> None:
     """Fills the pool with empty partitions, until about so much is free."""
-    number = 0
-    while (count := min(5_000, int(free(broker) - free_bytes) // 6_000)) > 0:
-        number += 1
-        broker.cli("topic", "create", f"ballast-{number}", "--partitions", count)
+    count_max = 5_000
+    while (count := min(count_max, int(free(broker) - free_bytes) // 6_000)) > 0:
+        name = f"ballast-{next(_ballast_numbers)}"
+        result = broker.cli("topic", "create", name, "--partitions", count, check=False)
+        # With an uplink, a new partition needs more, and some tables are charged a little later.
+        if "INVALID_PARTITIONS" in result.stderr:
+            count_max = count // 2
+        elif result.returncode:
+            raise AssertionError(result.stderr)
 
 
 def produce_to_all(broker: Broker, names: Sequence[str], partitions: int = 1) -> None:

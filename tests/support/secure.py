@@ -22,6 +22,13 @@ AUDIT = "__sluice_audit"
 SASL_HANDSHAKE, SASL_AUTHENTICATE = 17, 36
 HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 
+# Of the password `secret`, by libargon2 with Mosquitto's parameters.
+LARGE_ARGON2 = (
+    "$argon2id$v=19$m=47104,t=1,p=1$"
+    "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4vMDEyMzQ1Njc4OTo7PD0+Pw$"
+    "jN8KVtBuy9rOg+xx4HEO7K//Ei2hf4aegEDgCD4okj4rugUys2dVUsAyHcBFDFrGlWl198NIEs4dtHiTXPgqvA"
+)
+
 # Of the password `secret`: two from mosquitto_passwd, one from libargon2.
 MOSQUITTO_HASHES = {
     "sha512": "$6$0SeYCBiWbexRpVkw$"

@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from support import Broker, free_port, pool, wait_until
+from support import Broker, free_port, pool, registry, tables, wait_until
 from support.cluster import Cluster
 from support.crowds import anonymous_bytes, produce, subscribed
 from support.desired_state import TOPIC, write_table
@@ -22,6 +22,8 @@ from support.transforms import deploy, deploy_builtin
 
 SOCKET_BYTES = 4_000
 COUNT = 2_000
+# Records that wait for their write-back, outside the pool.
+WRITE_BACK_BYTES = 2_000_000
 SITE = {
     "mqtt.rules": ["plant/+/# -> device.{1}"],
     "mqtt.publish.rules": [f"{TOPIC} -> setpoint/{{key}} retain=true"],
@@ -34,14 +36,15 @@ def _many_files():
         yield
 
 
-def check(name, brokers, add, count=COUNT, sockets=0):
+def check(name, brokers, add, count=COUNT, sockets=0, buffer_bytes=0):
     """`add` takes numbers, and returns what keeps their objects alive."""
     kept = [add(range(count))]
     before = [(pool.used(broker), anonymous_bytes(broker)) for broker in brokers]
     kept.append(add(range(count, 2 * count)))
     excesses = []
     for broker, (used_bytes, taken_bytes) in zip(brokers, before, strict=True):
-        taken = (anonymous_bytes(broker) - taken_bytes) / count + sockets * SOCKET_BYTES
+        taken = (anonymous_bytes(broker) - taken_bytes - buffer_bytes) / count
+        taken += sockets * SOCKET_BYTES
         reserved = (pool.used(broker) - used_bytes) / count
         print(f"\n{name}: takes {taken:.0f} bytes, reserves {reserved:.0f}")
         excesses.append(taken - reserved)
@@ -280,3 +283,69 @@ def test_desired_values(tmp_path):
             panel.close()
 
         check("desired value", [broker], add, 60_000)
+
+
+def wait_for_charge(broker, kind, bytes_min):
+    """Some tables are charged every few seconds."""
+    wait_until(lambda: pool.used(broker, kind=kind) >= bytes_min, f"the charge for {kind}")
+
+
+@pytest.mark.parametrize(
+    ("topic_count", "partition_count", "count"), [(1, 1, 4_000), (1, 200, 300), (200, 1, 100)]
+)
+def test_offsets(tmp_path, topic_count, partition_count, count):
+    with Broker(tmp_path, {"memory": "400M"}) as broker:
+        topics = [f"topic-{number:04}" for number in range(topic_count)]
+        pool.create_topics(broker, topics, partition_count)
+
+        def add(numbers):
+            groups = [f"group-{number:05}" for number in numbers]
+            assert set(tables.commit(broker, groups, topics, partition_count)) == {0}
+
+        name = f"group of {topic_count} x {partition_count} offsets"
+        check(name, [broker], add, count, buffer_bytes=WRITE_BACK_BYTES)
+
+
+def test_group_members(tmp_path):
+    with Broker(tmp_path) as broker:
+
+        def add(numbers):
+            assert set(tables.join(broker, [f"group-{number:05}" for number in numbers])) == {0}
+
+        check("group with a member", [broker], add, 1_200)
+
+
+def test_producers(tmp_path):
+    with Broker(tmp_path) as broker:
+        pool.create_topics(broker, ["t"])
+
+        def add(numbers):
+            tables.produce_idempotently(broker, "t", numbers)
+            wait_for_charge(broker, "producers", 390 * numbers.stop)
+
+        check("producer", [broker], add, 7_000)
+
+
+def test_transactional_ids(tmp_path):
+    with Broker(tmp_path) as broker:
+
+        def add(numbers):
+            ids = [f"{number * 7919 % 100_003}".ljust(300, "x") for number in numbers]
+            assert set(tables.init_transactional(broker, ids)) == {0}
+            counted_bytes = broker.metrics().total("sluice_transactional_ids_bytes")
+            wait_for_charge(broker, "transactional_ids", counted_bytes * 1.24)
+
+        check("transactional id", [broker], add, 4_000)
+
+
+def test_schemas(tmp_path):
+    broker = Broker(tmp_path, {"memory": "1G"})
+    schemas = registry.listen(broker)
+    with broker:
+
+        def add(numbers):
+            for number in numbers:
+                fields = (f"field{number}_{index}" for index in range(1_000))
+                schemas.register(f"subject-{number}", registry.avro(*fields))
+
+        check("schema", [broker], add, 150, buffer_bytes=WRITE_BACK_BYTES)

@@ -73,10 +73,11 @@ def test_busy_shards_get_the_whole_rate_and_no_more(tmp_path, partitions):
             assert 0.6 < sent / (time.monotonic() - began) / rate < 1.2
 
 
-def test_publishers_on_all_shards_fill_the_retained_index_to_the_pool(tmp_path):
+def test_publishers_on_all_shards_fill_the_retained_index_to_its_limit(tmp_path):
     memory, name_bytes = 70_000_000, 500
     with Broker(tmp_path, {"shards": 2, "memory": memory}) as broker:
-        capacity = int(free(broker)) // name_bytes
+        eighth_bytes = broker.metrics().total("sluice_memory_pool_bytes") / 8
+        capacity = int(free(broker) - eighth_bytes) // name_bytes
         # One of them is not on the shard of the index.
         clients = [Client5(broker.mqtt_port, f"c{number}") for number in range(2)]
 
@@ -89,7 +90,8 @@ def test_publishers_on_all_shards_fill_the_retained_index_to_the_pool(tmp_path):
             halves = [range(first, capacity + 200, 2) for first in (0, 1)]
             accepted = pool.map(lambda client, half: retain(client, *half), clients, halves)
             assert 0.7 * capacity < sum(accepted) < capacity
-        assert free(broker) < 16 * 1024
+        # The tables of activity are charged a little later.
+        assert eighth_bytes / 2 < free(broker) < eighth_bytes + 16 * 1024
         assert used(broker) <= broker.metrics().total("sluice_memory_pool_bytes")
         for number, client in enumerate(clients):
             assert retain(client, number, payload="an update") == 1

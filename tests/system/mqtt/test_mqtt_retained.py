@@ -67,7 +67,8 @@ def test_the_retained_value_is_the_last_one_that_was_delivered(tmp_path, shards)
 @pytest.mark.default
 def test_beyond_the_limit_a_new_topic_is_refused_and_none_is_dropped(tmp_path):
     with Broker(tmp_path, {"memory": "51M"}) as broker:
-        leave_free(broker, 7_000_000)
+        # An eighth of the pool, 5 MB, stays free.
+        leave_free(broker, 12_000_000)
         client = Client5(broker.mqtt_port, "fleet", timeout=60)
         topics = [f"site/{number:05}/".ljust(500, "x") for number in range(13_000)]
         reasons = retain_all(client, [(topic, "1") for topic in topics])

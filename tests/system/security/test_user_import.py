@@ -7,16 +7,16 @@ from pathlib import Path
 import pytest
 
 from support.mqtt_client import PUBACK
-from support.secure import MOSQUITTO_HASHES, SecureConnection, SecureMqtt, Site, secret_file
+from support.secure import (
+    LARGE_ARGON2,
+    MOSQUITTO_HASHES,
+    SecureConnection,
+    SecureMqtt,
+    Site,
+    secret_file,
+)
 
 BAD_PASSWORD, NOT_AUTHORIZED = 0x86, 0x87
-
-# Of the password `secret`, by libargon2 with Mosquitto's parameters.
-LARGE_ARGON2 = (
-    "$argon2id$v=19$m=47104,t=1,p=1$"
-    "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4vMDEyMzQ1Njc4OTo7PD0+Pw$"
-    "jN8KVtBuy9rOg+xx4HEO7K//Ei2hf4aegEDgCD4okj4rugUys2dVUsAyHcBFDFrGlWl198NIEs4dtHiTXPgqvA"
-)
 
 
 def import_users(site, hashes, *flags, check=True):
