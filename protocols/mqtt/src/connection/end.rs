@@ -90,6 +90,7 @@ impl Connection {
     fn finish(&mut self, closing: Closing) {
         if self.state != State::Closed {
             self.state = State::Closed;
+            self.aliases = Vec::new();
             self.outputs.push(Output::Close(closing));
         }
     }

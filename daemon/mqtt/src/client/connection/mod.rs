@@ -354,6 +354,8 @@ impl MqttConnection {
             let (client_id, largest_user) = (self.client_id(), pool.largest_user());
             refusals::TOPIC_ALIASES.reached(format_args!("client {client_id:?}{largest_user}"));
             self.end(shard, ReasonCode::QuotaExceeded);
+            // The core has dropped them, although the socket stays open for a moment.
+            memory.set(0);
         }
     }
 
