@@ -153,7 +153,8 @@ impl Card {
 
     /// Judges a copy of which only the header can be read.
     fn may_lack_redaction(&self, origin: Origin) -> bool {
-        let is_set_up = self.applied.is_some() || self.checkpoint.is_some();
+        // Settings that were applied on a new card count, but not those of an older backup.
+        let is_set_up = self.applied.is_some() && self.checkpoint.is_none();
         let has_redaction = is_set_up && self.contents.origin() > Origin::Bundle;
         match origin {
             Origin::Bundle => false,

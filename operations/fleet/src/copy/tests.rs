@@ -230,6 +230,17 @@ fn after_a_theft_a_redaction_of_the_bundle_or_of_an_order_causes_no_hold() {
 }
 
 #[test]
+fn after_a_theft_only_a_backup_from_before_the_last_copy_holds_its_records() {
+    let (mut older, mut topic) = site_with("private");
+    let mut latest = older.clone();
+    latest.apply("stricter");
+    latest.start(&mut topic);
+    (older.secret, latest.secret) = ("2", "2");
+    assert_eq!(older.start(&mut topic), holds(Unrestored::Unreadable));
+    assert!(matches!(latest.start(&mut topic), Step::Write(_)));
+}
+
+#[test]
 fn settings_that_were_applied_before_the_first_contact_stay_and_must_have_the_redaction() {
     for (text, is_held) in [("private", false), ("other", true), ("", true)] {
         let (_, mut topic) = site_with("private");
