@@ -124,3 +124,9 @@ pub fn serial_in_force(shard: &Shard) -> Option<(u64, bool)> {
     let is_changed = ledger.is_changed_locally(history.applied()) || is_edited() == Some(true);
     Some((ordered.serial, is_changed))
 }
+
+/// That serial, unless the settings have been changed since.
+pub fn unchanged_order(shard: &Shard) -> Option<u64> {
+    let (serial, is_changed) = serial_in_force(shard)?;
+    (!is_changed).then_some(serial)
+}

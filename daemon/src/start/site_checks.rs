@@ -31,13 +31,15 @@ pub(super) async fn blocking<T: Send + 'static>(
     finished.map_err(|error| error.to_string())?
 }
 
-/// Reads a file that a user wants to apply. `own` are the settings of the node's files.
+/// Reads a file that a user wants to apply. `own` are the settings of the node's files, and
+/// `order` is as in [`Known`].
 pub(super) fn read_file(
     name: &str,
     text: &str,
     current: &Config,
     own: &Config,
     catalog: &CatalogSnapshot,
+    order: Option<u64>,
 ) -> Result<Config, String> {
     let mut proposed = load::parse_site(name, text.as_bytes())?;
     let texts = History::of(catalog)?.texts(catalog).into_iter();
@@ -45,6 +47,7 @@ pub(super) fn read_file(
     let earlier = Vec::from_iter(earlier.map(|settings| settings.site_text));
     proposed.reveal_hidden(&Known {
         current: &current.site_text,
+        order,
         others: &Vec::from_iter(earlier.iter().chain([&own.site_text])),
         key: TagKey::of(catalog).as_ref(),
     })?;

@@ -16,6 +16,7 @@ use node::shard::{Process, Shard};
 use node::site::{self, Source};
 use runtime::lock::lock;
 use site_service::base::{store_base, store_tag_key};
+use site_service::ledger::unchanged_order;
 use site_service::requests::{self, Proposal, Request, Response};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
@@ -330,6 +331,28 @@ impl SiteSettings {
         }
     }
 
+    /// See [`unchanged_order`].
+    async fn unchanged_order(&self) -> Result<Option<u64>, String> {
+        let order = (self.admin.control).execute(0, |shard| unchanged_order(shard));
+        order.await.map_err(|error| error.to_string())
+    }
+
+    async fn export(&self, current: &Config, applied: Option<u64>) -> Result<Response, String> {
+        let origin = match applied {
+            Some(revision) => format!("revision {revision}"),
+            None => format!("from the configuration of node {}", current.node_id),
+        };
+        let (catalog, order) = (self.catalog().await?, self.unchanged_order().await?);
+        let mut text = current.site_text_in_force();
+        if let Some(key) = TagKey::of(&catalog) {
+            text.add_references(&key, applied, order);
+        }
+        Ok(Response {
+            text: format!("# Site settings, {origin}.\n{}", text.to_editable()),
+            ..Response::default()
+        })
+    }
+
     async fn respond(&self, request: Request) -> Result<Response, String> {
         let (state, process) = (self.follow().await?, &self.admin.process);
         let (current, source) = (process.settings(), process.site_source());
@@ -345,8 +368,7 @@ impl SiteSettings {
                 return self.wait_for_rules().await.map(|()| Response::default());
             }
             (Request::Export, None) => {
-                let catalog = self.catalog().await?;
-                return Ok(export(&current, source.applied, &catalog));
+                return self.export(&current, source.applied).await;
             }
         };
         let on_disk = self.own_settings(&state);
@@ -357,7 +379,8 @@ impl SiteSettings {
         );
         let written = match proposal {
             Proposal::File { name, text } => {
-                site_checks::read_file(&name, &text, &current, &own, &catalog)?
+                let order = self.unchanged_order().await?;
+                site_checks::read_file(&name, &text, &current, &own, &catalog, order)?
             }
             Proposal::Stored(revision, text) => {
                 let (edited, _) = process.with_fitting_edits(&catalog, (revision, &text), &own)?;
@@ -425,20 +448,4 @@ fn warnings_of_new_card(node: &Config, next: &Config, known: [&Config; 2]) -> Ve
     }
     let warning = |definition| node.warning_of_new_card(definition);
     added.into_iter().filter_map(warning).collect()
-}
-
-fn export(current: &Config, applied: Option<u64>, catalog: &CatalogSnapshot) -> Response {
-    let origin = match applied {
-        Some(revision) => format!("revision {revision}"),
-        None => format!("from the configuration of node {}", current.node_id),
-    };
-    let mut text = current.site_text_in_force();
-    if let Some(key) = TagKey::of(catalog) {
-        text.add_references(&key, applied);
-    }
-    let settings = text.to_editable();
-    Response {
-        text: format!("# Site settings, {origin}.\n{settings}"),
-        ..Response::default()
-    }
 }

@@ -4,8 +4,8 @@
 //! nothing to anyone without the site's [`TagKey`]. The number alone would not do, because files
 //! change without a revision, and a new card or another site counts its own.
 //!
-//! Invariants        1. a value with a comment becomes the exported value, or is refused. Only a
-//!                      value from a site's first files is taken from those of another card.
+//! Invariants        1. a value with a comment becomes the exported value, or is refused. A card
+//!                      without the key supplies only that of its first files or the same order.
 //!                   2. a secret goes only to the same transform, or to the same address.
 //! Layout            docs/formats/site-settings.md "Hidden values"
 
@@ -41,6 +41,8 @@ pub(super) struct Reference {
     revision: u64,
     /// The value is that of the site's first files. The revision is then 0.
     is_of_first_files: bool,
+    /// The serial of the order that has stored the revision.
+    order: Option<u64>,
     key_id: u32,
     tag: u64,
 }
@@ -49,6 +51,8 @@ pub(super) struct Reference {
 pub struct Known<'a> {
     /// The settings in force.
     pub current: &'a SiteText,
+    /// The serial of the order that has put them in force, unless they were changed since.
+    pub order: Option<u64>,
     /// Its own files and the applied settings of the history.
     pub others: &'a [&'a SiteText],
     /// `None` until the site has had a hidden value.
@@ -57,15 +61,14 @@ pub struct Known<'a> {
 
 impl fmt::Display for Reference {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let edited = match self.revision == 0 && !self.is_of_first_files {
-            true => " edited",
-            false => "",
-        };
-        let (revision, key_id, tag) = (self.revision, self.key_id, self.tag);
-        write!(
-            formatter,
-            "# revision {revision}{edited}, id {key_id:08x}-{tag:016x}"
-        )
+        write!(formatter, "# revision {}", self.revision)?;
+        if self.revision == 0 && !self.is_of_first_files {
+            formatter.write_str(" edited")?;
+        }
+        if let Some(serial) = self.order {
+            write!(formatter, ", order {serial}")?;
+        }
+        write!(formatter, ", id {:08x}-{:016x}", self.key_id, self.tag)
     }
 }
 
@@ -75,7 +78,12 @@ impl Reference {
         let comment = rest.split_once("# revision ")?.1;
         let (origin, id) = comment.split_once(", id ")?;
         let (key_id, tag) = id.split_whitespace().next()?.split_once('-')?;
+        let (origin, order) = match origin.split_once(", order ") {
+            Some((origin, serial)) => (origin, Some(serial.parse().ok()?)),
+            None => (origin, None),
+        };
         Some(Self {
+            order,
             revision: origin.trim_end_matches(" edited").parse().ok()?,
             is_of_first_files: origin == "0",
             key_id: u32::from_str_radix(key_id, 16).ok()?,
@@ -144,8 +152,9 @@ impl SiteText {
         self.secrets().next().is_some()
     }
 
-    /// Adds the comments for an export. `applied` is the revision in force.
-    pub fn add_references(&mut self, key: &TagKey, applied: Option<u64>) {
+    /// Adds the comments for an export. `applied` is the revision in force, and `order` is as in
+    /// [`Known`].
+    pub fn add_references(&mut self, key: &TagKey, applied: Option<u64>, order: Option<u64>) {
         for section in &mut self.sections {
             let table = section.clone();
             for entry in section
@@ -158,6 +167,7 @@ impl SiteText {
                 entry.reference = Some(Reference {
                     revision,
                     is_of_first_files,
+                    order: order.filter(|_| !is_of_first_files),
                     key_id: key.id(),
                     tag: key.tag(revision, &table, entry),
                 });
@@ -209,8 +219,9 @@ impl Known<'_> {
             }
             // Another card or site has made the export.
             (Some(reference), key) => in_force.next().filter(|(section, entry)| {
-                reference.is_of_first_files
-                    && key.is_none_or(|key| key.is_of_first_files(section, entry))
+                let is_of_first_files = key.is_none_or(|key| key.is_of_first_files(section, entry));
+                let is_of_same_order = reference.order.is_some() && reference.order == self.order;
+                is_of_same_order || reference.is_of_first_files && is_of_first_files
             }),
         };
         found.map(|(_, entry)| entry.values.clone())
@@ -273,6 +284,7 @@ impl Config {
     pub(crate) fn refuse_hidden(&mut self) -> Result<(), String> {
         self.reveal_hidden(&Known {
             current: &SiteText::default(),
+            order: None,
             others: &[],
             key: None,
         })
@@ -299,7 +311,8 @@ mod tests {
 
     fn export(value: &str, key: &TagKey, applied: Option<u64>) -> String {
         let mut text = settings(value);
-        text.add_references(key, applied);
+        // Each revision is that of an order with the same number.
+        text.add_references(key, applied, applied);
         text.to_exported()
     }
 
@@ -312,6 +325,7 @@ mod tests {
         let mut next = parse_site("F", text.as_bytes())?;
         next.reveal_hidden(&Known {
             current,
+            order: Some(5),
             others,
             key,
         })?;
@@ -338,11 +352,13 @@ mod tests {
     }
 
     #[test]
-    fn another_card_supplies_only_the_values_of_its_first_files() {
+    fn another_card_supplies_only_the_values_of_its_first_files_or_of_the_same_order() {
         let (old, new) = (key(1, "first"), key(2, "first"));
         for key in [None, Some(&new)] {
             let unchanged = apply(&export("first", &old, Some(3)), &["first"], key);
             assert_eq!(unchanged.as_deref(), Ok("first"));
+            let restored = apply(&export("second", &old, Some(5)), &["second"], key);
+            assert_eq!(restored.as_deref(), Ok("second"));
             for applied in [None, Some(3)] {
                 apply(&export("second", &old, applied), &["first"], key).unwrap_err();
             }

@@ -54,6 +54,7 @@ fn an_export_hides_variables_and_an_apply_keeps_them() {
     let mut next = parse(&exported);
     let known = Known {
         current: &current.site_text,
+        order: None,
         others: &[],
         key: None,
     };

@@ -83,7 +83,7 @@ impl Snapshot {
         Self {
             catalog,
             transforms: transforms.into_values().collect(),
-            is_ordered: ledger::serial_in_force(shard).is_some_and(|(_, is_changed)| !is_changed),
+            is_ordered: ledger::unchanged_order(shard).is_some(),
         }
     }
 
