@@ -73,7 +73,14 @@ class Gateway(Broker):
 class BundledSite(contextlib.ExitStack):
     """`with` installs and starts the gateways. `flags` are those of its first `site init`."""
 
-    def __init__(self, operator: Operator, name: str, *flags: object, count: int = 1) -> None:
+    def __init__(
+        self,
+        operator: Operator,
+        name: str,
+        *flags: object,
+        count: int = 1,
+        takes_orders: bool = True,
+    ) -> None:
         super().__init__()
         self.operator = operator
         self.name = name
@@ -86,8 +93,10 @@ class BundledSite(contextlib.ExitStack):
         ]
         self.witnesses: list[Gateway] = []
         nodes = ",".join(f"{gateway.name}={gateway.host}" for gateway in self.gateways)
-        self.init("--nodes", nodes, "--fleet-key", ",".join(operator.public_keys), *flags)
-        (self.directory / "settings.toml").write_text('fleet.interval = "1s"\n')
+        keys = ("--fleet-key", ",".join(operator.public_keys)) if takes_orders else ()
+        self.init("--nodes", nodes, *keys, *flags)
+        if takes_orders:
+            (self.directory / "settings.toml").write_text('fleet.interval = "1s"\n')
         self.edit("mirror.toml", '"5m"', '"3s"\nlinger.ms = 10')
         if count > 1:
             for gateway in self.gateways:

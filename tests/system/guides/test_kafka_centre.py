@@ -226,3 +226,38 @@ def test_every_client_reads_a_new_site_without_extra_packages(site, centre):
         if re.findall(r"plant-7/mqtt/[\w-]{32}/0/(\d+)\s(.*)", result.stdout) != expected:
             failures[command] = result.stdout[-300:] + result.stderr[-1000:]
     assert not failures
+
+
+# It publishes numbered readings, repeats each until it is acknowledged, and lists those.
+PUMP = """
+    for ((n = 1; ; n++)); do
+      until timeout 10 mosquitto_pub -h gw1 -p 8883 --cafile ca.pem -u pump -P PASSWORD -q 1 \\
+        -t plant/pump/shift -m '{"n":'$n',"operator":"Ada"}'; do sleep 0.2; done
+      echo $n >> acknowledged; sleep 0.2
+    done > /dev/null 2>&1 &
+"""
+
+
+def test_a_card_is_replaced_while_a_sensor_publishes(site, centre, new_gateway, machine):
+    guide, sensor = "replace-a-card", machine("gw2")
+    add_pump(site)
+    site.follow("keep-a-field-from-the-centre", "Redact the field")
+    site.follow(guide, "While the old card works")
+    shutil.copy(site.home / "plant-7/ca.pem", sensor.home)
+    sensor.run(PUMP)
+    read = r"sluice consume plant-7.mqtt -e -f '%v\n'"
+    centre.wait_for(read, '"n":3,')
+    site.close()
+    first_on_new_card = len(sensor.run("sleep 2; cat acknowledged").split()) + 1
+
+    card = new_gateway("gw1")
+    card.run("systemctl start sluice")
+    (card.home / "plant-7").symlink_to(site.home / "plant-7")
+    card.follow(guide, "Replace the card")
+    centre.wait_for(read, f'"n":{first_on_new_card + 10},')
+    arrived = centre.run(read)
+    assert "Ada" not in arrived
+    for number in range(first_on_new_card, first_on_new_card + 10):
+        assert f'{{"n":{number},"operator":null}}' in arrived
+    card.follow(guide, "If records are held back")
+    assert "private" in card.run("sluice site export")
