@@ -19,7 +19,7 @@ SMALL = {"memory": "48Mi", "mqtt.rules": ["plant/+/# -> device.{1}"]}
 LONG_FILTERS = [f"cmd/{{}}/{number}/".ljust(900, "x") for number in range(5)]
 HTTP_REQUEST = b"GET /topics HTTP/1.1\r\nHost: x\r\n\r\n"
 ARGON2_BYTES = 47_104 * 1024
-GROUP_MAX_SIZE_REACHED, QUOTA_EXCEEDED = 81, 0x97
+GROUP_MAX_SIZE_REACHED = 81
 
 
 @pytest.fixture(autouse=True)
@@ -244,10 +244,7 @@ def set_aliases(client):
         # The first response may overtake the disconnect.
         for _ in range(2):
             client.ping()
-            kind, _, body = client.receive()
-            if kind != PINGRESP:
-                assert body[0] == QUOTA_EXCEEDED
-                return False
+            assert client.receive()[0] == PINGRESP
     except Closed:
         return False
     return True

@@ -353,7 +353,8 @@ impl MqttConnection {
         if has_grown && pool.ledger().is_exhausted_for(Kind::TopicAliases) {
             let (client_id, largest_user) = (self.client_id(), pool.largest_user());
             refusals::TOPIC_ALIASES.reached(format_args!("client {client_id:?}{largest_user}"));
-            self.end(shard, ReasonCode::QuotaExceeded);
+            // A plain close, because some clients give up after a DISCONNECT with a reason.
+            self.end(shard, ReasonCode::ServerUnavailable);
             // The core has dropped them, although the socket stays open for a moment.
             memory.set(0);
         }
