@@ -21,7 +21,8 @@ def test_the_figures_of_summaries_are_suggested_and_plotted(tmp_path):
         wait_until(
             lambda: any(b"7.5" in one.value for one in read(broker, "summaries")), "the last"
         )
-        assert 'value="bar.mean"' in get(broker, "/ui/records", topic="summaries").body
+        page = get(broker, "/ui/records", topic="summaries")
+        assert page.link("bar.mean") and page.link("bar.max") and not page.link("bar.skipped")
         for time_range in "", "hour":
             page = get(broker, "/ui/records", topic="summaries", field="bar.max", range=time_range)
             assert "Highest 9.25" in page.text and "The plot skips" not in page.text

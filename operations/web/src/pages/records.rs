@@ -29,6 +29,12 @@ const TAIL_OFFSETS_MAX: i64 = 10_000;
 /// Numeric fields that are offered for the plot.
 const SUGGESTED_FIELDS_MAX: usize = 12;
 
+/// How the outputs of the built-in transform `summary` begin.
+const SUMMARY_START: &[u8] = br#"{"interval_ms":"#;
+
+/// The figures of a summary that are offered. All seven would leave no link for a third field.
+const SUGGESTED_FIGURES: [&[u8]; 3] = [b".mean", b".min", b".max"];
+
 /// A search as the URL describes it.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -451,8 +457,12 @@ pub(crate) fn first_reading(value: &[u8]) -> Option<String> {
 /// Adds nothing for a value that is not JSON.
 fn collect_paths(value: &[u8], paths: &mut BTreeSet<String>) {
     let mut extended = paths.clone();
+    let has_mean = |window: &[u8]| window == b"\"mean\":";
+    let is_summary = value.starts_with(SUMMARY_START) && value.windows(7).any(has_mean);
     let mut visit = |number: json_fields::Number<'_>| {
-        if !number.is_in_array && extended.len() < SUGGESTED_FIELDS_MAX {
+        let mut figures = SUGGESTED_FIGURES.iter();
+        let is_offered = !is_summary || figures.any(|figure| number.path.ends_with(figure));
+        if is_offered && !number.is_in_array && extended.len() < SUGGESTED_FIELDS_MAX {
             extended.insert(match number.path {
                 [] => WHOLE_VALUE.to_owned(),
                 path => String::from_utf8_lossy(path).into_owned(),
