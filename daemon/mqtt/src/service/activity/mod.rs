@@ -148,6 +148,7 @@ async fn load(shard: &Shard) {
         let mut tables = state.tables.borrow_mut();
         tables.end_connections(u32::MAX, Departure::BROKER_FAILED, shard.wall_clock_ms());
     }
+    charge(shard);
     state.loaded.take();
 }
 
