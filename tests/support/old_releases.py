@@ -15,6 +15,8 @@ ROOT = Path(__file__).resolve().parents[2]
 LAST_RELEASE = "44e6a251"
 RELEASES = ["e69becd", "42fb9c4d", "809d1856", "a9a7af3b", "beb1c876", "9b2d9cf6", "2d2c451a"]
 RELEASES.append(LAST_RELEASE)
+# The settings of a cluster that stays open to nodes of the last release.
+HELD_BACK = {"cluster.protocol.version": 3}
 
 
 def clone(commit: str, directory: Path) -> None:

@@ -12,7 +12,7 @@ from support.two_gateways import WitnessedCluster
 def test_deadband_forgets_a_partition_that_another_node_has_led(make_cluster):
     cluster = make_cluster()
     cluster.create_topic("raw")
-    wait_for_version(cluster, 3)
+    wait_for_version(cluster, 4)
     leader = lead_from_preferred(cluster, "raw")
     deploy_builtin(leader, "thin", "deadband", "--var DEADBAND=1 -i raw --on ingest")
     cluster.produce("raw", 0, batch(records_of(["20", "20"])))
@@ -34,7 +34,7 @@ def test_a_witness_does_not_miss_the_mirror_of_a_transform(make_cluster):
         )
     cluster.start()
     first = cluster.nodes[0]
-    wait_for_version(cluster, 3)
+    wait_for_version(cluster, 4)
     flags = "--name r --builtin redact --var FIELDS=ssn --input-topic people --on mirror"
     first.cli("transform", "deploy", *flags.split(), "--mirror", "hq")
     wait_until(lambda: cluster.witness.admin_json("/transforms")["transforms"], "the witness")

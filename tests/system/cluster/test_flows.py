@@ -10,7 +10,7 @@ from support.transforms import deploy_builtin
 
 def test_each_node_shows_the_sum_and_the_lost_members_of_all(make_cluster):
     cluster = make_cluster()
-    wait_for_version(cluster, 3)
+    wait_for_version(cluster, 4)
     cluster.create_topic("readings", partitions=3)
     assert len({cluster.leader("readings", index).node_id for index in range(3)}) > 1
     deploy_builtin(cluster.nodes[0], "hot", "filter", "-i readings -o alarms --var WHERE=t>80")
@@ -25,7 +25,7 @@ def test_each_node_shows_the_sum_and_the_lost_members_of_all(make_cluster):
 
 def test_each_node_knows_whether_a_publish_rule_has_a_subscriber(make_cluster):
     cluster = make_cluster(settings={"mqtt.publish.rules": "orders -> cmd/{key}"})
-    wait_for_version(cluster, 3)
+    wait_for_version(cluster, 4)
     cluster.create_topic("orders", partitions=1)
     cluster.produce("orders", 0, batch(records_of(["purge"], b"boiler")))
     remark = "no bridge or allowed subscription matches cmd/boiler"

@@ -6,14 +6,14 @@ from support import wait_until
 from support.forwarding import LimitedBroker, bridge_table, numbered
 from support.http_ingest import EVENTS, Http, events, listen
 from support.mqtt_client import Client
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 from support.producers import publish
 
 
 @pytest.mark.parametrize("old_ids", [(1,), (2, 3)])
 def test_http_subscribers_and_bridges_read_from_every_node(make_cluster, old_ids):
     rules = [f"plant/{owner} -> t{owner}" for owner in (1, 2, 3)]
-    site = make_cluster(3, {"mqtt.rules": rules}, start=False)
+    site = make_cluster(3, {"mqtt.rules": rules} | HELD_BACK, start=False)
     with LimitedBroker() as cloud:
         for node_id, node in enumerate(site.nodes, 1):
             listen(node)

@@ -3,7 +3,7 @@
 from support import stored, wait_until
 from support.cluster import Cluster
 from support.kafka import Record, batch
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 from support.rebuilds import last_line, write_checked
 from support.stored_cluster import HERE, unpack
 from support.two_gateways import health, roles, wait_for_health
@@ -14,7 +14,7 @@ TOO_OLD = "a node is older than 0.8.0"
 
 
 def start_with(make_cluster, programs):
-    cluster = make_cluster(start=False)
+    cluster = make_cluster(settings=HELD_BACK, start=False)
     for node, program in zip(cluster.nodes, programs, strict=True):
         node.program = program
     cluster.start()
@@ -122,7 +122,7 @@ def test_an_empty_card_of_0_8_0_becomes_the_second_of_two_voters(make_cluster):
 
 
 def first_of_two_voters(make_cluster):
-    cluster = make_cluster(2, settings={"cluster.two.voters": True}, start=False)
+    cluster = make_cluster(2, settings={"cluster.two.voters": True} | HELD_BACK, start=False)
     first, second = cluster.nodes
     first.seeds = [first.rpc_address]
     cluster.start(first)

@@ -11,7 +11,7 @@ import pytest
 from support import wait_until
 from support.cluster_mqtt import SETTINGS, connect, home, stored
 from support.mqtt_client import PUBACK, Closed
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 
 WINDOW = 20
 
@@ -78,7 +78,7 @@ def stream(node, names, acknowledged, is_over):
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("older", [(), (0,), (1, 2)], ids=["new", "one old", "two old"])
 def test_no_message_overtakes_a_lost_or_refused_one(make_cluster, older):
-    cluster = make_cluster(settings=SETTINGS | {"shards": 2}, start=False)
+    cluster = make_cluster(settings=SETTINGS | {"shards": 2} | HELD_BACK, start=False)
     for index in older:
         cluster.nodes[index].program = old_binary()
     cluster.start()

@@ -11,7 +11,7 @@ def test_each_reading_has_the_name_of_its_birth_over_failovers(make_cluster):
     cluster = make_cluster()
     cluster.create_topic("raw")
     cluster.create_topic("out")
-    wait_for_version(cluster, 3)
+    wait_for_version(cluster, 4)
     deploy_builtin(cluster, "decode", "sparkplug", "-i raw -o out")
     expected = []
 

@@ -3,7 +3,7 @@
 from support import wait_until
 from support.kafka import batch
 from support.leadership import wait_for_version
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 from support.producers import records_of
 from support.transforms import deploy_builtin, texts
 
@@ -24,7 +24,7 @@ def test_a_chain_forms_beside_the_last_release_and_a_table_continues_a_deploymen
         wait_until(lambda: expected[-1] in texts(cluster.read("out")), "the copy")
         assert texts(cluster.read("out")) == expected
 
-    cluster, expected = make_cluster(start=False), []
+    cluster, expected = make_cluster(settings=HELD_BACK, start=False), []
     first, _, last = cluster.nodes
     last.program = old_binary()
     cluster.start()

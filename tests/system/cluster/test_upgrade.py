@@ -10,10 +10,11 @@ from support import transactions, wait_until
 from support.cluster_mirror import PARTITIONS, assert_once_and_in_order, mirror_table, single_centre
 from support.cluster_mqtt import SETTINGS, Sensors
 from support.history_workload import CLIENT_SETTINGS, HistoryWorkload
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 from support.transforms import deploy
 from support.two_gateways import wait_for_health
 
+# That of the last release.
 VERSION = 3
 
 
@@ -65,7 +66,7 @@ def assert_transactions_work(cluster):
 def test_a_cluster_is_upgraded_under_load_and_can_go_back(make_cluster, tmp_path):
     """MQTT sensors feed a mirror; Kafka producers feed a transform, whose output a group reads."""
     old, centre = old_binary(), single_centre(make_cluster)
-    cluster = make_cluster(settings=SETTINGS, start=False)
+    cluster = make_cluster(settings=SETTINGS | HELD_BACK, start=False)
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.program, node.tables = old, mirror_table(centre)

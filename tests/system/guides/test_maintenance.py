@@ -113,6 +113,8 @@ def test_an_upgrade_and_the_way_back(make_site, centre, monkeypatch, names):
     new, old = binary(), old_binary()
     monkeypatch.setenv("SLUICE", str(old))
     gateways, values = make_site(*names), ["21.5"]
+    if len(gateways) > 1:
+        gateways[0].run("echo 'cluster.protocol.version = 3' > /etc/sluice/conf.d/upgrade.toml")
     for heading, program in [("Install the new package", new), ("Undo it", old)]:
         for one in gateways:
             replace = f"mount --bind -o ro {program} /run/bin/sluice"

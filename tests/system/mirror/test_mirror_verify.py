@@ -14,7 +14,7 @@ from support.hosted_centre import HostedCentre
 from support.kafka import Connection, Record, batch
 from support.losses import wait_for_entries
 from support.mirror_tables import completed
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 from support.readers import wait_for_readers
 from support.secure import Site
 from support.verification import advised_commands, follow_advice, verify
@@ -351,7 +351,7 @@ def test_a_centre_that_returns_with_fewer_partitions_gets_all_records(tmp_path):
 
 def test_each_node_verifies_while_one_runs_the_last_release(tmp_path):
     with Broker(tmp_path / "centre") as centre:
-        cluster = Cluster(tmp_path)
+        cluster = Cluster(tmp_path, settings=HELD_BACK)
         cluster.nodes[0].program = old_binary()
         for node in cluster.nodes:
             node.tables += completed(f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n')

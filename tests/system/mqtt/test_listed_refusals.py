@@ -6,7 +6,7 @@ from support import Broker, free_port, wait_until
 from support.cluster import Cluster
 from support.losses import entries, wait_for_entries
 from support.mqtt_client import PUBACK, Client
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 from support.producers import publish
 from support.secure import PASSWORD, SecureMqtt, Site, table
 
@@ -93,7 +93,7 @@ def test_commands_are_listed_only_if_another_user_erases_their_session(tmp_path,
 
 
 def test_a_node_of_the_last_release_still_reads_the_other_entries(tmp_path):
-    cluster = Cluster(tmp_path)
+    cluster = Cluster(tmp_path, settings=HELD_BACK)
     keys = {"name": "hq", "bootstrap": f"127.0.0.1:{free_port()}", "topics": ["t"]}
     for node in cluster.nodes:
         node.tables += table("mirror", keys | {"site": "a", "target": "t", "headers": "text"})

@@ -7,7 +7,7 @@ from two_registries import gateway_of
 
 from support.cluster import Cluster
 from support.kafka import Connection
-from support.old_releases import old_binary
+from support.old_releases import HELD_BACK, old_binary
 from support.registry import avro, batch_of, id_of, listen, serialised
 
 
@@ -53,7 +53,7 @@ def test_a_stored_guess_is_not_used(centre, tmp_path):
 
 
 def test_nodes_of_both_releases_ask_each_other_for_schemas(centre, tmp_path):
-    cluster = Cluster(tmp_path)
+    cluster = Cluster(tmp_path, settings=HELD_BACK)
     registries = [listen(node) for node in cluster.nodes]
     for node in cluster.nodes:
         node.tables += centre.mirror()
