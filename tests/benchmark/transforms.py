@@ -4,17 +4,20 @@ Prints a Markdown table with the median of each figure over the rounds.
 """
 
 import argparse
+import itertools
 import json
+import os
 import statistics
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from support import Broker, binary, wait_until
-from support.kafka import LATEST, Connection, batch
+from support.kafka import LATEST, Connection, Record, batch
 from support.producers import produce, records_of
 from support.transforms import BUILDS, ROOT, TARGET, cargo, deploy, deploy_builtin, go
 
@@ -38,6 +41,11 @@ EVENT = json.dumps(
     | {"user": {"name": "Ada", "email": "ada@example.com", "ssn": "078-05-1120"}},
     separators=(",", ":"),
 )
+# The payloads that `summary` and `deadband` are compared on, each with the path of its reading.
+READINGS = {"200 B": (VALUE, "temperature"), "1 kB": (EVENT, "alert.severity")}
+KEY_COUNTS = (16, 50_000)
+READINGS_PER_SUMMARY = 10
+INTERVAL_MS = 10_000
 
 
 def deploy_guest(broker: Broker, name: str, guest: str | Path, flags: str) -> None:
@@ -139,6 +147,69 @@ def builtin_cells(broker: Broker, batches: int) -> dict[str, Callable[[], float]
     }
 
 
+def cpu_seconds(broker: Broker) -> float:
+    """The user and system time of the broker so far."""
+    assert broker.process is not None
+    stat = Path(f"/proc/{broker.process.pid}/stat").read_text(encoding="ascii")
+    return sum(map(int, stat.rsplit(")", 1)[1].split()[11:13])) / os.sysconf("SC_CLK_TCK")
+
+
+def store_readings(broker: Broker, topic: str, value: str, key_count: int, intervals: int) -> int:
+    """Stores past intervals in which each key has ten readings; returns their number."""
+    broker.cli("topic", "create", topic)
+    per_interval, payload = key_count * READINGS_PER_SUMMARY, value.encode()
+    count = per_interval * intervals
+    start_ms = (int(time.time() * 1000) // INTERVAL_MS - intervals - 1) * INTERVAL_MS
+
+    def reading(number: int) -> Record:
+        key = f"plant/sensor-{number % key_count:05}".encode()
+        return Record(key, payload, start_ms + number * INTERVAL_MS // per_interval)
+
+    with Connection(broker.bootstrap) as connection:
+        for first in range(0, count, EVENT_BATCH_RECORDS):
+            numbers = range(first, min(first + EVENT_BATCH_RECORDS, count))
+            connection.produce(topic, 0, batch(map(reading, numbers)))
+    return count
+
+
+def cpu_us_per_reading(broker: Broker, builtin: str, flags: str, topic: str, count: int) -> float:
+    """The broker's CPU time for a backlog, until the last output is committed."""
+    name, is_summary = f"{builtin}-{time.monotonic_ns()}", builtin == "summary"
+    # The readings never change, so `deadband` writes next to nothing.
+    outputs = count // READINGS_PER_SUMMARY if is_summary else 1
+    before = cpu_seconds(broker)
+    flags += f" -i {topic} -o {name} --from-offset start --memory 24Mi"
+    deploy_builtin(broker, name, builtin, flags)
+    while True:
+        rows = broker.admin_json("/transforms")["transforms"]
+        [row] = (row for row in rows if row["name"] == name)
+        if row["read_records"] >= count and row["written_records"] >= outputs:
+            break
+        time.sleep(0.1)
+    seconds = cpu_seconds(broker) - before
+    if is_summary and row["written_records"] != outputs:
+        raise RuntimeError(f"intervals of {topic} were closed early")
+    broker.cli("transform", "delete", name)
+    broker.cli("topic", "delete", name)
+    return seconds * 1e6 / count
+
+
+def summary_cells(broker: Broker, records: int) -> dict[str, Callable[[], float]]:
+    """`summary` beside `deadband`, on about this many readings, but at least one interval."""
+    cells: dict[str, Callable[[], float]] = {}
+    for (size, (value, path)), key_count in itertools.product(READINGS.items(), KEY_COUNTS):
+        topic = f"readings-{len(value)}-{key_count}"
+        intervals = max(1, records // (key_count * READINGS_PER_SUMMARY))
+        count = store_readings(broker, topic, value, key_count, intervals)
+        for builtin, flags in [
+            ("deadband", f"--var DEADBAND=1 --var FIELD={path} --var HEARTBEAT=7d"),
+            ("summary", f"--var INTERVAL={INTERVAL_MS}ms --var FIELDS={path}"),
+        ]:
+            title = f"`{builtin}` on {size} with {key_count:,} keys, µs of CPU per reading"
+            cells[title] = partial(cpu_us_per_reading, broker, builtin, flags, topic, count)
+    return cells
+
+
 def module_cells(broker: Broker, records: int, requests: int) -> dict[str, Callable[[], float]]:
     """Builds the modules and prepares their topics."""
     cargo(ROOT / "tests/rust/guests", "build", "--quiet", "--release", "--bin", "native")
@@ -189,13 +260,19 @@ def main() -> None:
     parser.add_argument("--event-batches", type=int, default=40, help="of 500, for the templates")
     parser.add_argument("--templates-only", action="store_true", help="run only the templates")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir=options.work) as work, Broker(Path(work)) as broker:
+    with (
+        tempfile.TemporaryDirectory(dir=options.work) as work,
+        Broker(Path(work)) as broker,
+        Broker(Path(work) / "summaries") as second,
+    ):
         cells: dict[str, Callable[[], float]] = {}
         if not options.templates_only:
             broker.cli("topic", "create", "backlog")
             for _ in range(options.batches):
                 produce(broker, "backlog", [VALUE] * BATCH_RECORDS)
             cells |= builtin_cells(broker, options.batches)
+            # Beside the modules, the memory for transforms would not hold 24 MiB.
+            cells |= summary_cells(second, options.batches * BATCH_RECORDS // 2)
         if not options.builtin_only and not options.templates_only:
             cells |= module_cells(broker, options.batches * BATCH_RECORDS, options.requests)
         if not options.builtin_only:
