@@ -67,6 +67,7 @@ fn a_failure_that_a_new_instance_does_not_repeat_rejects_nothing() {
     let pass = pass(&mut processor, &["a", "b", "c", "d", "e"]);
     assert_eq!(outputs(&pass), ["0:a", "1:b", "2:c", "3:d", "4:e"]);
     assert_eq!(processor.counters().failures[0], 4);
+    assert_eq!(processor.counters().retried_records, 4);
 }
 
 #[test]
@@ -149,18 +150,4 @@ fn a_batch_of_garbage_is_rejected_and_a_corrupt_one_stops_the_pass() {
     assert_eq!(outputs(&pass), ["0:a", "1:b", "3:d"]);
     let rejected = pass.rejections().next().unwrap().record;
     assert_eq!((rejected.offset, rejected.value), (2, Some(&changed[..])));
-}
-
-#[test]
-fn a_failure_that_a_new_instance_does_not_repeat_is_counted() {
-    let fail_after_another = "(if (local.get $last) (then unreachable))";
-    let body = when('!', fail_after_another) + COPY + "(local.set $last (local.get $first))";
-    let mut processor = processor(Place::Topic, &body);
-    let pass = pass(&mut processor, &["!", "a", "!", "b"]);
-    assert_eq!(outputs(&pass), ["0:!", "1:a", "2:!", "3:b"]);
-    let counters = processor.counters();
-    assert_eq!(
-        (counters.retried_records, counters.rejected_records),
-        (1, 0)
-    );
 }

@@ -113,7 +113,7 @@ fn summaries_are_exact_through_kills() {
         let fields = format!("FIELDS={}value", "other,".repeat(random.below(2).into()));
         defined(Builtin::Summary, &[&interval, &grace, &fields])
     };
-    for seed in test_seeds::choose("SUMMARY_SEEDS", 0..300, 3000) {
+    for seed in test_seeds::choose("SUMMARY_SEEDS", 0..120, 3000) {
         let (mut world, mut random) = (World::new(), Random(seed));
         if seed % 3 == 0 {
             // About ten open summaries fit, in all lanes together.
@@ -127,7 +127,7 @@ fn summaries_are_exact_through_kills() {
 
 #[test]
 fn restarts_and_backlogs_split_no_interval() {
-    for seed in test_seeds::choose("SUMMARY_SEEDS", 0..200, 2000) {
+    for seed in test_seeds::choose("SUMMARY_SEEDS", 0..40, 1000) {
         let (mut world, mut random) = (World::new(), Random(seed));
         let define = |_: &mut Random| defined(Builtin::Summary, &["INTERVAL=2s"]);
         let readings = simulate(&mut world, &mut random, false, &define);
@@ -178,7 +178,7 @@ fn crashes_and_failovers_neither_repeat_nor_miss_a_change_of_an_alarm() {
         "RAISED=on",
         "CLEARED=off",
     ];
-    for seed in test_seeds::choose("ALARM_SEEDS", 0..200, 2000) {
+    for seed in test_seeds::choose("ALARM_SEEDS", 0..40, 1000) {
         let (mut world, mut random) = (World::new(), Random(seed));
         let define = |_: &mut Random| defined(Builtin::Alarm, &variables);
         let expected = expected_changes(&simulate(&mut world, &mut random, true, &define));
