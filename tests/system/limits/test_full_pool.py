@@ -12,16 +12,21 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support import Broker, memory_cgroup, pool, wait_until
+from support import Broker, bursts, cluster_mqtt, memory_cgroup, pool, wait_until
+from support.cluster import Cluster
 from support.desired_state import TOPIC, write_table
 from support.forwarding import LimitedBroker, bridge_table
-from support.kafka import Connection, Record, batch
+from support.kafka import LATEST, Connection, Record, batch
 from support.mirror_tables import completed
 from support.mqtt_client import PUBACK, Client, Closed, packet
+from support.secure import SecureMqtt
+from support.secure import Site as SecureSite
 
 # `MemoryMax=130M` in systemd/sluice.service.
 LIMIT_BYTES = 130 << 20
 PROGRAM_COUNT = 8
+# Loopback passes 32 kB at once, whatever the size of a queue. Ethernet keeps to it.
+BACKLOG_DEVICES_MAX = 300
 SITE = {
     "max.connections": 20_000,
     "mqtt.topics.max": 50_000,
@@ -30,15 +35,23 @@ SITE = {
 }
 
 
-@pytest.fixture
-def cgroup():
+@contextlib.contextmanager
+def limited(name):
     if reason := memory_cgroup.why_not():
         pytest.skip(reason)
-    made = memory_cgroup.MemoryCgroup(f"sluice-pool-{os.getpid()}", LIMIT_BYTES)
+    made = memory_cgroup.MemoryCgroup(f"sluice-{name}-{os.getpid()}", LIMIT_BYTES)
     made.count_sockets()
-    with pool.many_files():
+    try:
+        with pool.many_files():
+            yield made
+    finally:
+        made.remove()
+
+
+@pytest.fixture
+def cgroup():
+    with limited("pool") as made:
         yield made
-    made.remove()
 
 
 class Site:
@@ -115,6 +128,12 @@ class Site:
             # After a crash, the last commands come again.
             while (received := device.receive())[0] != PUBACK:
                 device.send(packet(PUBACK << 4, received[2][2 + len("cmd/all") :][:2]))
+
+    def store_backlogs(self):
+        bursts.send_readings(list(self.devices.values())[:BACKLOG_DEVICES_MAX], 20, 4_000)
+
+    def store_long_messages(self):
+        bursts.send_readings(list(self.devices.values())[:BACKLOG_DEVICES_MAX], 1, 100_000)
 
     def store_images(self):
         """Over MQTT, and from Kafka programs that also read them back."""
@@ -219,6 +238,7 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         print(f"\n{broker.settings['shards']} shards; {pool.finding(broker)}")
         assert pool.free(broker) < 3_000_000
         traffic = [site.store_readings, site.store_images, site.send_commands, site.survive_outage]
+        traffic += [site.store_backlogs, site.store_long_messages]
         for end in (broker.kill, broker.stop):
             for step in seeded.sample(traffic, len(traffic)):
                 site.wait_for_connections()
@@ -246,3 +266,77 @@ def test_the_documented_number_of_mqtt_connections_fits(tmp_path, cgroup):
             server = Client(broker.mqtt_port, "server")
             server.publish("cmd/all", "on", 1, 1)
             assert all(devices[name].message()[1] == b"on" for name in names[::2])
+
+
+def device_names(count):
+    return [f"device-{number}" for number in range(count)]
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize(
+    ("device_count", "count", "size"),
+    [(2_000, 100, 1_000), (1_000, 20, 8_000), (5_000, 1, 12_000), (1_000, 1, 200_000)],
+)
+def test_all_devices_send_at_once(tmp_path, cgroup, shards, device_count, count, size):
+    broker = Broker(tmp_path, {"shards": shards})
+    broker.prefix = cgroup.prefix()
+    with broker:
+        devices = list(pool.connect_devices(broker, device_names(device_count), []).values())
+        assert len(devices) == device_count
+        with within_limit(cgroup, "backlogs"):
+            bursts.send_readings(devices, count, size, broker)
+        pool.close_all(devices)
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("shards", [1, 2])
+def test_tls_devices_send_their_backlogs_at_once(tmp_path, cgroup, shards):
+    broker = SecureSite(tmp_path, {"shards": shards})
+    broker.prefix = cgroup.prefix()
+    with broker:
+        devices = [
+            SecureMqtt(broker, "root", name, certified=True, keep_alive=0)
+            for name in device_names(1_000)
+        ]
+        with within_limit(cgroup, "backlogs"):
+            bursts.send_readings(devices, 40, 2_000, broker)
+        pool.close_all(devices)
+
+
+@pytest.mark.timeout(1800)
+def test_all_kafka_producers_send_at_once(tmp_path, cgroup):
+    broker = Broker(tmp_path)
+    broker.prefix = cgroup.prefix()
+    with broker:
+        broker.cli("topic", "create", "readings")
+        programs = pool.connect_programs(broker, 2_000)
+        assert len(programs) == 2_000
+        with within_limit(cgroup, "backlogs"):
+            bursts.send_at_once(programs, bursts.produce_requests("readings", 5, 16_000), broker)
+            for program in programs:
+                bursts.read_responses(program, 5)
+        with Connection(broker.bootstrap) as reader:
+            assert reader.offset("readings", 0, LATEST) == 5 * len(programs)
+        pool.close_all(programs)
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(("count", "size"), [(40, 2_000), (1, 100_000)])
+def test_the_devices_of_a_cluster_send_at_once(tmp_path, count, size):
+    """A third is at the MQTT home, and the others are relayed to it."""
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(tmp_path)
+        cgroups = [stack.enter_context(limited(f"node{node.index}")) for node in cluster.nodes]
+        for node, cgroup in zip(cluster.nodes, cgroups, strict=True):
+            node.prefix = cgroup.prefix()
+        stack.enter_context(cluster)
+        cluster_mqtt.publish(cluster_mqtt.home(cluster), "backlog", "first")
+        devices = [
+            cluster_mqtt.connect(cluster.nodes[number % 3], name, keep_alive=0)
+            for number, name in enumerate(device_names(1_200))
+        ]
+        for node, cgroup in zip(cluster.nodes, cgroups, strict=True):
+            stack.enter_context(within_limit(cgroup, str(node)))
+        bursts.send_readings(devices, count, size)
+        pool.close_all(devices)
