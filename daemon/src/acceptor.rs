@@ -22,11 +22,16 @@ use mqtt_server::Framing;
 use node::controller::secured_listeners_wait;
 use node::shard::{Protocol, Shard};
 use runtime::net::TcpStream;
-use runtime::sys::socket;
+use runtime::sys::{receive_queue, socket};
 use runtime::task;
 use tracing::warn;
 
 use crate::limits::ACCEPT_PAUSE;
+
+/// To be called as soon as a listener is bound: the kernel completes handshakes during the start.
+pub(crate) fn prepare(socket: &TcpListener) {
+    receive_queue::start_small(socket.as_raw_fd());
+}
 
 /// Accepts connections until the broker stops.
 ///
@@ -39,7 +44,7 @@ pub(crate) fn start(
     listener: Arc<Listener>,
 ) -> io::Result<()> {
     ticket::register_limits(protocol);
-    let other_loopback = loopback::bind_other(socket.local_addr()?);
+    let other_loopback = loopback::bind_other(socket.local_addr()?).inspect(prepare);
     for socket in std::iter::once(socket).chain(other_loopback) {
         socket.set_nonblocking(runtime::net::uses_epoll())?;
         let descriptor = socket.as_raw_fd();

@@ -51,6 +51,9 @@ pub(super) fn bind_all(
             resolver,
             signals,
         )?;
+        if table.protocol != ListenerProtocol::Admin {
+            acceptor::prepare(&socket);
+        }
         let address = socket.local_addr().map_err(failure("listener.listen"))?;
         process_info::set_effective(&table.listen_key(), address);
         let listener = Listener::of_table(table, address).map_err(usage)?;

@@ -39,6 +39,7 @@ use super::named_files;
 use super::not_started::{NotStarted, failure, refused, usage};
 use super::read_only::ReadOnly;
 use super::served;
+use crate::acceptor;
 use crate::limits::{DISK_BYTES_MIN, PORT_PAUSE, PORT_WAIT};
 use crate::log;
 
@@ -290,12 +291,15 @@ impl Listeners {
             let bound = address.map(|address| bind(config, key, address, resolver, signals));
             bound.transpose()
         };
+        let for_clients = |key: &str, address: &Option<HostPort>| {
+            bind_if_on(key, address).inspect(|bound| bound.iter().for_each(acceptor::prepare))
+        };
         Ok(Self {
-            kafka: bind_if_on("kafka.listen", &config.kafka_listen)?,
-            mqtt: bind_if_on("mqtt.listen", &config.mqtt_listen)?,
-            mqtt_websocket: bind_if_on("mqtt.websocket.listen", &config.mqtt_websocket_listen)?,
-            http: bind_if_on("http.listen", &config.http_listen)?,
-            schemas: bind_if_on("schemas.listen", &config.schemas_listen)?,
+            kafka: for_clients("kafka.listen", &config.kafka_listen)?,
+            mqtt: for_clients("mqtt.listen", &config.mqtt_listen)?,
+            mqtt_websocket: for_clients("mqtt.websocket.listen", &config.mqtt_websocket_listen)?,
+            http: for_clients("http.listen", &config.http_listen)?,
+            schemas: for_clients("schemas.listen", &config.schemas_listen)?,
             admin: bind_if_on("admin.listen", &config.admin_listen)?,
             tables: listeners::bind_all(config, resolver, signals)?,
         })

@@ -32,6 +32,10 @@ pub const UNCAPPED_CONNECTIONS_MAX: u64 = 100;
 /// Bytes of a receive queue however little memory is unused: a few segments of TCP.
 pub const QUEUE_BYTES_MIN: u64 = 8 * 1024;
 
+/// Bytes of a socket's queue until it is accepted. The window of the handshake cannot be taken
+/// back, and is half of this, so it fits any later cap.
+pub const QUEUE_BYTES_INITIAL: u64 = 2 * QUEUE_BYTES_MIN;
+
 /// Bytes of a new socket's receive queue in Linux. A fast sender gets this first.
 pub const QUEUE_BYTES_DEFAULT: u64 = 128 * 1024;
 

@@ -137,7 +137,7 @@ def test_http_uploads_wait_for_the_memory_of_their_tls_records(tmp_path):
 
 def test_quiet_clients_pass_and_a_waiting_one_outlives_its_keep_alive(tmp_path):
     """Devices that fail inside a packet hold all memory for input, until they are closed."""
-    with Broker(tmp_path, SMALL) as broker:
+    with Broker(tmp_path) as broker:
         quiet = Client(broker.mqtt_port, "quiet")
         quiet.publish("plant", "first", 1, 1)
         quiet.expect(PUBACK, 1)
@@ -169,6 +169,21 @@ def queue_sizes(port):
     return [int(size) for size in re.findall(r",rb(\d+),", listed)]
 
 
+def test_a_backlog_fills_its_queue_without_exceeding_it(tmp_path):
+    """What the kernel drops comes again only after TCP's backoff, of up to two minutes."""
+    with Broker(tmp_path, SMALL) as broker:
+        devices = pool.connect_devices(broker, [f"device-{n}" for n in range(1_000)], [])
+        with bursts.frozen(broker):
+            for device in list(devices.values())[::50]:
+                device.socket.setblocking(False)
+                device.socket.send(bursts.readings(20, 4_000))
+            command = ["ss", "-Htmn", "state", "established", f"sport = :{broker.mqtt_port}"]
+            listed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        queues = re.findall(r"(\d+) .*\s+skmem:\(r\d+,rb(\d+),", listed)
+        assert any(int(unread) for unread, _ in queues)
+        assert all(int(unread) <= int(size) for unread, size in queues)
+
+
 @pytest.mark.default
 def test_many_connections_share_the_unused_pool_and_a_fast_producer_gets_more(tmp_path):
     if reason := installed.why_not("ss"):
@@ -184,6 +199,9 @@ def test_many_connections_share_the_unused_pool_and_a_fast_producer_gets_more(tm
         assert len(sizes) == len(names)
         assert min(sizes) >= 8_192
         assert sum(sizes) <= unused_bytes
+        link = many[names[-1]].socket
+        tcp_info = link.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)
+        assert tcp_info[6] & 0xF > 0, "the broker does not scale its window"
         with Connection(broker.bootstrap) as producer:
             producer.socket.sendall(bursts.produce_requests("readings", 4, 900_000))
             bursts.read_responses(producer.socket, 4)

@@ -25,8 +25,8 @@ from support.secure import Site as SecureSite
 # `MemoryMax=130M` in systemd/sluice.service.
 LIMIT_BYTES = 130 << 20
 PROGRAM_COUNT = 8
-# Loopback passes 32 kB at once, whatever the size of a queue. Ethernet keeps to it.
-BACKLOG_DEVICES_MAX = 300
+# A full pool leaves no memory for receive queues beyond their 8 kB each.
+BACKLOG_DEVICES_MAX = 1_000
 SITE = {
     "max.connections": 20_000,
     "mqtt.topics.max": 50_000,

@@ -58,6 +58,9 @@ pub(super) fn add(shard: &Shard, descriptor: RawFd, tls: Tls) -> Rc<ClientSocket
         true => sockets.review_queues(now_ms),
         false => socket.review_queue(&mut sockets.queues.borrow_mut(), now_ms),
     }
+    if socket.queue.borrow().is_automatic() {
+        receive_queue::end_small_start(descriptor);
+    }
     socket
 }
 

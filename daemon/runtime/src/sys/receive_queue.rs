@@ -4,7 +4,7 @@
 
 use std::os::fd::{BorrowedFd, RawFd};
 
-use backpressure::limits::{QUEUE_BYTES_DEFAULT, QUEUE_GROWTH_FACTOR};
+use backpressure::limits::{QUEUE_BYTES_DEFAULT, QUEUE_BYTES_INITIAL, QUEUE_GROWTH_FACTOR};
 use backpressure::receive_queue::Size;
 
 use super::socket::{queued_bytes, set_option};
@@ -27,12 +27,11 @@ pub fn size_bytes(descriptor: RawFd) -> u64 {
 
 /// Sets that size. What is queued already stays.
 pub fn resize(descriptor: RawFd, size: Size) {
-    let lock = |flags| set_option(descriptor, libc::SOL_SOCKET, SO_BUF_LOCK, flags);
     match size {
         Size::Capped(bytes) => {
             // Locking keeps a size above `net.core.rmem_max`, which could not be set.
             let has_size = bytes > QUEUE_BYTES_DEFAULT && bytes == size_bytes(descriptor);
-            if !has_size || !lock(SOCK_RCVBUF_LOCK) {
+            if !has_size || !set_locks(descriptor, SOCK_RCVBUF_LOCK) {
                 cap(descriptor, bytes);
             }
         }
@@ -41,7 +40,7 @@ pub fn resize(descriptor: RawFd, size: Size) {
             if bytes < QUEUE_BYTES_DEFAULT {
                 cap(descriptor, QUEUE_BYTES_DEFAULT);
             }
-            if !lock(0) {
+            if !set_locks(descriptor, 0) {
                 let bytes = QUEUE_GROWTH_FACTOR * bytes.max(QUEUE_BYTES_DEFAULT);
                 cap(descriptor, bytes);
             }
@@ -49,9 +48,36 @@ pub fn resize(descriptor: RawFd, size: Size) {
     }
 }
 
-fn cap(descriptor: RawFd, bytes: u64) {
+/// Has a listener offer a small first window. Otherwise the kernel drops what exceeds a later cap,
+/// and its sender stalls in TCP's backoff. This is no cap, so window scaling stays on. Before Linux
+/// 5.14 it would be one, and nothing is done.
+pub fn start_small(listener: RawFd) {
+    if set_locks(listener, 0) {
+        set_size(listener, QUEUE_BYTES_INITIAL);
+        set_locks(listener, 0);
+    }
+}
+
+/// Gives the default size to a socket of such a listener that is not capped.
+pub fn end_small_start(descriptor: RawFd) {
+    if size_bytes(descriptor) < QUEUE_BYTES_DEFAULT && set_locks(descriptor, 0) {
+        cap(descriptor, QUEUE_BYTES_DEFAULT);
+        set_locks(descriptor, 0);
+    }
+}
+
+fn set_locks(descriptor: RawFd, flags: u64) -> bool {
+    set_option(descriptor, libc::SOL_SOCKET, SO_BUF_LOCK, flags)
+}
+
+/// Also locks that size.
+fn set_size(descriptor: RawFd, bytes: u64) {
     // The kernel doubles the value.
     set_option(descriptor, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes >> 1);
+}
+
+fn cap(descriptor: RawFd, bytes: u64) {
+    set_size(descriptor, bytes);
     // On an open connection, the limit of the window does not follow by itself.
     set_option(descriptor, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, bytes);
 }

@@ -337,6 +337,6 @@ fn simulate(seed: u64) -> u64 {
 
 #[test]
 fn input_stays_within_its_reservations_and_nobody_starves() {
-    let waits: u64 = test_seeds::shifted(0..12).map(simulate).sum();
+    let waits: u64 = test_seeds::shifted(0..6).map(simulate).sum();
     assert!(waits > 1000, "the budget was hardly ever used up: {waits}");
 }

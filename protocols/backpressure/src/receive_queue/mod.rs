@@ -94,6 +94,12 @@ impl Queue {
         now_ms < self.fast_until_ms
     }
 
+    /// Whether the kernel sizes it.
+    #[must_use]
+    pub const fn is_automatic(&self) -> bool {
+        matches!(self.size, Size::Automatic)
+    }
+
     /// Its cap, or its size at the last measurement.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
