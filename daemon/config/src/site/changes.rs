@@ -165,7 +165,9 @@ fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
         _ => {
             let is_named = |one: &&TransformConfig| one.definition.name == name;
             let [old, new] = both.map(|config| config.transforms.iter().find(is_named));
-            let mut effects = of_transform(old, new);
+            let [_, next] = both;
+            let starts_at_end = next.transforms_starting_at_end().any(|it| it.name == name);
+            let mut effects = of_transform(old, new, starts_at_end);
             let [before, after] = both.map(|config| config.previous_in_chain(name));
             if let Some(previous) = after.filter(|_| after != before) {
                 effects.push(format!("It runs after transform {previous}."));
@@ -175,7 +177,11 @@ fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
     }
 }
 
-fn of_transform(old: Option<&TransformConfig>, new: Option<&TransformConfig>) -> Vec<String> {
+fn of_transform(
+    old: Option<&TransformConfig>,
+    new: Option<&TransformConfig>,
+    starts_at_end: bool,
+) -> Vec<String> {
     if let Some((old, new)) = old.zip(new) {
         let [before, after] = [old, new].map(|one| &one.definition);
         let [from, to] = [before, after].map(|one| (one.on, &one.input_topic, &one.mirror));
@@ -222,7 +228,8 @@ fn of_transform(old: Option<&TransformConfig>, new: Option<&TransformConfig>) ->
             Place::Mirror => format!("It applies to the records of {topic} that are not yet sent."),
             Place::Topic => format!(
                 "It reads {topic} from its stored position, or that of a removed transform with the \
-                 same output, or else from the oldest record."
+                 same output, or else from the {} record.",
+                if starts_at_end { "next new" } else { "oldest" }
             ),
         }
     });
