@@ -35,12 +35,13 @@ def record(directory):
         archive.add(gateway.data_dir, "data")
 
 
-def test_protections_tolerated_mirrors_and_gaps_are_known(tmp_path):
+def test_protections_and_gaps_are_known(tmp_path):
     with tarfile.open(ARCHIVE) as archive:
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
     with Broker(tmp_path, stored.KEEP_FOREVER | RULES, mirrors("hq", "old", "new")) as gateway:
-        old, new = findings(gateway, "transform pii")
-        assert "mirror old gets the field ssn" in old
-        assert "topic mqtt is held back: mirror new" in new
+        assert not findings(gateway, "transform pii")
+        routes = gateway.cli("site", "routes", "mqtt").stdout
+        for name in ("old", "new"):
+            assert f"to mirror {name}: without the field ssn" in routes
         assert len(findings(gateway, "routes")) == 2

@@ -135,8 +135,6 @@ def test_a_partition_that_is_out_of_reach_is_named(tmp_path, centre):
         away.stop()
         wait_until(lambda: site.brokers(first) == {1, 2}, "the node to count as down")
         connect(first)
-        # The partition may hold records from before the redaction.
-        assert "topic t had records" in refusal(first, settings(centre, "t"), "--force")
         allowed = {
             topic: settings(centre, topic).replace("[[mirror]]", '[[mirror]]\nunredacted = ["t"]')
             for topic in ("t", "u")

@@ -29,7 +29,7 @@ def test_the_letters_of_transforms_and_clients_are_not_queued(tmp_path):
     with Broker(tmp_path / "centre") as centre, Broker(tmp_path / "gateway") as gateway:
         centre.cli("topic", "create", "images", "-c", "max.message.bytes=1000")
         apply(gateway, SITE.format(centre.bootstrap))
-        stored.publish(gateway, "pump/state", "ON")
+        stored.publish(gateway, "pump/state", "ON:manual")
         stored.publish(gateway, "pump/bar", "2.4")
         gateway.cli("topic", "create", "images", "images.dead-letter")
         gateway.cli("produce", "images.dead-letter", stdin="of\na\nclient\n")
@@ -46,4 +46,4 @@ def test_the_letters_of_transforms_and_clients_are_not_queued(tmp_path):
         assert "sluice mirror replay" in gateway.cli("mirror", "retry", "hq").stderr
         apply(gateway, SITE.format(centre.bootstrap) + 'var.NOT_JSON = "pass"\n')
         gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", "start")
-        wait_until(lambda: "ON" in values(centre, "mqtt"), "the replay")
+        wait_until(lambda: "ON:manual" in values(centre, "mqtt"), "the replay")

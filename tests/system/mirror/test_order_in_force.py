@@ -318,7 +318,7 @@ def test_what_a_new_card_has_stored_before_its_orders_leaves_redacted(operator):
             messages = [("plant/gate", ORIGINAL), ("plant/lamp", ORIGINAL), ("plant/lamp", "on")]
             publish(gateway.mqtt_port, [(topic, text.encode()) for topic, text in messages])
             centre.start()
-            assert arrived(centre, 2) == [REDACTED, ""]
+            assert arrived(centre, 1) == [REDACTED]
             assert arrived(centre, 1, f"{SITE}.copy")[0] == REDACTED
             assert arrived(centre, 3, f"{SITE}.mqtt") == [REDACTED, ORIGINAL, "on"]
             wait_until(lambda: b"on" in hub.first_copies(), "the bridge")
@@ -327,7 +327,10 @@ def test_what_a_new_card_has_stored_before_its_orders_leaves_redacted(operator):
             gateway.kill()
             gateway.start()
             operator.run("replay", SITE, "hq", "--topic=raw", "--from=start")
-            assert arrived(centre, 4) == [REDACTED, ""] * 2
+            assert arrived(centre, 2) == [REDACTED] * 2
+            losses = gateway.admin_json("/losses")["losses"]
+            skipped = {(row["reader"], row["first_offset"], row["cause"]) for row in losses}
+            assert skipped == {("hq", 1, "rejected"), ("copy", 1, "rejected")}
 
 
 def test_those_records_are_held_back_from_the_bucket(operator):

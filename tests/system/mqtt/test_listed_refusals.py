@@ -62,8 +62,8 @@ def test_what_a_transform_rejects_of_clients_and_bridges_is_counted(tmp_path):
         tables = table("mqtt.bridge", bridge) + table("transform", redact | {"on": "ingest"})
         with Broker(tmp_path / "gateway", {"mqtt.packet.max.bytes": 10_000}, tables) as gateway:
             wait_until(lambda: "running" in str(gateway.admin_json("/mqtt")), "the bridge")
-            publish(cloud.mqtt_port, [("a", b"OPEN"), ("a", b"{}"), ("a", bytes(20_000))])
-            publish(gateway.mqtt_port, [("b", b"OPEN"), ("b", b"{}")])
+            publish(cloud.mqtt_port, [("a", b"x=1"), ("a", b"{}"), ("a", bytes(20_000))])
+            publish(gateway.mqtt_port, [("b", b"x=1"), ("b", b"{}")])
             expected = {
                 ("incoming_bridge", "down", "rejected"): 1,
                 ("incoming_bridge", "down", "too_large"): 1,

@@ -217,15 +217,15 @@ def test_a_resend_is_no_way_round_a_redaction(tmp_path, make_mosquitto):
         for gateway.tables in (tables, tables + bridge_table(mosquitto.port)):
             gateway.stop()
             gateway.start()
-        wait_until(lambda: "not resending retained" in gateway.log(), "the warning")
-        assert retained_values(mosquitto.port) == {"plant/a": b"on"}
+        expected = {"plant/a": b"on", "plant/door": b'{"ssn":null}'}
+        wait_until(lambda: retained_values(mosquitto.port) == expected, "the redacted value")
 
 
 @pytest.mark.parametrize(
     ("builtin", "fields", "redacted"),
     [("redact", "ssn", b'{"a":1,"ssn":null}'), ("keep", "a", b'{"a":1}')],
 )
-def test_a_resend_leaves_out_originals_that_have_outlasted_their_topic(
+def test_a_resend_redacts_originals_that_have_outlasted_their_topic(
     tmp_path, make_mosquitto, builtin, fields, redacted
 ):
     mosquitto, original = make_mosquitto(), b'{"a":1,"ssn":1}'
@@ -238,7 +238,7 @@ def test_a_resend_leaves_out_originals_that_have_outlasted_their_topic(
         gateway.cli("topic", "delete", "mqtt")
         apply(gateway, redaction + bridge_table(mosquitto.port))
         wait_until(lambda: "plant/new" in retained_values(mosquitto.port), "the resend")
-        assert retained_values(mosquitto.port) == {"plant/new": redacted}
+        assert retained_values(mosquitto.port) == {"plant/old": redacted, "plant/new": redacted}
 
 
 @pytest.mark.parametrize("has_older_session", [False, True])

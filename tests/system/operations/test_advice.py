@@ -127,14 +127,15 @@ def test_the_advice_recovers_a_reading_that_a_transform_has_rejected(tmp_path):
         tables += table("transform", keys)
         centre.cli("topic", "create", "mqtt")
         with Broker(tmp_path / "gateway", tables=tables) as gateway:
-            sensor(gateway, "door", [("door", "OPEN"), ("pump", "{}")]).disconnect()
+            sensor(gateway, "door", [("door", "1 OPEN"), ("pump", "{}")]).disconnect()
             advice = finding(gateway, "failed on 1 record")["advice"]
             assert "refusals" not in [check["name"] for check in checks(gateway)]
             wait_until(lambda: read(centre, "mqtt"), "the other reading")
             apply(gateway, tables + 'var.NOT_JSON = "pass"\n')
             for command in re.findall("`sluice (.*?)`", advice):
                 gateway.cli(*command.replace("TIME", "-1h").split())
-            wait_until(lambda: b"OPEN" in [r.value for r in read(centre, "mqtt")], "the reading")
+            wait_until(lambda: b"1 OPEN" in [r.value for r in read(centre, "mqtt")], "the reading")
+            assert not gateway.admin_json("/losses")["losses"]
             assert "private" not in str([c for c in checks(gateway) if c["status"] != "ok"])
 
             assert gateway.cli("mirror", "status").stdout.count("NAME ") == 1

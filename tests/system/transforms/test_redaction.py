@@ -105,17 +105,17 @@ def test_a_copy_keeps_its_redaction_without_its_writer_and_beside_its_own_transf
         deploy_builtin(gateway, "pii", "redact", ON_MIRROR)
         deploy_builtin(gateway, "thin", "downsample", "-i mqtt -o thin --var INTERVAL=1m")
         weaker = "-i thin --on mirror --mirror hq --var FIELDS=photo"
-        deployed = deploy_builtin(gateway, "own", "redact", weaker)
-        assert "held back" in deployed.stdout + deployed.stderr
+        deploy_builtin(gateway, "own", "redact", weaker)
+        gateway.cli("mirror", "pause", "hq")
         publish(gateway.mqtt_port, [MESSAGE])
         wait_until(lambda: read(gateway, "thin"), "the copy")
-        assert_redacted(centre, "mqtt")
         gateway.cli("transform", "delete", "thin")
         gateway.stop()
         gateway.start()
-        assert "held back" in findings(gateway, "transform pii")[0]
-        gateway.cli("transform", "delete", "own")
+        gateway.cli("mirror", "resume", "hq")
+        assert_redacted(centre, "mqtt")
         assert_redacted(centre, "thin")
+        assert not findings(gateway, "transform pii")
 
 
 def test_a_moved_transform_and_a_bridges_prefix_are_examined_too(tmp_path):

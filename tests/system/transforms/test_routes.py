@@ -19,6 +19,8 @@ SECRET = "078-05-1120"
 ORIGINAL, REDACTED = f'{{"ssn":"{SECRET}"}}', '{"ssn":null}'
 MESSAGE = ("plant/gate", ORIGINAL.encode())
 ON_MIRROR = "-i mqtt --on mirror --mirror hq --var FIELDS=ssn"
+# Other destinations do not apply a `keep` on a mirror, so they are refused or held back.
+KEEP_ON_MIRROR, KEPT = ON_MIRROR.replace("ssn", "bar"), "{}"
 
 
 def mirror(centre, name="hq", **keys):
@@ -27,10 +29,15 @@ def mirror(centre, name="hq", **keys):
     return table("mirror", own | {"linger.ms": 10} | keys)
 
 
-def redaction(name="hq", topic="mqtt"):
-    keys = {"name": f"private-{name}", "builtin": "redact", "var.FIELDS": "ssn"}
+def redaction(name="hq", topic="mqtt", builtin="redact"):
+    fields = "ssn" if builtin == "redact" else "bar"
+    keys = {"name": f"private-{name}", "builtin": builtin, "var.FIELDS": fields}
     place = {"on": "ingest"} if name == "ingest" else {"on": "mirror", "mirror": name}
     return table("transform", keys | place | {"input.topic": topic})
+
+
+def keeping(name="hq", topic="mqtt"):
+    return redaction(name, topic, "keep")
 
 
 def restart(broker, tables):
@@ -60,10 +67,11 @@ def centre(tmp_path):
 @pytest.mark.default
 def test_each_path_refuses_a_change_that_would_expose_a_field(tmp_path, centre):
     with Gateway(tmp_path / "gateway", {}, mirror(centre)) as gateway:
-        deploy_builtin(gateway, "pii", "redact", ON_MIRROR)
+        deploy_builtin(gateway, "pii", "keep", KEEP_ON_MIRROR)
         publish(gateway.mqtt_port, [MESSAGE])
-        assert read_until(centre, "hq.mqtt", REDACTED) == [REDACTED]
-        way = "would get the field ssn of topic"
+        assert read_until(centre, "hq.mqtt", KEPT) == [KEPT]
+        fields = "the fields other than bar"
+        way = f"would get {fields} of topic"
         second = mirror(centre) + mirror(centre, "new")
         assert f"mirror new {way} mqtt" in refusal(gateway, second, "--force")
         assert f"bridge cloud {way} mqtt" in refusal(gateway, mirror(centre) + bridge_table(1))
@@ -71,29 +79,30 @@ def test_each_path_refuses_a_change_that_would_expose_a_field(tmp_path, centre):
         assert f"mirror hq {way} plant" in refusal(gateway, rule + mirror(centre), "--dry-run")
         gateway.tables = second
         assert f"mirror new {way} mqtt" in reload(gateway)
-        for flags in (ON_MIRROR.replace("mqtt", "other"), ON_MIRROR.replace("ssn", "pin")):
-            assert way in deploy_builtin(gateway, "pii", "redact", flags, check=False).stderr
+        for flags in (KEEP_ON_MIRROR.replace("mqtt", "other"), KEEP_ON_MIRROR + ",ssn"):
+            assert way in deploy_builtin(gateway, "pii", "keep", flags, check=False).stderr
         assert way in gateway.cli("transform", "delete", "pii", check=False).stderr
 
         outcome = apply(gateway, mirror(centre) + mirror(centre, "new", unredacted=["mqtt"]))
-        assert outcome["routes"] == ["+ topic mqtt to mirror new: with the field ssn (allowed)"]
+        assert outcome["routes"] == [f"+ topic mqtt to mirror new: with {fields} (allowed)"]
         assert read_until(centre, "new.mqtt", ORIGINAL) == [ORIGINAL]
         assert gateway.cli("site", "routes", "plant/gate").stdout.splitlines() == [
             "topic mqtt",
             "  from MQTT: messages that no rule matches",
-            "  to mirror hq: transform pii (redact), without the field ssn",
-            "  to mirror new: with the field ssn (allowed)",
+            f"  to mirror hq: transform pii (keep), without {fields}",
+            f"  to mirror new: with {fields} (allowed)",
         ]
-        apply(gateway, second + redaction("new"))
+        apply(gateway, second + keeping("new"))
         apply(gateway, mirror(centre))
         gateway.cli("site", "rollback")
         assert way in gateway.cli("site", "rollback", "--to-files", check=False).stderr
-        assert texts(read(centre, "hq.mqtt")) == [REDACTED]
+        assert texts(read(centre, "hq.mqtt")) == [KEPT]
 
 
 def test_the_key_lets_a_redaction_be_removed_for_good(tmp_path, centre):
     with Broker(tmp_path / "gateway", {}, mirror(centre)) as gateway:
         deploy_builtin(gateway, "pii", "redact", ON_MIRROR)
+        assert "would get" in gateway.cli("transform", "delete", "pii", check=False).stderr
         apply(gateway, mirror(centre, unredacted=["mqtt"]))
         gateway.cli("transform", "delete", "pii")
         apply(gateway, mirror(centre))
@@ -104,10 +113,10 @@ def test_the_key_lets_a_redaction_be_removed_for_good(tmp_path, centre):
 
 @pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.default), 2])
 def test_a_start_holds_back_the_new_ways_and_loses_nothing(tmp_path, centre, shards):
-    usual = mirror(centre) + redaction()
+    usual = mirror(centre) + keeping()
     with Broker(tmp_path / "gateway", {"shards": shards}, usual) as gateway, LimitedBroker() as hub:
         publish(gateway.mqtt_port, [MESSAGE])
-        read_until(centre, "hq.mqtt", REDACTED)
+        read_until(centre, "hq.mqtt", KEPT)
         restart(gateway, usual + mirror(centre, "new") + bridge_table(hub.port))
         publish(gateway.mqtt_port, [MESSAGE])
         gateway.cli("produce", "other", stdin="1\n")
@@ -117,25 +126,24 @@ def test_a_start_holds_back_the_new_ways_and_loses_nothing(tmp_path, centre, sha
         assert len(findings(gateway, "transform private-hq")) == 2
         assert not read(centre, "new.mqtt") and not hub.arrivals
         allowed = bridge_table(hub.port, unredacted=["mqtt"])
-        apply(gateway, usual + mirror(centre, "new") + redaction("new") + allowed)
-        wait_until(lambda: texts(read(centre, "new.mqtt")) == [REDACTED] * 2, "the held records")
+        apply(gateway, usual + mirror(centre, "new") + keeping("new") + allowed)
+        wait_until(lambda: texts(read(centre, "new.mqtt")) == [KEPT] * 2, "the held records")
         wait_until(lambda: len(hub.arrivals) == 2, "the held messages")
         assert not findings(gateway, "transform private-hq")
 
 
-def test_records_of_a_start_without_the_redaction_on_ingest_stay_held(tmp_path, centre):
+def test_records_of_a_start_without_the_redaction_on_ingest_leave_redacted(tmp_path, centre):
     usual = mirror(centre) + redaction("ingest")
     with Broker(tmp_path / "gateway", {}, usual) as gateway:
         publish(gateway.mqtt_port, [MESSAGE])
         read_until(centre, "hq.mqtt", REDACTED)
         restart(gateway, mirror(centre))
         publish(gateway.mqtt_port, [MESSAGE])
-        wait_until_held(gateway, "/mirrors")
-        restart(gateway, usual)
-        wait_until_held(gateway, "/mirrors")
-        apply(gateway, usual + redaction())
-        wait_until(lambda: len(read(centre, "hq.mqtt")) == 2, "the held record")
+        assert "is still redacted" in findings(gateway, "transform private-ingest")[0]
+        wait_until(lambda: len(read(centre, "hq.mqtt")) == 2, "the second record")
         assert texts(read(centre, "hq.mqtt")) == [REDACTED] * 2
+        restart(gateway, usual)
+        assert not findings(gateway, "transform private-ingest")
 
 
 def test_the_bucket_gets_originals_only_with_its_key(tmp_path, centre):
@@ -195,7 +203,7 @@ def test_readings_that_a_rule_leaves_behind_are_a_warning_until_settled(tmp_path
 
 
 def test_what_release_0_3_0_sends_goes_on_with_a_warning(tmp_path, centre):
-    tables = mirror(centre) + mirror(centre, "old") + redaction()
+    tables = mirror(centre) + mirror(centre, "old") + keeping()
     with Bucket(tmp_path) as bucket:
         gateway = Broker(tmp_path / "gateway", bucket.settings, tables)
         program, gateway.program = gateway.program, old_binary("809d1856")
@@ -225,10 +233,10 @@ def test_a_rolling_restart_adds_a_redaction_and_cannot_add_a_way_round_it(tmp_pa
     with Cluster(tmp_path / "site") as site:
         site.create_topic("gate")
         roll(mirror(centre))
-        roll(mirror(centre) + redaction("ingest", "gate") + redaction("hq", "badge"))
-        for topic in ("gate", "badge"):
+        roll(mirror(centre) + redaction("ingest", "gate") + keeping("hq", "badge"))
+        for topic, value in (("gate", REDACTED), ("badge", KEPT)):
             site.nodes[0].cli("produce", topic, stdin=ORIGINAL + "\n")
-            assert read_until(centre, f"hq.{topic}", REDACTED) == [REDACTED]
+            assert read_until(centre, f"hq.{topic}", value) == [value]
         roll(site.nodes[0].tables + mirror(centre, "new"))
         assert read_until(centre, "new.gate", REDACTED) == [REDACTED]
         wait_until_held(site.nodes[0], "/mirrors")

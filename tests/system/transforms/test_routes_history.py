@@ -9,7 +9,7 @@ from support.producers import publish
 from support.rules import findings
 from support.secure import table
 from support.site_settings import apply, refusal
-from support.transforms import deploy_builtin, read, read_until, texts
+from support.transforms import deploy_builtin, read, read_until
 
 ORIGINAL, REDACTED = '{"ssn":"078-05-1120"}', '{"ssn":null}'
 MESSAGE = ("plant/gate", ORIGINAL.encode())
@@ -26,6 +26,11 @@ def redaction(place):
     keys = {"name": place, "builtin": "redact", "var.FIELDS": "ssn", "input.topic": "mqtt"}
     on = {"on": "ingest"} if place == "ingest" else {"on": "mirror", "mirror": place}
     return table("transform", keys | on)
+
+
+def keeping(mirror_name):
+    """A `keep` on a mirror, which other destinations do not apply."""
+    return redaction(mirror_name).replace('"redact"', '"keep"').replace('"ssn"', '"bar"')
 
 
 def restart(broker, tables):
@@ -45,27 +50,21 @@ def centre(tmp_path):
 
 
 @pytest.mark.parametrize("shards", [1, 2])
-def test_records_from_before_a_redaction_on_ingest_reach_no_new_mirror(tmp_path, centre, shards):
+def test_records_from_before_a_redaction_on_ingest_leave_redacted(tmp_path, centre, shards):
     with Broker(tmp_path / "gateway", {"shards": shards}, mirror(centre)) as gateway:
         publish(gateway.mqtt_port, [MESSAGE])
-        second, cause = mirror(centre) + mirror(centre, "new"), "had records before its redaction"
-        assert cause in refusal(gateway, second + redaction("ingest"))
+        read_until(centre, "hq.mqtt", ORIGINAL)
+        flags = "-i mqtt -o thin --var DEADBAND=0 --from-offset start"
+        deploy_builtin(gateway, "thin", "deadband", flags)
+        read_until(gateway, "thin", ORIGINAL)
         deploy_builtin(gateway, "pii", "redact", ON_INGEST)
-        deploy_builtin(gateway, "thin", "deadband", "-i mqtt -o thin --var DEADBAND=0")
-        publish(gateway.mqtt_port, [MESSAGE])
-        assert read_until(centre, "hq.mqtt", REDACTED) == [ORIGINAL, REDACTED]
-        assert read_until(centre, "hq.thin", REDACTED) == [REDACTED]
+        apply(gateway, mirror(centre) + mirror(centre, "new"))
+        for topic in ("new.mqtt", "new.thin"):
+            assert read_until(centre, topic, REDACTED) == [REDACTED]
         assert not findings(gateway, "transform pii")
-        assert "from before the redaction" in gateway.cli("site", "routes", "mqtt").stdout
-        assert cause in refusal(gateway, second)
-        assert cause in refusal(gateway, mirror(centre) + mirror(centre, "new", topics=["thin"]))
         assert gateway.cli("transform", "delete", "pii", check=False).returncode == 1
-
-        restart(gateway, second)
-        wait_until_held(gateway)
-        assert not read(centre, "new.mqtt")
-        apply(gateway, second + redaction("new"))
-        wait_until(lambda: texts(read(centre, "new.mqtt")) == [REDACTED] * 2, "the held records")
+        # The centre has the original, which is no fault.
+        gateway.cli("mirror", "verify", "hq")
 
 
 @pytest.mark.parametrize("how", ["deploy", "restart", "upgrade"])
@@ -93,18 +92,17 @@ def test_a_topic_that_was_always_redacted_may_go_anywhere(tmp_path, centre, how)
 def test_a_transform_cannot_write_past_a_redaction_on_ingest(tmp_path, centre):
     with Broker(tmp_path / "gateway", {}, mirror(centre) + redaction("ingest")) as gateway:
         gateway.cli("topic", "create", "raw")
-        flags = "-i raw -o mqtt --var"
-        refused = deploy_builtin(gateway, "copy", "deadband", f"{flags} DEADBAND=0", check=False)
-        assert "the output of transform copy skips the ingest of mqtt" in refused.stderr
-        deploy_builtin(gateway, "copy", "redact", f"{flags} FIELDS=ssn")
+        deploy_builtin(gateway, "copy", "deadband", "-i raw -o mqtt --var DEADBAND=0")
+        gateway.cli("produce", "raw", stdin=ORIGINAL + "\n")
+        assert read_until(centre, "hq.mqtt", REDACTED) == [REDACTED]
 
 
-def test_a_start_with_the_first_redaction_holds_back_a_new_mirror(tmp_path, centre):
+def test_a_start_with_the_first_keep_holds_back_a_new_mirror(tmp_path, centre):
     both = mirror(centre) + mirror(centre, "old")
     with Broker(tmp_path / "gateway", {}, both) as gateway:
         publish(gateway.mqtt_port, [MESSAGE])
         read_until(centre, "old.mqtt", ORIGINAL)
-        restart(gateway, both + mirror(centre, "new") + redaction("hq"))
+        restart(gateway, both + mirror(centre, "new") + keeping("hq"))
         old, new = findings(gateway, "transform hq")
         assert "mirror old gets" in old and "is held back: mirror new" in new
         wait_until_held(gateway)
@@ -116,8 +114,8 @@ def test_an_older_destination_takes_no_originals_to_another_address(tmp_path, ce
         usual, old, bridge = mirror(centre), mirror(centre, "old"), bridge_table(hub.port)
         with Broker(tmp_path / "gateway", {}, usual + old + bridge) as gateway:
             publish(gateway.mqtt_port, [MESSAGE])
-            flags = "-i mqtt --on mirror --mirror hq --var FIELDS=ssn"
-            deploy_builtin(gateway, "pii", "redact", flags)
+            flags = "-i mqtt --on mirror --mirror hq --var FIELDS=bar"
+            deploy_builtin(gateway, "pii", "keep", flags)
             moved = usual + mirror(other, "old") + bridge
             assert "mirror old would get" in refusal(gateway, moved)
             moved_bridge = usual + old + bridge_table(other_hub.port)
@@ -149,10 +147,10 @@ def test_an_older_bridge_gets_no_further_originals_by_a_new_filter(tmp_path, cen
         with Broker(tmp_path / "gateway", {}, tables("other/#")) as gateway:
             publish(gateway.mqtt_port, [("other/a", b"1")])
             wait_until(lambda: hub.arrivals, "the first message")
-            apply(gateway, tables("other/#") + redaction("hq"))
+            apply(gateway, tables("other/#") + keeping("hq"))
             for wider in (tables("#"), tables("other/#", "plant/gate")):
-                assert "bridge cloud would get" in refusal(gateway, wider + redaction("hq"))
-            apply(gateway, tables("other/a") + redaction("hq"))
+                assert "bridge cloud would get" in refusal(gateway, wider + keeping("hq"))
+            apply(gateway, tables("other/a") + keeping("hq"))
             publish(gateway.mqtt_port, [("other/a", b"2")])
             wait_until(lambda: b"2" in hub.first_copies(), "a message of the narrower filter")
 
@@ -172,10 +170,8 @@ def test_earlier_records_stay_protected_when_the_redaction_moves_with_its_rule(t
         read_until(centre, "hq.doors", REDACTED)
         restart(gateway, gateway.tables)
         assert not findings(gateway, "transform ingest")
-        second = tables("doors") + mirror(centre, "new")
-        assert "topic gate had records before its redaction" in refusal(gateway, second)
-        gateway.cli("topic", "delete", "gate")
-        apply(gateway, second)
+        apply(gateway, tables("doors") + mirror(centre, "new"))
+        assert read_until(centre, "new.gate", REDACTED) == [REDACTED]
 
 
 def test_earlier_records_stay_protected_when_the_redaction_on_ingest_is_removed(tmp_path, centre):
@@ -185,20 +181,17 @@ def test_earlier_records_stay_protected_when_the_redaction_on_ingest_is_removed(
         apply(gateway, rules + redaction("ingest"))
         apply(gateway, rules)
         restart(gateway, gateway.tables)
-        forwarding = rules + mirror(centre)
-        assert "topic mqtt had records before its redaction" in refusal(gateway, forwarding)
-        gateway.cli("topic", "delete", "mqtt")
-        apply(gateway, forwarding)
+        apply(gateway, rules + mirror(centre))
+        assert read_until(centre, "hq.mqtt", REDACTED) == [REDACTED]
 
 
-@pytest.mark.default
-def test_a_redaction_between_topics_warns_of_the_mirror_that_gets_its_input(tmp_path, centre):
+def test_a_keep_between_topics_warns_of_the_mirror_that_gets_its_input(tmp_path, centre):
     with Broker(tmp_path / "gateway", {}, mirror(centre)) as gateway:
         publish(gateway.mqtt_port, [MESSAGE])
         read_until(centre, "hq.mqtt", ORIGINAL)
-        deploy_builtin(gateway, "pii", "redact", "-i mqtt -o clean --var FIELDS=ssn")
+        deploy_builtin(gateway, "pii", "keep", "-i mqtt -o clean --var FIELDS=bar")
         [warning] = findings(gateway, "transform pii")
-        assert "mirror hq gets the field ssn of topic mqtt" in warning
+        assert "mirror hq gets the fields other than bar of topic mqtt" in warning
         publish(gateway.mqtt_port, [MESSAGE])
         wait_until(lambda: len(read(centre, "hq.mqtt")) == 2, "the second original")
         assert "mirror new would get" in refusal(gateway, mirror(centre) + mirror(centre, "new"))
@@ -210,7 +203,7 @@ def test_a_redaction_between_topics_warns_of_the_mirror_that_gets_its_input(tmp_
 
 @pytest.mark.default
 @pytest.mark.parametrize("had_file", [True, False])
-def test_a_start_that_adds_a_bridge_and_a_redaction_holds_the_originals(tmp_path, centre, had_file):
+def test_a_start_that_adds_a_bridge_and_a_redaction_sends_no_original(tmp_path, centre, had_file):
     gateway = Broker(tmp_path / "gateway")
     gateway.has_config_file = had_file
     with gateway:
@@ -218,6 +211,5 @@ def test_a_start_that_adds_a_bridge_and_a_redaction_holds_the_originals(tmp_path
         gateway.has_config_file = True
         keys = {"name": "cloud", "address": f"127.0.0.1:{centre.mqtt_port}", "forward": ["#"]}
         restart(gateway, table("mqtt.bridge", keys) + redaction("ingest"))
-        [warning] = findings(gateway, "transform ingest")
-        assert "is held back" in warning and "bridge cloud" in warning
-        assert not read(centre, "mqtt")
+        assert read_until(centre, "mqtt", REDACTED) == [REDACTED]
+        assert not findings(gateway, "transform ingest")
