@@ -116,16 +116,16 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back(make_cluster, tmp_path
     cluster.assert_replicas_identical("history")
 
 
-def test_a_cluster_that_is_held_at_version_2_is_upgraded_node_by_node(make_cluster):
-    cluster = make_cluster(settings={"cluster.protocol.version": 2}, start=False)
+def test_a_cluster_switches_to_the_new_version_after_its_last_upgrade(make_cluster):
+    cluster = make_cluster(start=False)
     for node in cluster.nodes:
         node.program = old_binary()
     cluster.start()
-    assert agreed(cluster.nodes[0]) == 2
     for node in cluster.nodes:
+        assert agreed(node) == VERSION
         node.stop()
         node.program = None
         cluster.start(node)
         wait_for_health(node, healthy=True)
-    wait_until(lambda: set(map(agreed, cluster.nodes)) == {VERSION}, "the version")
+    wait_until(lambda: set(map(agreed, cluster.nodes)) == {VERSION + 1}, "the version")
     assert_transactions_work(cluster)
