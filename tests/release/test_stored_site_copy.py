@@ -27,7 +27,7 @@ BRIDGE = {"name": "cloud", "address": "ws://127.0.0.1:1/mqtt?token=old", "forwar
 
 def new_centre(directory):
     centre = Broker(directory / "centre", {"kafka.listen": CENTRE}, host="127.19.80.2")
-    centre.bootstrap = CENTRE
+    centre.bootstrap, centre.kafka_port = CENTRE, 19080
     return centre
 
 
