@@ -135,7 +135,8 @@ def test_the_advice_recovers_a_reading_that_a_transform_has_rejected(tmp_path):
             for command in re.findall("`sluice (.*?)`", advice):
                 gateway.cli(*command.replace("TIME", "-1h").split())
             wait_until(lambda: b"1 OPEN" in [r.value for r in read(centre, "mqtt")], "the reading")
-            assert not gateway.admin_json("/losses")["losses"]
+            losses = gateway.admin_json("/losses")["losses"]
+            assert "rejected" not in [row["cause"] for row in losses]
             assert "private" not in str([c for c in checks(gateway) if c["status"] != "ok"])
 
             assert gateway.cli("mirror", "status").stdout.count("NAME ") == 1

@@ -163,6 +163,16 @@ def test_a_rejected_value_is_listed_until_a_replay_sends_it(tmp_path, centre, re
             assert not rejections(gateway) and "has skipped" not in str(findings(gateway, "losses"))
 
 
+def test_a_retained_message_from_before_the_redaction_is_resent_redacted(tmp_path):
+    with LimitedBroker() as hub, Broker(tmp_path / "gateway") as gateway:
+        retained = [("plant/text", b"operator=Ada"), ("plant/pump", ORIGINAL.encode())]
+        publish(gateway.mqtt_port, retained, retain=True)
+        gateway.cli("topic", "delete", "mqtt")
+        apply(gateway, redaction("ingest") + bridge_table(hub.port))
+        assert payloads_until(hub, REDACTED) == [REDACTED]
+        assert hub.arrivals[0].is_retained
+
+
 def test_a_mirror_with_other_transforms_redacts_first(tmp_path, centre):
     uplinks = mirror(centre) + mirror(centre, "other")
     with Broker(tmp_path / "gateway", {}, uplinks + redaction("mirror")) as gateway:

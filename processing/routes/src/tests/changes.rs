@@ -98,9 +98,12 @@ impl Model {
         let (place, has_old_mirror) = (random.pick(&["ingest", "mirror hq"]), random.below(4) == 0);
         let mut wanted = redacting(place);
         if has_old_mirror {
-            wanted = wanted.uplink(mirror("old"), "*", "");
+            // It cannot redact the output of a module, and so keeps getting the field there.
+            wanted = (wanted.uplink(mirror("old"), "*", ""))
+                .uplink(mirror("hq"), "gate", "")
+                .transform("a", "module", "gate", "topic copy");
         }
-        let mut gateway = Gateway::new(wanted.clone().without("private"), "gate");
+        let mut gateway = Gateway::new(wanted.clone().without("private"), "gate copy");
         gateway.apply(wanted).unwrap();
         Self {
             gateway,
