@@ -137,7 +137,8 @@ def test_http_uploads_wait_for_the_memory_of_their_tls_records(tmp_path):
 
 def test_quiet_clients_pass_and_a_waiting_one_outlives_its_keep_alive(tmp_path):
     """Devices that fail inside a packet hold all memory for input, until they are closed."""
-    with Broker(tmp_path) as broker:
+    # With less, an unoptimised build is near its limit, which shrinks the budget.
+    with Broker(tmp_path, {"memory": "250M"}) as broker:
         quiet = Client(broker.mqtt_port, "quiet")
         quiet.publish("plant", "first", 1, 1)
         quiet.expect(PUBACK, 1)

@@ -331,7 +331,7 @@ def test_the_devices_of_a_cluster_send_at_once(tmp_path, count, size):
         for node, cgroup in zip(cluster.nodes, cgroups, strict=True):
             node.prefix = cgroup.prefix()
         stack.enter_context(cluster)
-        cluster_mqtt.publish(cluster_mqtt.home(cluster), "backlog", "first")
+        cluster_mqtt.publish(cluster.nodes[0], "backlog", "first")
         devices = [
             cluster_mqtt.connect(cluster.nodes[number % 3], name, keep_alive=0)
             for number, name in enumerate(device_names(1_200))
