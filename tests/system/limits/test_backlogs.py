@@ -182,7 +182,7 @@ def test_a_backlog_fills_its_queue_without_exceeding_it(tmp_path):
             listed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
         queues = re.findall(r"(\d+) .*\s+skmem:\(r\d+,rb(\d+),", listed)
         assert any(int(unread) for unread, _ in queues)
-        assert all(int(unread) <= int(size) for unread, size in queues)
+        assert all(int(unread) <= int(size) < 65_536 for unread, size in queues)
 
 
 @pytest.mark.default

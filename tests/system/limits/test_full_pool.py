@@ -232,8 +232,11 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         weights[kinds.index(site.add_devices)] += 100 * (mixture == 0)
         # A full pool also refuses the connection that was to add something.
         with contextlib.suppress(Closed):
-            while seeded.choices(kinds, weights)[0]():
-                pass
+            while kinds:
+                [chosen] = seeded.choices(range(len(kinds)), weights)
+                # Some kinds are refused before the pool is full.
+                if not kinds[chosen]():
+                    del kinds[chosen], weights[chosen]
         site.make_way()
         print(f"\n{broker.settings['shards']} shards; {pool.finding(broker)}")
         assert pool.free(broker) < 3_000_000
