@@ -208,6 +208,8 @@ fn open_endpoint(
         return Ok(None);
     };
     let listener = bind(config, "rpc.listen", &cluster.listen, resolver, signals)?;
+    // Relayed clients arrive here too.
+    acceptor::prepare(&listener);
     let secret = cluster.read_secret();
     let lacks_secret = secret.is_err();
     let secret = secret.unwrap_or_else(|_| cluster.read_usable_secrets());

@@ -114,6 +114,10 @@ async fn identify(
     socket.set_nodelay(true)?;
     let descriptor = socket.as_raw_fd();
     let preamble = or_shut_down(descriptor, read_preamble(&mut socket)).await?;
+    if !matches!(preamble, Preamble::Tunnel { .. }) {
+        // A tunnel gets the receive queue of its client instead.
+        runtime::sys::receive_queue::end_small_start(descriptor);
+    }
     let (Preamble::Link { shard: sender } | Preamble::Tunnel { shard: sender }) = preamble else {
         return answer_visit(&shard, secure(&handshake, &endpoint, socket).await?).await;
     };
