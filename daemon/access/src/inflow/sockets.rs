@@ -8,7 +8,7 @@ use std::rc::Rc;
 use node::shard::Shard;
 use runtime::backpressure::input::{Buffered, Input, Step, Tls};
 use runtime::backpressure::limits::UNCAPPED_CONNECTIONS_MAX;
-use runtime::backpressure::receive_queue::{Load, Queue, Queues};
+use runtime::backpressure::receive_queue::{Load, Queue, Queues, Size};
 use runtime::sys::{receive_queue, socket};
 use storage::disk::Clock;
 
@@ -28,6 +28,8 @@ pub struct ClientSocket {
     queue: RefCell<Queue>,
     pub(super) is_read: Cell<bool>,
     is_overdue: Cell<bool>,
+    /// The kernel's queue is still larger than the cap of `queue`.
+    is_cap_pending: Cell<bool>,
 }
 
 /// Counts the queue of a socket that is not read as memory of the process, until it is dropped.
@@ -52,6 +54,7 @@ pub(super) fn add(shard: &Shard, descriptor: RawFd, tls: Tls) -> Rc<ClientSocket
         queue: RefCell::new(Queue::new(now_ms)),
         is_read: Cell::new(false),
         is_overdue: Cell::new(false),
+        is_cap_pending: Cell::new(false),
     });
     (sockets.open.borrow_mut()).insert(descriptor, Rc::clone(&socket));
     match sockets.update_share(shard, false) {
@@ -78,12 +81,17 @@ pub fn review(shard: &Shard) {
     if sockets.update_share(shard, true) || sockets.queues.borrow().is_short() {
         sockets.review_queues(now_ms(shard));
     }
-    if !budgets.is_waited_for() {
+    let is_waited_for = budgets.is_waited_for();
+    if !is_waited_for && !sockets.queues.borrow().is_shared() {
         return;
     }
     for client in sockets.open.borrow().values() {
+        if client.is_cap_pending.get() {
+            let cap_bytes = client.queue.borrow().bytes();
+            client.resize_queue(Size::Capped(cap_bytes));
+        }
         let is_read = client.is_read.get();
-        if client.input.borrow_mut().handle_check(budgets, is_read) {
+        if is_waited_for && client.input.borrow_mut().handle_check(budgets, is_read) {
             client.is_overdue.set(true);
             socket::shut_down(client.descriptor);
         }
@@ -182,15 +190,20 @@ impl ClientSocket {
             let measure = || receive_queue::size_bytes(self.descriptor);
             let mut queues = sockets(shard).queues.borrow_mut();
             if let Some(size) = queues.check(&mut queue, now_ms(shard), measure) {
-                receive_queue::resize(self.descriptor, size);
+                self.resize_queue(size);
             }
         }
+    }
+
+    fn resize_queue(&self, size: Size) {
+        let is_done = receive_queue::resize(self.descriptor, size);
+        self.is_cap_pending.set(!is_done);
     }
 
     fn review_queue(&self, queues: &mut Queues, now_ms: u64) {
         let measure = || receive_queue::size_bytes(self.descriptor);
         if let Some(size) = queues.review(&mut self.queue.borrow_mut(), now_ms, measure) {
-            receive_queue::resize(self.descriptor, size);
+            self.resize_queue(size);
         }
     }
 }

@@ -26,11 +26,19 @@ pub fn size_bytes(descriptor: RawFd) -> u64 {
 }
 
 /// Sets that size. What is queued already stays.
-pub fn resize(descriptor: RawFd, size: Size) {
+///
+/// Returns false if it has to be called again later, because the peer may still send more than a
+/// smaller queue holds. The kernel would drop that, and the peer would stall in TCP's backoff.
+pub fn resize(descriptor: RawFd, size: Size) -> bool {
     match size {
         Size::Capped(bytes) => {
+            let present_bytes = size_bytes(descriptor);
+            if bytes < present_bytes && !window_fits(descriptor, bytes) {
+                limit_window(descriptor, bytes);
+                return false;
+            }
             // Locking keeps a size above `net.core.rmem_max`, which could not be set.
-            let has_size = bytes > QUEUE_BYTES_DEFAULT && bytes == size_bytes(descriptor);
+            let has_size = bytes > QUEUE_BYTES_DEFAULT && bytes == present_bytes;
             if !has_size || !set_locks(descriptor, SOCK_RCVBUF_LOCK) {
                 cap(descriptor, bytes);
             }
@@ -46,6 +54,29 @@ pub fn resize(descriptor: RawFd, size: Size) {
             }
         }
     }
+    true
+}
+
+/// Whether a queue of `bytes` takes what the peer is allowed to send. Linux says so since 6.2.
+fn window_fits(descriptor: RawFd, bytes: u64) -> bool {
+    // `struct tcp_info` up to `tcpi_rcv_wnd`, which an older kernel leaves at 0.
+    let mut figures = [0_u32; 59];
+    let mut length = libc::socklen_t::try_from(size_of_val(&figures)).unwrap_or(0);
+    let value = figures.as_mut_ptr().cast();
+    // SAFETY: the kernel writes at most `length` bytes, and `figures` has so many.
+    let code = unsafe {
+        libc::getsockopt(
+            descriptor,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            value,
+            &raw mut length,
+        )
+    };
+    let [.., window_bytes] = figures;
+    code != 0
+        || window_bytes == 0
+        || u64::from(window_bytes) + unread_bytes(descriptor) as u64 <= bytes
 }
 
 /// Has a listener offer a small first window. Otherwise the kernel drops what exceeds a later cap,
@@ -79,5 +110,9 @@ fn set_size(descriptor: RawFd, bytes: u64) {
 fn cap(descriptor: RawFd, bytes: u64) {
     set_size(descriptor, bytes);
     // On an open connection, the limit of the window does not follow by itself.
+    limit_window(descriptor, bytes);
+}
+
+fn limit_window(descriptor: RawFd, bytes: u64) {
     set_option(descriptor, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, bytes);
 }
