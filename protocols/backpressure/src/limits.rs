@@ -32,6 +32,11 @@ pub const UNCAPPED_CONNECTIONS_MAX: u64 = 100;
 /// Bytes of a receive queue however little memory is unused: a few segments of TCP.
 pub const QUEUE_BYTES_MIN: u64 = 8 * 1024;
 
+/// Bytes of a share that is too small for the kernel's automatic sizing. On loopback the kernel
+/// underestimates its overhead by some per cent. If that exceeds a segment, it drops what the
+/// window of a capped queue has allowed, and the sender stalls in TCP's backoff.
+pub const CAPPED_SHARE_BYTES_MAX: u64 = 64 * 1024;
+
 /// Bytes of a socket's queue until it is accepted. The window of the handshake cannot be taken
 /// back, and is half of this, so it fits any later cap.
 pub const QUEUE_BYTES_INITIAL: u64 = 2 * QUEUE_BYTES_MIN;

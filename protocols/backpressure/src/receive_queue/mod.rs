@@ -13,8 +13,8 @@
 mod simulation;
 
 use crate::limits::{
-    FAST_SENDER_MS, QUEUE_BYTES_DEFAULT, QUEUE_BYTES_MIN, QUEUE_GROWTH_FACTOR, SPARE_BYTES_MIN,
-    UNCAPPED_CONNECTIONS_MAX,
+    CAPPED_SHARE_BYTES_MAX, FAST_SENDER_MS, QUEUE_BYTES_DEFAULT, QUEUE_BYTES_MIN,
+    QUEUE_GROWTH_FACTOR, SPARE_BYTES_MIN, UNCAPPED_CONNECTIONS_MAX,
 };
 
 /// A share that covers the growth of a queue of the default size.
@@ -114,7 +114,10 @@ impl Queues {
         let spare_bytes = (load.unused_bytes >> 2).max(SPARE_BYTES_MIN);
         self.spare_bytes = spare_bytes.div_euclid(load.shard_count);
         let fitting_bytes = (load.unused_bytes >> 1).div_euclid(load.connection_count.max(1));
-        let target_bytes = (fitting_bytes - (fitting_bytes >> 3)).max(QUEUE_BYTES_MIN);
+        let target_bytes = match fitting_bytes - (fitting_bytes >> 3) {
+            bytes @ AUTOMATIC_BYTES_MIN.. => bytes,
+            bytes => bytes.clamp(QUEUE_BYTES_MIN, CAPPED_SHARE_BYTES_MAX),
+        };
         let is_shared = load.connection_count > UNCAPPED_CONNECTIONS_MAX;
         let target = is_shared.then_some(target_bytes);
         let is_changed = match self.share_bytes {
