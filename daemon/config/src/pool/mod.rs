@@ -115,12 +115,23 @@ impl Ledger {
         self.free_bytes_with(kind, unclaimed_bytes)
     }
 
-    /// What new sessions or retained topics may take. One client can create any number of them,
-    /// so beyond an eighth of the pool they must leave an eighth free.
+    /// What new sessions or retained topics may take. One client can create any number of both,
+    /// so once they hold an eighth of the pool together, they must leave an eighth free.
+    ///
+    /// A kind that holds less than an eighth may use a quarter of that margin, so that a flood of
+    /// the other kind does not refuse the next real device.
     pub fn free_bytes_for_new(&self, kind: Kind) -> u64 {
         let eighth_bytes = self.pool_bytes >> 3;
-        let within_bytes = eighth_bytes.saturating_sub(self.used_bytes[kind]);
-        let spare_bytes = self.unclaimed_bytes().saturating_sub(eighth_bytes);
+        let minimum_bytes = eighth_bytes >> 2;
+        let used_bytes = self.used_bytes[kind];
+        let both_bytes = self.used_bytes[Kind::Sessions] + self.used_bytes[Kind::Retained];
+        let within_bytes = eighth_bytes.saturating_sub(both_bytes);
+        let within_bytes = within_bytes.max(minimum_bytes.saturating_sub(used_bytes));
+        let margin_bytes = match used_bytes < eighth_bytes {
+            true => eighth_bytes - minimum_bytes,
+            false => eighth_bytes,
+        };
+        let spare_bytes = self.unclaimed_bytes().saturating_sub(margin_bytes);
         let beyond_bytes = self.free_bytes_with(kind, spare_bytes);
         within_bytes.min(self.free_bytes(kind)).max(beyond_bytes)
     }

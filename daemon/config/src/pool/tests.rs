@@ -67,6 +67,35 @@ fn new_sessions_and_retained_topics_leave_an_eighth_once_they_hold_one() {
 }
 
 #[test]
+fn a_flood_of_both_sessions_and_retained_topics_leaves_most_of_the_eighth() {
+    let flood = |ledger: &mut Ledger, kind| {
+        let before_bytes = ledger.used_bytes(kind);
+        while ledger.free_bytes_for_new(kind) >= 1_000 {
+            assert!(ledger.try_reserve(kind, 1_000));
+        }
+        ledger.used_bytes(kind) - before_bytes
+    };
+    for (first, second) in [
+        (Kind::Sessions, Kind::Retained),
+        (Kind::Retained, Kind::Sessions),
+    ] {
+        for existing_bytes in [0, 10 * MB] {
+            let mut ledger = Ledger::new(128 * MB);
+            ledger.replace(second, 0, existing_bytes);
+            flood(&mut ledger, first);
+            let mut busy = ledger.clone();
+            assert!(flood(&mut ledger, second) > 3 * MB);
+            assert_eq!(flood(&mut ledger, first), 0);
+            assert!(ledger.unclaimed_bytes() >= 12 * MB);
+
+            assert!(busy.try_reserve(Kind::Partitions, 8 * MB));
+            flood(&mut busy, second);
+            assert_eq!(busy.used_bytes(second), existing_bytes.max(4 * MB));
+        }
+    }
+}
+
+#[test]
 fn auxiliary_kinds_refuse_only_newcomers() {
     let mut before = Ledger::new(128 * MB);
     before.replace(Kind::Partitions, 0, 40 * MB);
