@@ -169,13 +169,4 @@ impl Kind {
                 | Self::PasswordCheck
         )
     }
-
-    /// Whether a client that returns looks like a new one: nothing is stored about connections
-    /// of Kafka and HTTP, or about a session that has expired.
-    pub(super) const fn has_unrecorded_clients(self) -> bool {
-        matches!(
-            self,
-            Self::KafkaConnections | Self::HttpConnections | Self::Sessions
-        )
-    }
 }

@@ -97,11 +97,15 @@ impl Ledger {
 
     /// What a kind may still reserve.
     ///
-    /// Auxiliary kinds can fill the pool of a site that was working, as after an upgrade. Clients
-    /// that cannot be recognised on their return then still get up to a sixteenth of it.
+    /// Auxiliary kinds can fill the pool of a site that was working, as after an upgrade. A Kafka
+    /// or HTTP client that returns looks like a new one, so they do not count against those. A
+    /// device whose session has expired does too, so they leave sessions a sixteenth of the pool.
     pub fn free_bytes(&self, kind: Kind) -> u64 {
+        if matches!(kind, Kind::KafkaConnections | Kind::HttpConnections) {
+            return self.free_bytes_for_existing(kind);
+        }
         let free_bytes = self.free_bytes_with(kind, self.unclaimed_bytes());
-        if !kind.has_unrecorded_clients() {
+        if kind != Kind::Sessions {
             return free_bytes;
         }
         let allowance_bytes = (self.pool_bytes >> 4).saturating_sub(self.used_bytes[kind]);

@@ -113,12 +113,9 @@ fn auxiliary_kinds_refuse_only_newcomers() {
             assert_eq!(free_bytes, before.free_bytes(kind));
         }
         assert_eq!(fill(&mut ledger.clone(), Kind::MqttClients, MB), 30);
-        for kind in [
-            Kind::KafkaConnections,
-            Kind::HttpConnections,
-            Kind::Sessions,
-        ] {
-            assert_eq!(fill(&mut ledger.clone(), kind, MB), 8);
+        assert_eq!(fill(&mut ledger.clone(), Kind::Sessions, MB), 8);
+        for kind in [Kind::KafkaConnections, Kind::HttpConnections] {
+            assert_eq!(ledger.free_bytes(kind), before.free_bytes(kind));
         }
     }
 }
@@ -162,11 +159,9 @@ fn reservations_stay_within_the_pool_and_clients_can_always_return() {
             let used_bytes = ledger.used_bytes(Kind::MqttClients);
             peak_bytes = used_bytes.max(peak_bytes);
             let claims = Kind::ALL.map(|kind| ledger.claimed_bytes(kind));
-            let unrecorded = Kind::ALL
-                .into_iter()
-                .filter(|it| it.has_unrecorded_clients());
-            let allowance = |kind| ledger.used_bytes(kind).min((100 * MB) >> 4);
-            let allowances_bytes: u64 = unrecorded.map(allowance).sum();
+            let allowances_bytes = ledger.used_bytes(Kind::KafkaConnections)
+                + ledger.used_bytes(Kind::HttpConnections)
+                + ledger.used_bytes(Kind::Sessions).min((100 * MB) >> 4);
             assert!(ledger.total_claimed_bytes(false) <= 100 * MB, "seed {seed}");
             let claimed_bytes: u64 = claims.iter().sum();
             assert!(claimed_bytes <= 100 * MB + allowances_bytes, "seed {seed}");
