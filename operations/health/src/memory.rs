@@ -34,7 +34,8 @@ pub struct User {
     pub remedy: &'static str,
     /// The kind is MQTT clients.
     pub is_of_clients: bool,
-    /// It is shown even if it is small, or the pool is nearly empty.
+    /// It is shown even if it is small, or the pool is nearly empty. If it is large, a full pool
+    /// advises its remedy beside that of the largest user.
     pub is_always_named: bool,
 }
 
@@ -115,6 +116,11 @@ pub(crate) fn examine(facts: &Facts) -> Finding {
             let detail = format!("memory is full, so new topics and clients are refused: {users}");
             let is_for_absent = |user: &User| user.is_of_clients && pool.has_reserve(user);
             let mut advice = format!("raise `memory`, or {}", pool.remedy());
+            let is_large = |user: &&User| user.claimed_bytes > pool.bytes >> 3;
+            let mut further = pool.users.iter().skip(1).filter(is_large);
+            if let Some(user) = further.find(|user| user.is_always_named) {
+                advice = format!("{advice}, or {}", user.remedy);
+            }
             if pool.users.iter().any(is_for_absent) {
                 advice.push_str("; if MQTT clients are gone for good, lower mqtt.connections.max");
             }

@@ -110,7 +110,14 @@ fn the_memory_names_a_password_check_and_advises_on_the_largest_user() {
     assert!(nearly_empty.detail.contains("1.0 MB for argon2id logins"));
     let full = memory(|_, shard, _| shard.pool = Some(pool(0)));
     assert!(full.detail.contains("refused: 4.0 MB for MQTT sessions"));
-    assert!(full.advice.unwrap().contains("or use clean sessions"));
+    assert!(full.advice.unwrap().ends_with("or use clean sessions"));
+    let with_large_check = memory(|_, shard, _| {
+        let mut small = pool(0);
+        small.bytes = 7_000_000;
+        shard.pool = Some(small);
+    });
+    let advice = with_large_check.advice.unwrap();
+    assert!(advice.ends_with("or use clean sessions, or set passwords"));
 }
 
 #[test]
