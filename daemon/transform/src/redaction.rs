@@ -5,7 +5,6 @@ use std::rc::Rc;
 use config::Config;
 use node::ingest::TopicTransform;
 use node::shard::Shard;
-use node::site::routes::{Destination, current};
 use transform::redaction::Lineage;
 use transform::{Builtin, Definition, Deployment, Place};
 
@@ -27,8 +26,6 @@ pub(super) fn on_mirror(
     );
     let find = |member: &Definition| all.iter().find(|running| running.name() == member.name);
     let mut chain = lineage.first_on_mirror(mirror, topic);
-    let destination = || Destination::Mirror(mirror.to_owned());
-    chain.retain(|_| !current(shard).allows_originals(&destination(), topic));
     let own = lineage.on_mirror((mirror, topic), is_retry);
     chain.extend(own.map_err(|skipped| describe(skipped, topic))?);
     Ok(chain.into_iter().filter_map(find).cloned().collect())

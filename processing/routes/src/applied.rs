@@ -30,12 +30,6 @@ impl Protection {
 }
 
 impl Routes {
-    /// Whether the key `unredacted` of a destination names a topic.
-    #[must_use]
-    pub fn allows_originals(&self, destination: &Destination, topic: &str) -> bool {
-        self.site.allows(destination, topic)
-    }
-
     /// What must run on the stored records of a topic before a destination gets them, or its own
     /// transforms do. Without a destination, the reader is a transform between topics.
     #[must_use]

@@ -405,7 +405,32 @@ impl Routes {
                 exposure.permission()
             ),
         };
-        format!("{way}; nothing was changed; {advice}")
+        let caution = self.caution(exposure);
+        format!("{way}; nothing was changed; {advice}{caution}")
+    }
+
+    /// Names the present redactions that the permission for an exposure would switch off too.
+    fn caution(&self, exposure: &Exposure<'_>) -> String {
+        let mut others = BTreeSet::new();
+        for other in &self.baseline.protections {
+            let (redacted, transform) = (&other.redacted, &other.transform);
+            let is_same = *redacted == exposure.protection.redacted
+                && *transform == exposure.protection.transform;
+            if is_same || *redacted == Redacted::Unknown || !other.is_in_force(&self.site) {
+                continue;
+            }
+            let ways = other.exposures(&self.site, |to| to == exposure.destination);
+            if ways.iter().any(|(_, topic)| {
+                is_within(topic, &exposure.topic) || is_within(&exposure.topic, topic)
+            }) {
+                others.insert(format!("{redacted}, which transform {transform} redacts"));
+            }
+        }
+        if others.is_empty() {
+            return String::new();
+        }
+        let others = shortened(Vec::from_iter(others)).join(", and ");
+        format!("; but with that key it also gets {others}")
     }
 
     /// Judges a change to other settings or transforms.
@@ -434,9 +459,10 @@ impl Routes {
         }
         let exposed = added.iter().map(|exposure| {
             format!(
-                "{}; {}",
+                "{}; {}{}",
                 exposure.detail(&next.site),
-                exposure.advice(&next.site)
+                exposure.advice(&next.site),
+                next.caution(exposure)
             )
         });
         let gaps = next.baseline.gaps.difference(&self.baseline.gaps);
@@ -559,7 +585,7 @@ impl Routes {
         let exposed = exposures.iter().take(LINES_MAX).map(|exposure| Warning {
             name: format!("transform {}", exposure.protection.transform),
             detail: exposure.detail(&self.site),
-            advice: exposure.advice(&self.site),
+            advice: format!("{}{}", exposure.advice(&self.site), self.caution(exposure)),
         });
         let gaps = self.baseline.gaps.iter().filter(|gap| gap.moved.is_none());
         let gaps = gaps.take(LINES_MAX).map(Gap::warning);

@@ -315,10 +315,7 @@ impl Site {
         let copies = self.transforms.copies.iter();
         let copies = Vec::from_iter(copies.map(|(input, output)| (&**input, &**output)));
         let lineage = Lineage::new(self.transforms.definitions.iter(), &copies);
-        let mut chain = match self.allows(destination, topic) {
-            true => Vec::new(),
-            false => lineage.first_on_mirror(mirror, topic),
-        };
+        let mut chain = lineage.first_on_mirror(mirror, topic);
         chain.extend(lineage.on_mirror((mirror, topic), false).ok()?);
         Some(chain)
     }

@@ -211,8 +211,7 @@ impl<'a> Lineage<'a> {
         skipped_by(&chain).map_or(Ok(chain), Err)
     }
 
-    /// The redactions of all topics that run before [`Lineage::on_mirror`], unless the mirror's key
-    /// `unredacted` names the topic.
+    /// The redactions of all topics that run before [`Lineage::on_mirror`].
     #[must_use]
     pub fn first_on_mirror(&self, mirror: &str, topic: &str) -> Vec<&'a Definition> {
         Vec::from_iter(self.all.iter().copied().filter(|transform| {

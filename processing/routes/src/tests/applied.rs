@@ -213,6 +213,42 @@ fn a_redaction_of_all_topics_covers_those_of_its_mirror() {
 }
 
 #[test]
+fn a_mirror_runs_its_own_redaction_of_all_topics_despite_a_permission() {
+    let site = |kind, unredacted| {
+        let wanted = redacting("mirror hq").uplink(mirror("hq"), "*", unredacted);
+        wanted.transform("private", kind, "*", "mirror hq")
+    };
+    let mut gateway = Gateway::new(site("redact ssn,badge", ""), "gate");
+    let refusal = gateway.apply(site("redact ssn", "")).unwrap_err();
+    assert!(refusal.ends_with("to mirror hq"), "{refusal}");
+    for unredacted in ["*", ""] {
+        gateway.apply(site("redact ssn", unredacted)).unwrap();
+        let routes = gateway.routes();
+        let chain = routes.site.chain(&mirror("hq"), "gate").unwrap();
+        assert_eq!(chain.len(), 1);
+        assert!(routes.applied(&mirror("hq"), "gate").is_empty());
+    }
+}
+
+#[test]
+fn advice_names_the_other_redactions_that_a_permission_switches_off() {
+    let base = redacting("topic clean").transform("all", "redact badge", "*", "mirror hq");
+    let mut gateway = Gateway::new(base.clone(), "gate clean");
+    let caution = "it also gets the field ssn, which transform private redacts";
+    let refusal = gateway.apply(base.clone().without("all")).unwrap_err();
+    assert!(refusal.contains(caution), "{refusal}");
+    gateway.restart(base.without("all"));
+    let warnings = gateway.routes().warnings();
+    assert!(warnings[0].advice.contains(caution), "{warnings:?}");
+
+    // The key for one topic leaves the redactions of another in force.
+    let base = redacting("topic clean").transform("own", "redact badge", "mqtt", "mirror hq");
+    let mut gateway = Gateway::new(base.clone(), "gate clean mqtt");
+    let refusal = gateway.apply(base.without("own")).unwrap_err();
+    assert!(!refusal.contains("also gets"), "{refusal}");
+}
+
+#[test]
 fn a_field_in_the_keys_of_one_topic_holds_back_no_other() {
     let wanted = redacting("mirror hq").transform("private", "redact ssn", "*", "mirror hq");
     let wanted = wanted.rules("door/# -> gate key={json:ssn}");
