@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use health::forwarding::{Forwarding, Rejected, Rejecter};
 use node::shard::Shard;
-use transform::Place;
+use transform::{Builtin, Place};
 
 use super::led_partitions;
 use super::running::Running;
@@ -15,16 +15,17 @@ pub(super) fn report(shard: &Shard, transforms: &[Rc<Running>], facts: &mut Forw
         facts
             .transforms_with_dead_letters
             .push(definition.name.clone());
+        // The loss list has its rejections, and knows which of them a replay has sent.
+        if (definition.on, definition.builtin) == (Place::Mirror, Some(Builtin::Redact)) {
+            continue;
+        }
         for partition in led_partitions(shard, &definition.dead_letter_topic()) {
             let name = definition.name.clone();
             let by = match definition.mirror.clone() {
                 Some(mirror) => Rejecter::MirrorTransform {
                     name,
                     mirror,
-                    input_topic: match definition.reads_all_topics() {
-                        true => "TOPIC".to_owned(),
-                        false => definition.input_topic.clone(),
-                    },
+                    input_topic: definition.input_topic.clone(),
                 },
                 None => Rejecter::Transform(name),
             };

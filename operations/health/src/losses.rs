@@ -50,9 +50,7 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
              ({cause})",
             count(records, "record")
         );
-        let advice = "see `sluice losses`; if such values may leave, set the redaction's NOT_JSON \
-                      to pass or name the topic in `unredacted`, and then replay them";
-        return Some(Finding::warning("losses", detail).advise(advice));
+        return Some(Finding::warning("losses", detail).advise(rejection_advice(last)));
     }
     let loss = match last.reader_kind {
         RecipientKind::All
@@ -79,6 +77,24 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
     Some(Finding::warning("losses", detail).advise(advice))
 }
 
+fn rejection_advice(last: &Row) -> String {
+    let remedy =
+        "see `sluice losses`; if such values may leave, set the redaction's NOT_JSON to pass";
+    let command = if last.reader_kind == RecipientKind::Mirror {
+        "mirror"
+    } else if last.reader_kind == RecipientKind::Bridge {
+        "mqtt"
+    } else {
+        return remedy.to_owned();
+    };
+    format!(
+        "{remedy}; `sluice {command} replay {} --topic {} --from TIME` then sends them, and \
+         repeats the other records since TIME, which must be before the first of them, as in -2h",
+        last.reader,
+        last.topic.as_deref().unwrap_or("TOPIC")
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use storage::LogKey;
@@ -99,5 +115,7 @@ mod tests {
         let finding = super::of_reader(&Vec::from_iter(&report.losses)).unwrap();
         let expected = "bridge cloud has skipped 2 records that a redaction cannot read as JSON";
         assert!(finding.detail.starts_with(expected), "{}", finding.detail);
+        let advice = super::rejection_advice(&report.losses[0]);
+        assert!(advice.contains("`sluice mqtt replay cloud --topic mqtt --from TIME`"));
     }
 }

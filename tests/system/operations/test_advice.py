@@ -128,7 +128,7 @@ def test_the_advice_recovers_a_reading_that_a_transform_has_rejected(tmp_path):
         centre.cli("topic", "create", "mqtt")
         with Broker(tmp_path / "gateway", tables=tables) as gateway:
             sensor(gateway, "door", [("door", "1 OPEN"), ("pump", "{}")]).disconnect()
-            advice = finding(gateway, "failed on 1 record")["advice"]
+            advice = finding(gateway, "has skipped 1 record")["advice"]
             assert "refusals" not in [check["name"] for check in checks(gateway)]
             wait_until(lambda: read(centre, "mqtt"), "the other reading")
             apply(gateway, tables + 'var.NOT_JSON = "pass"\n')
