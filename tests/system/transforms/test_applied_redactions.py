@@ -107,13 +107,36 @@ def test_a_redaction_without_an_input_covers_every_topic_of_its_mirror(tmp_path,
         assert rejections(gateway) == {("hq", 1)}
         assert "keep the redaction on all topics" in refusal(gateway, rules + mirror(centre))
         assert "+redact-all-topics" in (gateway.data_dir / "sluice.meta").read_text()
+        assert "private.dead-letter" not in str(findings(gateway, "losses"))
 
-        apply(gateway, rules + mirror(centre, unredacted=["mqtt"]) + redaction("all topics"))
+        apply(gateway, rules + mirror(centre) + redaction("all topics", **{"var.NOT_JSON": "pass"}))
         gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", "offset:1")
         read_until(centre, "hq.mqtt", "operator=Ada")
-        assert not rejections(gateway)
+        assert not rejections(gateway) and not findings(gateway, "losses")
         send(gateway, ORIGINAL, "1", topic="plant/alarm")
         assert read_until(centre, "hq.alarms", "1") == [REDACTED, REDACTED, "1"]
+
+
+def test_releasing_one_field_keeps_the_others_private(tmp_path, centre):
+    both = redaction("all topics", **{"var.FIELDS": "operator,bar"})
+    with Broker(tmp_path / "gateway", {}, mirror(centre) + both) as gateway:
+        send(gateway, ORIGINAL)
+        expected = read_until(centre, "hq.mqtt", '{"bar":null,"operator":null}')
+        assert 'unredacted = ["*"]' in refusal(gateway, mirror(centre) + redaction("all topics"))
+        for marker, keys in [("1", {"unredacted": ["*"]}), ("2", {})]:
+            apply(gateway, mirror(centre, **keys) + redaction("all topics"))
+            send(gateway, ORIGINAL, marker)
+            expected += [REDACTED, marker]
+            assert read_until(centre, "hq.mqtt", marker) == expected
+
+
+def test_a_refusal_names_what_else_its_advice_would_let_out(tmp_path, centre):
+    site = mirror(centre) + redaction("between topics")
+    badges = redaction("all topics", name="badges", **{"var.FIELDS": "badge"})
+    with Broker(tmp_path / "gateway", {}, site + badges) as gateway:
+        send(gateway, ORIGINAL)
+        read_until(centre, "hq.mqtt", REDACTED)
+        assert "also gets the field operator, which transform private" in refusal(gateway, site)
 
 
 def test_only_redact_on_a_mirror_needs_no_input(tmp_path, centre):
