@@ -187,9 +187,10 @@ impl ClientSocket {
         self.input.borrow_mut().handle_read(bytes, tls);
         let mut queue = self.queue.borrow_mut();
         if queue.handle_read(bytes as u64) {
-            let measure = || receive_queue::size_bytes(self.descriptor);
+            let measure = || receive_queue::measure(self.descriptor);
             let mut queues = sockets(shard).queues.borrow_mut();
-            if let Some(size) = queues.check(&mut queue, now_ms(shard), measure) {
+            let is_behind = shard.budgets().input.is_waited_for();
+            if let Some(size) = queues.check(&mut queue, now_ms(shard), is_behind, measure) {
                 self.resize_queue(size);
             }
         }
@@ -201,7 +202,7 @@ impl ClientSocket {
     }
 
     fn review_queue(&self, queues: &mut Queues, now_ms: u64) {
-        let measure = || receive_queue::size_bytes(self.descriptor);
+        let measure = || receive_queue::measure(self.descriptor);
         if let Some(size) = queues.review(&mut self.queue.borrow_mut(), now_ms, measure) {
             self.resize_queue(size);
         }

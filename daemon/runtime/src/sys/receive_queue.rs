@@ -5,9 +5,9 @@
 use std::os::fd::{BorrowedFd, RawFd};
 
 use backpressure::limits::{QUEUE_BYTES_DEFAULT, QUEUE_BYTES_INITIAL, QUEUE_GROWTH_FACTOR};
-use backpressure::receive_queue::Size;
+use backpressure::receive_queue::{Measured, Size};
 
-use super::socket::{queued_bytes, set_option};
+use super::socket::{memory_figures, queued_bytes, set_option};
 
 /// Since Linux 5.14. It says which buffers the kernel may not resize.
 const SO_BUF_LOCK: libc::c_int = 72;
@@ -18,8 +18,17 @@ pub fn unread_bytes(descriptor: RawFd) -> usize {
     queued_bytes(descriptor, libc::FIONREAD).map_or(0, |bytes| bytes as usize)
 }
 
+/// The memory that the queue takes, and that it may take.
+pub fn measure(descriptor: RawFd) -> Measured {
+    let [held_bytes, size_bytes, ..] = memory_figures(descriptor).unwrap_or_default();
+    Measured {
+        size_bytes: size_bytes.into(),
+        held_bytes: held_bytes.into(),
+    }
+}
+
 /// The memory that the queue may take.
-pub fn size_bytes(descriptor: RawFd) -> u64 {
+fn size_bytes(descriptor: RawFd) -> u64 {
     // SAFETY: the caller owns the open socket and keeps it open during this call.
     let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
     rustix::net::sockopt::socket_recv_buffer_size(socket).map_or(0, |bytes| bytes as u64)
@@ -57,7 +66,8 @@ pub fn resize(descriptor: RawFd, size: Size) -> bool {
     true
 }
 
-/// Whether a queue of `bytes` takes what the peer is allowed to send. Linux says so since 6.2.
+/// Whether a queue of `bytes` takes what the peer is allowed to send. Linux says so since 6.2. With
+/// a closed window that is nothing, however much the queue holds.
 fn window_fits(descriptor: RawFd, bytes: u64) -> bool {
     // `struct tcp_info` up to `tcpi_rcv_wnd`, which an older kernel leaves at 0.
     let mut figures = [0_u32; 59];

@@ -135,8 +135,12 @@ pub fn unsent_bytes(descriptor: RawFd) -> Option<u32> {
 ///
 /// The caller owns the socket.
 pub fn send_memory_bytes(descriptor: RawFd) -> Option<u32> {
+    memory_figures(descriptor).map(|[.., queued_bytes]| queued_bytes)
+}
+
+/// The figures from `SK_MEMINFO_RMEM_ALLOC` to `SK_MEMINFO_WMEM_QUEUED`.
+pub(super) fn memory_figures(descriptor: RawFd) -> Option<[u32; 6]> {
     const SO_MEMINFO: libc::c_int = 55;
-    // The figures up to `SK_MEMINFO_WMEM_QUEUED`.
     let mut figures = [0_u32; 6];
     let mut length = libc::socklen_t::try_from(size_of_val(&figures)).ok()?;
     let value = figures.as_mut_ptr().cast();
@@ -150,8 +154,7 @@ pub fn send_memory_bytes(descriptor: RawFd) -> Option<u32> {
             &raw mut length,
         )
     };
-    let [.., queued_bytes] = figures;
-    (code == 0).then_some(queued_bytes)
+    (code == 0).then_some(figures)
 }
 
 pub(super) fn queued_bytes(descriptor: RawFd, request: libc::Ioctl) -> Option<u32> {

@@ -8,6 +8,7 @@
 //! 1. A queue counts as its share and its loan. A new loan never exceeds what is left of the spare.
 //! 2. If a sender is refused, the next review ends the loans of slow senders, and divides the spare
 //!    equally among the fast ones.
+//! 3. A lower cap frees no memory, so a loan lasts while its queue still holds those bytes.
 
 #[cfg(test)]
 mod simulation;
@@ -40,6 +41,15 @@ pub struct Load {
     pub shard_count: u64,
 }
 
+/// What the kernel reports about the queue of a socket.
+#[derive(Clone, Copy, Debug)]
+pub struct Measured {
+    /// The memory that it may take.
+    pub size_bytes: u64,
+    /// The memory that it takes now, which can exceed a size that was lowered.
+    pub held_bytes: u64,
+}
+
 /// The account of one socket.
 #[derive(Debug)]
 pub struct Queue {
@@ -53,8 +63,8 @@ pub struct Queue {
     fast_until_ms: u64,
 }
 
-/// The account of a shard. Its methods take `measure`, which asks the kernel for the present size
-/// of the socket's queue, and return the new size if that has changed.
+/// The account of a shard. Its methods take `measure`, which asks the kernel about the socket's
+/// queue, and return the new size if that has changed.
 #[derive(Debug, Default)]
 pub struct Queues {
     /// `None` while there are few connections.
@@ -154,22 +164,28 @@ impl Queues {
         &mut self,
         queue: &mut Queue,
         now_ms: u64,
-        measure: impl FnOnce() -> u64,
+        measure: impl FnOnce() -> Measured,
     ) -> Option<Size> {
         let may_borrow = queue.is_fast(now_ms);
         self.resize(queue, may_borrow, measure)
     }
 
     /// Lets the queue of a fast sender grow. See [`Queue::handle_read`].
+    ///
+    /// While clients wait for memory, the broker `is_behind`. It limits the senders then, and
+    /// larger queues would only hold more.
     pub fn check(
         &mut self,
         queue: &mut Queue,
         now_ms: u64,
-        measure: impl FnOnce() -> u64,
+        is_behind: bool,
+        measure: impl FnOnce() -> Measured,
     ) -> Option<Size> {
         let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut queue.checked_ms, now_ms));
         let read_bytes = std::mem::take(&mut queue.read_bytes);
-        if read_bytes.saturating_mul(1000) >= (queue.bytes >> 2).saturating_mul(elapsed_ms) {
+        let is_fast =
+            read_bytes.saturating_mul(1000) >= (queue.bytes >> 2).saturating_mul(elapsed_ms);
+        if is_fast && !is_behind {
             queue.fast_until_ms = now_ms + FAST_SENDER_MS;
         } else if queue.size != Size::Automatic {
             return None;
@@ -186,20 +202,28 @@ impl Queues {
         &mut self,
         queue: &mut Queue,
         may_borrow: bool,
-        measure: impl FnOnce() -> u64,
+        measure: impl FnOnce() -> Measured,
     ) -> Option<Size> {
+        let had_loan = queue.loan_bytes > 0;
         self.handle_closed(queue);
         let size = match self.share_bytes {
             None => Size::Automatic,
             Some(share_bytes) if !may_borrow && share_bytes < AUTOMATIC_BYTES_MIN => {
+                if had_loan {
+                    queue.loan_bytes = measure().held_bytes.saturating_sub(share_bytes);
+                }
                 Size::Capped(share_bytes)
             }
             Some(share_bytes) => {
+                let measured = measure();
                 // The system's limit may have kept an earlier cap from taking effect.
-                queue.bytes = measure().max(queue.bytes.min(QUEUE_BYTES_DEFAULT));
-                self.grow(queue, share_bytes, may_borrow)
+                queue.bytes = (measured.size_bytes).max(queue.bytes.min(QUEUE_BYTES_DEFAULT));
+                let (size, bytes) = self.grow(queue, share_bytes, may_borrow);
+                queue.loan_bytes = bytes.max(measured.held_bytes).saturating_sub(share_bytes);
+                size
             }
         };
+        self.lent_bytes += queue.loan_bytes;
         queue.bytes = match size {
             Size::Automatic => queue.bytes.max(QUEUE_BYTES_DEFAULT),
             Size::Capped(bytes) => bytes,
@@ -207,23 +231,20 @@ impl Queues {
         (std::mem::replace(&mut queue.size, size) != size).then_some(size)
     }
 
-    /// The next larger size, or else what is available.
-    fn grow(&mut self, queue: &mut Queue, share_bytes: u64, may_borrow: bool) -> Size {
+    /// The next larger size, or else what is available, and the bytes that it counts as.
+    fn grow(&mut self, queue: &Queue, share_bytes: u64, may_borrow: bool) -> (Size, u64) {
         let fair_bytes = self.spare_bytes.div_euclid(self.fast_count.max(1));
         let free_bytes = self.spare_bytes.saturating_sub(self.lent_bytes);
         let available_bytes = share_bytes + u64::from(may_borrow) * free_bytes.min(fair_bytes);
         let bytes = queue.bytes.max(QUEUE_BYTES_DEFAULT);
         let is_small = queue.bytes < QUEUE_BYTES_DEFAULT && share_bytes < AUTOMATIC_BYTES_MIN;
         let wanted_bytes = bytes * if is_small { 1 } else { QUEUE_GROWTH_FACTOR };
-        let (size, counted_bytes) = if !is_small && wanted_bytes <= available_bytes {
+        self.has_refused |= may_borrow && wanted_bytes > available_bytes;
+        if !is_small && wanted_bytes <= available_bytes {
             (Size::Automatic, wanted_bytes)
         } else {
             let cap_bytes = bytes.clamp(share_bytes, available_bytes);
             (Size::Capped(cap_bytes), cap_bytes)
-        };
-        self.has_refused |= may_borrow && wanted_bytes > available_bytes;
-        queue.loan_bytes = counted_bytes.saturating_sub(share_bytes);
-        self.lent_bytes += queue.loan_bytes;
-        size
+        }
     }
 }

@@ -1,20 +1,25 @@
 //! Senders on links of 100 ms, and a kernel that doubles the queues which limit them.
 //!
-//! A tick is one round trip, in which a sender passes up to half of its queue.
+//! A tick is one round trip, in which a sender passes up to half of its queue. If the broker
+//! reads less than that, the queue stays full, and a lower cap frees only what is read.
 
 use mqtt_wire::testing::Random;
 
-use super::{Load, Queue, Queues, Size};
+use super::{Load, Measured, Queue, Queues, Size};
 use crate::limits::{QUEUE_BYTES_DEFAULT, QUEUE_BYTES_MIN, SPARE_BYTES_MIN};
 
 const TICK_MS: u64 = 100;
 const REVIEW_MS: u64 = 2000;
 const KERNEL_BYTES_MAX: u64 = 6 << 20;
+/// A slow broker reads so much of each socket, once in so many ticks.
+const TURN_BYTES: u64 = 16 * 1024;
+const TURN_TICKS: u64 = 20;
 
 struct Socket {
     queue: Queue,
     size: Size,
     kernel_bytes: u64,
+    held_bytes: u64,
     /// What its sender would pass in a tick.
     demand_bytes: u64,
 }
@@ -25,6 +30,9 @@ struct Shard {
     sockets: Vec<Socket>,
     unused_bytes: u64,
     now_ms: u64,
+    is_slow: bool,
+    /// Clients wait for memory.
+    is_behind: bool,
 }
 
 impl Socket {
@@ -38,8 +46,23 @@ impl Socket {
     }
 
     fn review(&mut self, queues: &mut Queues, now_ms: u64) {
-        let size = queues.review(&mut self.queue, now_ms, || self.kernel_bytes);
+        let measured = self.measure();
+        let size = queues.review(&mut self.queue, now_ms, || measured);
         self.apply(size);
+    }
+
+    fn measure(&self) -> Measured {
+        Measured {
+            size_bytes: self.kernel_bytes,
+            held_bytes: self.held_bytes,
+        }
+    }
+
+    /// Returns what a slow broker reads. The sender fills the queue again.
+    fn read_slowly(&mut self, has_turn: bool) -> u64 {
+        let bytes = self.held_bytes.min(u64::from(has_turn) * TURN_BYTES);
+        self.held_bytes = (self.held_bytes - bytes).max(self.passed_bytes() * 2);
+        bytes
     }
 
     fn passed_bytes(&self) -> u64 {
@@ -81,6 +104,7 @@ impl Shard {
                 queue: Queue::new(self.now_ms),
                 size: Size::Automatic,
                 kernel_bytes: QUEUE_BYTES_DEFAULT,
+                held_bytes: 0,
                 demand_bytes,
             });
             if self.update_share(false) {
@@ -101,14 +125,18 @@ impl Shard {
     fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.now_ms += TICK_MS;
-            for socket in &mut self.sockets {
-                let bytes = socket.passed_bytes();
+            let turns = self.now_ms.div_euclid(TICK_MS)..;
+            for (socket, turn) in self.sockets.iter_mut().zip(turns) {
+                let bytes = match self.is_slow {
+                    true => socket.read_slowly(turn.is_multiple_of(TURN_TICKS)),
+                    false => socket.passed_bytes(),
+                };
                 if socket.size == Size::Automatic && bytes < socket.demand_bytes {
                     socket.kernel_bytes = (2 * socket.kernel_bytes).min(KERNEL_BYTES_MAX);
                 }
                 if bytes > 0 && socket.queue.handle_read(bytes) {
-                    let measure = || socket.kernel_bytes;
-                    let size = self.queues.check(&mut socket.queue, self.now_ms, measure);
+                    let (measured, queue) = (socket.measure(), &mut socket.queue);
+                    let size = (self.queues).check(queue, self.now_ms, self.is_behind, || measured);
                     socket.apply(size);
                 }
             }
@@ -125,7 +153,10 @@ impl Shard {
         let count = self.sockets.len() as u64;
         let bytes_max = (self.unused_bytes >> 1).max(count * QUEUE_BYTES_MIN)
             + (self.unused_bytes >> 2).max(SPARE_BYTES_MIN);
-        let sizes = self.sockets.iter().map(|socket| socket.kernel_bytes);
+        let sizes = self
+            .sockets
+            .iter()
+            .map(|it| it.kernel_bytes.max(it.held_bytes));
         assert!(sizes.clone().all(|bytes| bytes >= QUEUE_BYTES_MIN));
         let total_bytes: u64 = sizes.sum();
         assert!(count <= 100 || total_bytes <= bytes_max, "{total_bytes}");
@@ -161,6 +192,25 @@ fn a_producer_keeps_its_rate_beside_idle_devices() {
     shard.run(12);
     for _ in 0..100 {
         shard.run(1);
+        assert_eq!(shard.sockets[2000].kernel_bytes, KERNEL_BYTES_MAX);
+    }
+}
+
+#[test]
+fn long_backlogs_stay_within_the_unused_memory_and_borrow_nothing_while_clients_wait() {
+    for is_behind in [false, true] {
+        let mut shard = Shard::new(90_000_000);
+        (shard.is_slow, shard.is_behind) = (true, is_behind);
+        shard.accept(2000, 10 << 20);
+        shard.run(300);
+        assert_eq!(shard.queues.lent_bytes == 0, is_behind);
+        // The backlogs end, and a producer gets what they have borrowed.
+        (shard.is_slow, shard.is_behind) = (false, false);
+        for socket in &mut shard.sockets {
+            (socket.demand_bytes, socket.held_bytes) = (0, 0);
+        }
+        shard.accept(1, 10 << 20);
+        shard.run(150);
         assert_eq!(shard.sockets[2000].kernel_bytes, KERNEL_BYTES_MAX);
     }
 }
