@@ -58,6 +58,18 @@ impl ClientReader {
         result
     }
 
+    /// As [`Reader::wait_for_rest_of_record`], before memory is reserved. A read waits in this way
+    /// itself, unless it has the bytes of an earlier record to return.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn wait_for_rest_of_record(&self) -> io::Result<()> {
+        self.socket.is_read.set(true);
+        let result = self.half.wait_for_rest_of_record().await;
+        self.socket.is_read.set(false);
+        result
+    }
+
     /// How many bytes may follow those of [`ClientReader::read_small`], together with them.
     pub fn readable_bytes(&mut self, buffered: Buffered) -> usize {
         let budgets = &self.shard.budgets().input;
@@ -94,6 +106,7 @@ impl ClientReader {
         let mut has_more = false;
         if !is_covered {
             self.socket.settle(&self.shard, Buffered::default());
+            self.wait_for_rest_of_record().await?;
             if self.socket.input.borrow().tls() == Tls::Idle {
                 self.limit_tls(Front::Unknown);
                 has_more = self.half.wait_for_record().await?;

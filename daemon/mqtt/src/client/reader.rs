@@ -111,6 +111,9 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, half: &mut
     let router = &RoutingState::of(shard).router;
     let mut buffer = Vec::with_capacity(SMALL_BUFFER_BYTES);
     loop {
+        if half.wait_for_rest_of_record().await.is_err() {
+            break;
+        }
         shard.watch_memory();
         let Some(front) = connection.wait_until_readable(shard).await else {
             break;

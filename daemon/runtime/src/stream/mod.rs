@@ -292,6 +292,18 @@ impl Reader {
         }
     }
 
+    /// If the small buffers of TLS have only the start of a large record, waits until the socket
+    /// has its rest, or as much as its queue takes. So a link that fails meanwhile holds no memory.
+    ///
+    /// # Errors
+    /// An error of the socket.
+    pub async fn wait_for_rest_of_record(&self) -> io::Result<()> {
+        match &self.tls {
+            Some(tls) => Box::pin(tls.wait_for_rest_of_record(&self.half)).await,
+            None => Ok(()),
+        }
+    }
+
     /// Has TLS fetch about `bytes` more, if they have arrived.
     ///
     /// # Errors

@@ -2,10 +2,13 @@
 //!
 //! The caller owns each socket. After an error, its queue only keeps its size.
 
+use std::io;
 use std::os::fd::{BorrowedFd, RawFd};
 
 use backpressure::limits::{QUEUE_BYTES_DEFAULT, QUEUE_BYTES_INITIAL, QUEUE_GROWTH_FACTOR};
 use backpressure::receive_queue::{Measured, Size};
+use monoio::io::OwnedReadHalf;
+use monoio::net::TcpStream;
 
 use super::socket::{memory_figures, queued_bytes, set_option};
 
@@ -16,6 +19,46 @@ const SOCK_RCVBUF_LOCK: u64 = 2;
 /// The bytes in the queue, without the kernel's overhead.
 pub fn unread_bytes(descriptor: RawFd) -> usize {
     queued_bytes(descriptor, libc::FIONREAD).map_or(0, |bytes| bytes as usize)
+}
+
+/// Waits until the queue has so many [`unread_bytes`], or until the stream ends. The kernel also
+/// ends the wait when the queue is too small for them.
+///
+/// # Errors
+/// What the system says.
+pub(crate) async fn wait_for_bytes(
+    half: &OwnedReadHalf<TcpStream>,
+    descriptor: RawFd,
+    bytes: usize,
+) -> io::Result<()> {
+    if unread_bytes(descriptor) >= bytes {
+        return Ok(());
+    }
+    let _mark = LowWaterMark::set(descriptor, bytes);
+    // SAFETY: monoio's halves share their stream in this way, and a poll reads only its descriptor.
+    let stream = unsafe { &*half.0.get() };
+    stream.readable(false).await
+}
+
+/// Until it is dropped, a socket with fewer bytes is not readable.
+struct LowWaterMark(RawFd);
+
+impl LowWaterMark {
+    fn set(descriptor: RawFd, bytes: usize) -> Self {
+        set_option(
+            descriptor,
+            libc::SOL_SOCKET,
+            libc::SO_RCVLOWAT,
+            bytes as u64,
+        );
+        Self(descriptor)
+    }
+}
+
+impl Drop for LowWaterMark {
+    fn drop(&mut self) {
+        set_option(self.0, libc::SOL_SOCKET, libc::SO_RCVLOWAT, 1);
+    }
 }
 
 /// The memory that the queue takes, and that it may take.

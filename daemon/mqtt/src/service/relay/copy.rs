@@ -27,6 +27,9 @@ pub(super) async fn to_home(
 ) {
     let mut buffer = Vec::with_capacity(SMALL_BUFFER_BYTES);
     loop {
+        if reader.wait_for_rest_of_record().await.is_err() {
+            break;
+        }
         if reader.socket().poll_step(shard, Buffered::default()) == Step::Reserve {
             Box::pin(reader.socket().reserve(shard, Buffered::default())).await;
         }

@@ -2,7 +2,7 @@
 //!
 //! It waits with a small buffer, and takes a larger one only for bytes that have arrived. A record
 //! can only be decrypted whole, so a caller that has to bound its memory first waits with
-//! [`Receiving::prefetch`], which stops at the start of a large record.
+//! [`Receiving::prefetch`], which leaves most of a large record in the socket.
 
 use std::io::{self, Read};
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use monoio::net::TcpStream;
 use super::{Session, io_error};
 use crate::limits::{TLS_CHUNK_BYTES, TLS_IDLE_BUFFER_BYTES};
 use crate::sys::buffer::Filler;
-use crate::sys::socket;
+use crate::sys::{receive_queue, socket};
 
 type Half = OwnedReadHalf<TcpStream>;
 
@@ -95,7 +95,7 @@ impl Receiving {
         Ok(filler.remaining() == 0 || self.has_more)
     }
 
-    /// Waits until there are decrypted bytes, or until a piece of a large record has arrived.
+    /// Waits until there are decrypted bytes, or until a large record has arrived.
     /// Returns false if the stream ends first.
     pub(in crate::stream) async fn prefetch(&mut self, half: &mut Half) -> io::Result<bool> {
         let mut has_fetched = false;
@@ -103,6 +103,7 @@ impl Receiving {
             let is_open = if self.start < self.input.len() {
                 self.decrypt()?
             } else if has_fetched && self.is_in_large_record() {
+                self.wait_for_rest_of_record(half).await?;
                 break;
             } else {
                 has_fetched = true;
@@ -113,6 +114,15 @@ impl Receiving {
             }
         }
         Ok(true)
+    }
+
+    /// See [`crate::stream::Reader::wait_for_rest_of_record`].
+    pub(in crate::stream) async fn wait_for_rest_of_record(&self, half: &Half) -> io::Result<()> {
+        if self.has_grown || self.has_input() || !self.is_in_large_record() {
+            return Ok(());
+        }
+        let (descriptor, bytes) = (self.session.descriptor, self.records.missing_bytes());
+        receive_queue::wait_for_bytes(half, descriptor, bytes).await
     }
 
     /// Waits until a read has something to begin with. False if the stream ends or fails first.
