@@ -184,7 +184,7 @@ pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
     let Some(mut task) = Task::new(&admin, &site, &own_files).await else {
         return;
     };
-    let mut copier = Copier::start(&admin, &site);
+    let mut copier = Box::pin(Copier::start(&admin, &site)).await;
     if let Some(copier) = copier.take_if(|_| !admin.process.config.takes_orders()) {
         return Box::pin(copier.run_without_orders(task)).await;
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use admin_api::site::{ChangeReport, Outcome};
@@ -14,7 +15,7 @@ use config::transform::MODULE_NOT_STORED;
 use fleet::copy::{self, PENDING_KEY};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::CollectByInsert;
-use node::shard::Shard;
+use node::shard::{Process, Shard};
 use node::site::{Refusal, members};
 use node::{controller, peers};
 use runtime::task;
@@ -33,6 +34,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(13);
 
 const CHANGED_LOCALLY: &str = "the settings were changed at the site since the last order; see \
     them with `sluice fleet get site`, and add --overwrite to replace them";
+
+const COPY_UNREAD: &str = "nothing was stored: the file changes nothing, and this gateway has yet \
+    to read the copy of its settings at the centre; records that wait for that copy stay held back";
 
 /// What the user asks for.
 #[derive(Clone, Debug)]
@@ -174,10 +178,19 @@ pub fn change(
         let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
         let is_same = outcome.changes.is_empty() && in_force == Some(&text);
         let step = match action {
+            // Stored, the gateway's own files would take the place of the site's settings.
+            Action::Apply { .. }
+                if order.is_none()
+                    && outcome.changes.is_empty()
+                    && in_force.is_none()
+                    && is_copy_unread(shard.process(), &catalog) =>
+            {
+                outcome.warnings.push(COPY_UNREAD.to_owned());
+                None
+            }
             Action::Apply { .. } if is_same => {
                 let is_noted = catalog.entry(SITE_SPACE, FILES_KEY) == Some(&files);
-                let ends_restore = catalog.entry(copy::SPACE, PENDING_KEY).is_some();
-                (!is_noted || order.is_some() || ends_restore).then_some(Step::Keep)
+                (!is_noted || order.is_some() || is_restoring(&catalog)).then_some(Step::Keep)
             }
             Action::Apply { .. } => Some(Step::Apply(text)),
             Action::Rollback => Some(Step::Undo),
@@ -200,6 +213,23 @@ pub fn change(
         outcome.nodes_in_force.sort_unstable();
         Ok(outcome)
     })
+}
+
+fn is_restoring(catalog: &CatalogSnapshot) -> bool {
+    catalog.entry(copy::SPACE, PENDING_KEY).is_some()
+}
+
+fn is_copy_unread(process: &Process, catalog: &CatalogSnapshot) -> bool {
+    process.config.keeps_copy()
+        && !process.site.has_asked_for_copy.load(Ordering::Relaxed)
+        && !is_restoring(catalog)
+}
+
+/// Whether an apply releases the records that wait for the gateway's copy at the centre.
+pub fn ends_hold(process: &Process, catalog: &CatalogSnapshot, has_changes: bool) -> bool {
+    let ends_wait = has_changes && !process.config.takes_orders();
+    process.site.is_awaiting_orders()
+        && (is_restoring(catalog) || ends_wait && is_copy_unread(process, catalog))
 }
 
 /// A rollback tries no uplink: it must also work while the link is down.

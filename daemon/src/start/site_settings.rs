@@ -402,6 +402,10 @@ impl SiteSettings {
             &next,
             [&current, &own],
         ));
+        let changes = changes::between(&current, &next);
+        if is_apply && site_service::apply::ends_hold(process, &catalog, !changes.is_empty()) {
+            warnings.extend(warning_of_release(&current, &next));
+        }
         drop(state);
         match site_checks::check_replicas(&self.admin, Arc::clone(&next)).await {
             Err(reason) if tries_uplinks => {
@@ -411,7 +415,7 @@ impl SiteSettings {
         }
         Ok(Response {
             text: next.site_text.to_stored(),
-            changes: changes::between(&current, &next),
+            changes,
             warnings,
             routes: review.difference,
             own_checksum: own.site_text.checksum(),
@@ -438,6 +442,19 @@ fn note_overridden(process: &Process) -> Result<(), String> {
     problem.map_or(Ok(()), |(detail, advice)| {
         Err(format!("{detail} for {ignored}; {advice}"))
     })
+}
+
+/// The warning for an apply that ends the hold of a new card, unless it adds a redaction.
+fn warning_of_release(current: &Config, next: &Config) -> Option<String> {
+    let warning = "this file adds no redaction, and releases the records that were held back: \
+                   they leave with any field that only the previous card redacted. It also \
+                   replaces the settings in the copy at the centre";
+    let mut added = Vec::from_iter(next.transforms.iter().map(|table| &table.definition));
+    for table in &current.transforms {
+        added.retain(|definition| **definition != table.definition);
+    }
+    added.retain(|definition| definition.builtin.is_none() || definition.removes_members());
+    added.is_empty().then(|| warning.to_owned())
 }
 
 /// A line for each redaction of `next` that is new, and that a new card would lack.

@@ -39,6 +39,8 @@ pub struct Gate<D> {
     pub is_awaiting_first_orders: bool,
     /// Whether new connections no longer wait.
     pub ignores_connections: bool,
+    /// If set, no other destination waits on a new connection.
+    only_waiting: Option<D>,
     waits: BTreeMap<D, Wait>,
 }
 
@@ -58,6 +60,7 @@ impl<D> Default for Gate<D> {
         Self {
             is_awaiting_first_orders: false,
             ignores_connections: false,
+            only_waiting: None,
             waits: BTreeMap::new(),
         }
     }
@@ -75,8 +78,9 @@ impl<D: Ord> Gate<D> {
 
     /// A destination has a new connection. Returns whether it must wait.
     pub fn handle_connected(&mut self, now: Duration, destination: D) -> bool {
+        let is_exempt = (self.only_waiting.as_ref()).is_some_and(|only| *only != destination);
         let waited = match self.waits.get(&destination) {
-            _ if self.ignores_connections => return false,
+            _ if self.ignores_connections || is_exempt => return false,
             Some(Wait::Expired { until }) if now < *until => return false,
             Some(Wait::Running { waited, .. }) => *waited,
             Some(Wait::Expired { .. }) | None => Duration::ZERO,
@@ -88,6 +92,12 @@ impl<D: Ord> Gate<D> {
         };
         self.waits.insert(destination, wait);
         true
+    }
+
+    /// Ends the waits on new connections for all other destinations, now and later.
+    pub fn limit_waits_to(&mut self, destination: D) {
+        self.waits.retain(|waiting, _| *waiting == destination);
+        self.only_waiting = Some(destination);
     }
 
     /// A module for this destination's records is on its way, so a wait has its whole time again.

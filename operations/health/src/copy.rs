@@ -10,6 +10,8 @@ pub const CHECK: &str = "copy";
 pub enum CopyState {
     /// The centre has not been read yet, or lacks a recent change.
     Unconfirmed,
+    /// The centre lacks a change, and cannot be reached now.
+    Outdated,
     /// The centre has the present settings and users.
     Current,
     /// The gateway has nothing that its bundle lacks.
@@ -52,6 +54,8 @@ impl CopyState {
         let ok = |detail: &str| Finding::ok(CHECK, detail);
         match self {
             Self::Unconfirmed => ok("it waits for the centre"),
+            Self::Outdated => ok("a new card would lack the last changes of settings and users")
+                .advise("the copy is written when the mirror can use its link to the centre again"),
             Self::Current => ok("the centre has the settings and users for a new card"),
             Self::Unneeded => ok("the bundle has all that a new card needs"),
             Self::WithoutUsers => ok("the users and ACLs are too many for the copy at the centre")
@@ -66,8 +70,10 @@ impl CopyState {
                     "records are held back until this new gateway has asked the centre for the \
                      copy of its settings: {reason}"
                 );
-                Finding::warning(CHECK, detail)
-                    .advise("repair the connection; `sluice site apply` also ends the wait")
+                Finding::warning(CHECK, detail).advise(
+                    "repair the connection; if that must wait, apply the site's complete file, \
+                     with its redactions, which then replaces the settings in the copy",
+                )
             }
             Self::Unrestored {
                 reason,
@@ -78,8 +84,9 @@ impl CopyState {
                     false => "this gateway has older settings than its site had, and keeps no copy",
                 };
                 Finding::warning(CHECK, format!("{effect}: {reason}")).advise(
-                    "supply what is missing, or apply the site's file with `sluice site apply`; \
-                     records then leave by that file",
+                    "supply what is missing, or apply the site's complete file, with its \
+                     redactions, which then replaces the settings in the copy; this card's own \
+                     export is not complete",
                 )
             }
         }
@@ -103,6 +110,7 @@ mod tests {
         };
         for (state, is_warning, is_note) in [
             (CopyState::Unconfirmed, false, false),
+            (CopyState::Outdated, false, true),
             (CopyState::Current, false, false),
             (CopyState::Unneeded, false, false),
             (CopyState::WithoutUsers, false, true),

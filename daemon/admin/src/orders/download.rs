@@ -323,7 +323,7 @@ fn rank(shard: &Shard) -> u32 {
 
 /// The time until the mirror's rate allows a piece; `None` while its link is closed. The caller
 /// does not ask again after that time, because a mirror with a backlog would always come first.
-fn rate_delay(shard: &Shard, mirror: &str) -> Option<Duration> {
+pub(super) fn rate_delay(shard: &Shard, mirror: &str) -> Option<Duration> {
     let Some(link) = shard
         .services()
         .find_map(|service| service.shared_link(mirror))

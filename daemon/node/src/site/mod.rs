@@ -103,6 +103,8 @@ pub struct SiteState {
     pub root: PathBuf,
     /// The node cannot take the settings that were in force, and needs a new order.
     pub lacks_settings: AtomicBool,
+    /// Since the start, the centre has answered the gateway's request for its copy.
+    pub has_asked_for_copy: AtomicBool,
     order_gate: order_gate::OrderGate,
 }
 

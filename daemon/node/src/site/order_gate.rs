@@ -127,6 +127,11 @@ impl SiteState {
         self.handle_orders_read(Instant::now());
     }
 
+    /// The same for all destinations but this mirror.
+    pub fn limit_connection_waits_to(&self, mirror: &str) {
+        lock(&self.order_gate.gate).limit_waits_to(Destination::Mirror(mirror.to_owned()));
+    }
+
     /// Ends the wait of the destinations that had connected when the read of the orders `began`.
     pub fn handle_orders_read(&self, began: Instant) {
         let orders = &self.order_gate;

@@ -63,13 +63,11 @@ pub struct Restore {
 }
 
 /// The parts that were changed on this card. There the copy only adds what the card lacks, and
-/// elsewhere it also replaces and deletes.
+/// elsewhere it also replaces and deletes. Users and ACLs are merged one by one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Merge {
     /// For the deployed built-ins.
     pub keeps_transforms: bool,
-    /// For the users and ACLs.
-    pub keeps_access: bool,
 }
 
 /// Why a gateway does not have what its predecessor had.
@@ -112,6 +110,14 @@ impl Keeper {
 }
 
 impl Card {
+    /// Whether it was changed after its last checkpoint, so that no copy has those changes.
+    pub fn has_uncopied_changes(&self) -> bool {
+        match self.checkpoint {
+            None => !self.contents.is_empty(),
+            Some(last) => last.digests != self.contents.digests(),
+        }
+    }
+
     /// The restore that is due if the card is new, or is a backup from before the copy.
     fn begin_restore(&self, stored: &Stored) -> Option<Restore> {
         let counter = stored.counter();
@@ -146,7 +152,6 @@ impl Card {
                 || !is_changed(|digests| &digests.settings),
             merge: Some(Merge {
                 keeps_transforms: is_changed(|digests| &digests.transforms),
-                keeps_access: is_changed(|digests| &digests.access),
             }),
         })
     }

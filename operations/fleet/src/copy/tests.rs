@@ -72,12 +72,8 @@ impl Gateway {
             if restore.takes_settings && !is_refused {
                 self.put_in_force(copy.settings.clone());
             }
-            if let Some(merge) = restore.merge {
-                let mut users = copy.access.clone().unwrap();
-                if merge.keeps_access {
-                    users.append(self.users());
-                }
-                *self.users() = users;
+            if restore.merge.is_some() {
+                self.card.contents.access.clone_from(&copy.access);
             }
         }
         self.card.checkpoint = Some(restore.checkpoint);
@@ -176,6 +172,16 @@ fn a_site_with_nothing_to_copy_and_a_spare_that_only_boots_write_nothing() {
     spare.card.contents.bundle_serial = 9;
     assert_eq!(spare.start(&mut topic), Step::Idle);
     assert_eq!(spare.card.contents.digests(), first.card.contents.digests());
+}
+
+#[test]
+fn a_change_is_uncopied_until_the_next_write() {
+    assert!(!Gateway::new().card.has_uncopied_changes());
+    let (mut gateway, mut topic) = site_with("private");
+    gateway.apply("stricter");
+    assert!(gateway.card.has_uncopied_changes());
+    gateway.start(&mut topic);
+    assert!(!gateway.card.has_uncopied_changes());
 }
 
 #[test]

@@ -31,6 +31,18 @@ fn neither_an_outage_nor_another_destination_uses_up_the_wait() {
 }
 
 #[test]
+fn waits_can_be_limited_to_one_destination_but_not_the_hold_of_a_new_node() {
+    let mut gate = Gate::default();
+    gate.handle_connected(Duration::ZERO, "mirror");
+    gate.handle_connected(Duration::ZERO, "bridge");
+    gate.limit_waits_to("mirror");
+    assert!(gate.poll(SECOND, &"bridge") && !gate.poll(SECOND, &"mirror"));
+    assert!(!gate.handle_connected(SECOND, "bridge") && gate.handle_connected(SECOND, "mirror"));
+    gate.is_awaiting_first_orders = true;
+    assert_eq!(gate.hold(&"bridge"), Some(OrderHold::FirstOrders));
+}
+
+#[test]
 fn a_broken_topic_takes_a_bounded_share_of_an_unsteady_link() {
     let mut gate = Gate::default();
     let mut waited = Duration::ZERO;

@@ -8,11 +8,12 @@ mod without_orders;
 mod write;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use config::bundle;
 use config::transform::MODULE_NOT_STORED;
-use fleet::copy::{Card, Contents, Keeper, Merge, Pending, Restore, Step, Stored};
+use fleet::copy::{Card, Contents, Entries, Keeper, Merge, Pending, Restore, Step, Stored};
 use fleet::renewal::Secret;
 use health::copy::CopyState;
 use kafka_lite::backoff::Backoff;
@@ -40,6 +41,8 @@ pub(super) struct Copier {
     /// The transforms that the bundle declares.
     of_bundle: Vec<Definition>,
     keeper: Keeper,
+    /// The users and ACLs with which a gateway that is not new has started, until it has caught up.
+    access_at_start: Entries,
     /// As of the last attempt to restore.
     holds_records: bool,
     /// The settings of the copy wait for a download.
@@ -57,16 +60,17 @@ pub(super) struct Copier {
 
 impl Copier {
     /// `None` on a node that keeps no copy.
-    pub(super) fn start(admin: &Arc<Admin>, site: &str) -> Option<Self> {
+    pub(super) async fn start(admin: &Arc<Admin>, site: &str) -> Option<Self> {
         if !admin.process.config.keeps_copy() {
             return None;
         }
-        let copier = Self {
+        let mut copier = Self {
             admin: Arc::clone(admin),
             site: site.to_owned(),
             secret: bundle::order_secret(),
             of_bundle: bundle::transforms(),
             keeper: Keeper::default(),
+            access_at_start: Entries::new(),
             holds_records: admin.process.site.is_awaiting_orders(),
             needs_modules: false,
             version: Version::default(),
@@ -75,6 +79,10 @@ impl Copier {
             retry_at: None,
             mirrored: None,
         };
+        let (_, card) = copier.card().await.ok()?;
+        if card.checkpoint.is_some() || !copier.holds_records {
+            copier.access_at_start = card.contents.access.unwrap_or_default();
+        }
         copier.report(CopyState::Unconfirmed);
         Some(copier)
     }
@@ -86,6 +94,11 @@ impl Copier {
 
     pub(super) const fn needs_modules(&self) -> bool {
         self.needs_modules
+    }
+
+    fn note_answer(&self) {
+        let site = &self.admin.process.site;
+        site.has_asked_for_copy.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the state is new.
@@ -122,6 +135,12 @@ impl Copier {
         }
         self.needs_modules = false;
         let outcome = self.take_steps(task).await;
+        if outcome.is_ok() {
+            self.note_answer();
+        }
+        if self.keeper.has_caught_up() {
+            self.access_at_start.clear();
+        }
         let is_awaiting = self.admin.process.site.is_awaiting_orders();
         let waits = outcome.unwrap_or_else(|problem| {
             let reason = format!("it cannot be restored yet: {}", problem.detail);
@@ -169,7 +188,7 @@ impl Copier {
                         let has_newer_bundle =
                             is_imported && card.contents.bundle_serial > copy.bundle_serial;
                         if let Some(merge) = restore.merge {
-                            plan_merge(merge, copy, has_newer_bundle, &mut change);
+                            self.plan_merge(merge, copy, has_newer_bundle, &mut change);
                         }
                     }
                     change.set_pending(Some(match refusal {
@@ -223,17 +242,23 @@ impl Copier {
         change.restore_settings(copy);
         Ok(None)
     }
-}
 
-fn plan_merge(merge: Merge, copy: &Contents, has_newer_bundle: bool, change: &mut Change) {
-    info!("restoring the users and the deployed transforms of the copy at the centre");
-    change.restore_transforms(copy, merge.keeps_transforms);
-    if let Some(saved) = &copy.access {
-        change.restore_access(&access::Restore {
-            saved,
-            saved_serial: copy.bundle_serial,
-            has_newer_bundle,
-            keeps_own: merge.keeps_access,
-        });
+    fn plan_merge(
+        &self,
+        merge: Merge,
+        copy: &Contents,
+        has_newer_bundle: bool,
+        change: &mut Change,
+    ) {
+        info!("restoring the users and the deployed transforms of the copy at the centre");
+        change.restore_transforms(copy, merge.keeps_transforms);
+        if let Some(saved) = &copy.access {
+            change.restore_access(&access::Restore {
+                saved,
+                saved_serial: copy.bundle_serial,
+                has_newer_bundle,
+                at_start: &self.access_at_start,
+            });
+        }
     }
 }

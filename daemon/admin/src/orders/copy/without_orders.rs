@@ -1,15 +1,22 @@
 //! The rounds of a gateway that keeps a copy and takes no orders.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use fleet::limits::{COPY_CHECK_INTERVAL, COPY_RETRY_PAUSE};
 use health::copy::CopyState;
 use outbound::kafka::Problem;
 use runtime::lock::lock;
+use tokio::time::sleep;
 
 use super::Copier;
 use crate::orders::Task;
+use crate::orders::download::rate_delay;
 use crate::orders::pacing::Pacing;
+
+/// How often the gateway checks whether its mirror may use the link again.
+const CLOSED_LINK_PAUSE: Duration = Duration::from_secs(10);
 
 impl Copier {
     /// Runs until it is dropped.
@@ -17,6 +24,11 @@ impl Copier {
         let process = Arc::clone(&self.admin.process);
         let mut pacing = Pacing::new(COPY_RETRY_PAUSE, COPY_CHECK_INTERVAL);
         loop {
+            if process.site.has_asked_for_copy.load(Ordering::Relaxed)
+                && !process.site.is_awaiting_orders()
+            {
+                self.wait_for_open_link(&task.own_mirror.name).await;
+            }
             task.load_files().await;
             self.begin_round().await;
             let has_failed = Box::pin(self.serve(&mut task)).await;
@@ -39,6 +51,24 @@ impl Copier {
         }
     }
 
+    /// Waits while the mirror is paused, outside its windows or at its monthly cap.
+    async fn wait_for_open_link(&self, mirror: &str) {
+        loop {
+            let name = mirror.to_owned();
+            let delay = (self.admin.control).execute(0, move |shard| rate_delay(shard, &name));
+            if !matches!(delay.await, Ok(None)) {
+                return;
+            }
+            if self.keeper.has_caught_up()
+                && let Ok((_, card)) = self.card().await
+                && card.has_uncopied_changes()
+            {
+                self.report(CopyState::Outdated);
+            }
+            sleep(CLOSED_LINK_PAUSE).await;
+        }
+    }
+
     /// Returns whether the topic could not be read.
     async fn serve(&mut self, task: &mut Task) -> bool {
         let read = task.read_orders().await;
@@ -52,8 +82,12 @@ impl Copier {
         }
         if task.are_settings_running().await {
             // Only a start can bring a new card or a backup, so later connections need not wait.
+            let site = &self.admin.process.site;
             if read.as_ref().err().is_none_or(|problem| problem.is_denied) {
-                self.admin.process.site.end_connection_waits();
+                site.end_connection_waits();
+            } else {
+                // An outage of the centre must not delay the records for other destinations.
+                site.limit_connection_waits_to(&task.own_mirror.name);
             }
             if !self.holds_records {
                 task.end_wait().await;
@@ -62,19 +96,21 @@ impl Copier {
         read.is_err()
     }
 
-    /// A site without the right to read starts by its files, and an apply ends any wait.
+    /// A site without the right to read starts by its files, and applied settings end any wait.
     async fn handle_unread(&mut self, problem: &Problem) {
-        if self.holds_records
-            && let Ok((_, card)) = self.card().await
-        {
-            self.holds_records =
-                card.pending.is_some() || card.applied.is_none() && !problem.is_denied;
+        let Ok((_, card)) = self.card().await else {
+            return;
+        };
+        if problem.is_denied {
+            self.note_answer();
         }
+        self.holds_records &=
+            card.pending.is_some() || card.applied.is_none() && !problem.is_denied;
         if self.holds_records {
             self.is_retry_wanted = !problem.is_denied;
             self.report(CopyState::Unread(problem.detail.clone()));
         } else {
-            self.handle_failure(problem);
+            self.handle_failure(problem, card.has_uncopied_changes());
         }
     }
 }

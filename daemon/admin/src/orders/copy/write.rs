@@ -47,10 +47,11 @@ impl Copier {
     }
 
     /// Notes that the topic could not be read or written.
-    pub(super) fn handle_failure(&mut self, problem: &Problem) {
+    pub(super) fn handle_failure(&mut self, problem: &Problem, is_outdated: bool) {
         self.is_retry_wanted = !problem.is_denied;
         let is_outage = matches!(problem.kind, ProblemKind::Unreachable | ProblemKind::Lost);
         let state = match is_outage {
+            true if is_outdated => CopyState::Outdated,
             true => CopyState::Unconfirmed,
             false => CopyState::NotKept {
                 reason: problem.detail.clone(),
@@ -81,7 +82,7 @@ impl Copier {
                 let pause =
                     (self.backoff).fail_without_jitter(COPY_RETRY_PAUSE, COPY_CHECK_INTERVAL);
                 self.retry_at = Some(Instant::now() + pause);
-                self.handle_failure(&problem);
+                self.handle_failure(&problem, true);
             }
         }
     }

@@ -40,8 +40,9 @@ pub struct Restore<'a> {
     pub saved_serial: u64,
     /// This card has imported a bundle with a higher serial.
     pub has_newer_bundle: bool,
-    /// The users and ACLs that were created on this card stay.
-    pub keeps_own: bool,
+    /// This card's [`export`] at its start; empty for a new card. What was set or deleted here
+    /// since then stays so.
+    pub at_start: &'a Entries,
 }
 
 impl Restore<'_> {
@@ -49,7 +50,8 @@ impl Restore<'_> {
     #[must_use]
     pub fn entries(&self, catalog: &CatalogSnapshot) -> Entries {
         let own = export(catalog);
-        let [own_listed, saved_listed] = [&own, self.saved].map(|entries| {
+        let all = [&own, self.saved, self.at_start];
+        let [own_listed, saved_listed, listed_at_start] = all.map(|entries| {
             let listed = entries
                 .iter()
                 .filter(|((space, _), _)| space == bundle::SPACE);
@@ -64,9 +66,10 @@ impl Restore<'_> {
             } else if space == DECOY_ENTRY.0 {
                 !self.saved.contains_key(name)
             } else {
-                let is_created_here = own.contains_key(name) && !own_listed.contains_key(&item);
+                let is_imported = own_listed.get(&item) != listed_at_start.get(&item);
+                let is_changed_here = own.get(name) != self.at_start.get(name) && !is_imported;
                 self.has_newer_bundle && own_listed.get(&item) != saved_listed.get(&item)
-                    || self.keeps_own && is_created_here
+                    || is_changed_here
             };
             let source = if is_own { &own } else { self.saved };
             entries.extend(source.get(name).map(|value| (name.clone(), value.clone())));
@@ -110,20 +113,31 @@ mod tests {
     fn changes_at_the_site_return_unless_a_newer_bundle_overrules_them() {
         // At the site, b has got another password, c was deleted and s was created.
         let saved = export(card("a1 b1 c1", "a1 b2 s1").view());
-        for (of_bundle, own, has_newer_bundle, keeps_own, expected) in [
-            ("a1 b1 c1", "a1 b1 c1", false, true, "a1 b2 s1"),
-            ("a1 b1 c1", "a1 b1 c1", true, true, "a1 b2 s1"),
-            ("b3 c3 n1", "b3 c3 n1", true, true, "b3 c3 n1 s1"),
-            ("", "", true, true, "s1"),
-            ("a0 x0", "a0 x0", false, true, "a1 b2 s1"),
-            ("a1 b1 c1", "a1 b1 c1 s5 t5", false, true, "a1 b2 s5 t5"),
-            ("a1 b1 c1", "a1 b1 c1 s0 t0", false, false, "a1 b2 s1"),
+        let (new, backup) = (("", ""), ("a1 b1 c1", "a1 b1 c1 s0 t0"));
+        for (at_start, of_bundle, own, has_newer_bundle, expected) in [
+            (new, "a1 b1 c1", "a1 b1 c1", false, "a1 b2 s1"),
+            (new, "a1 b1 c1", "a1 b1 c1", true, "a1 b2 s1"),
+            (new, "b3 c3 n1", "b3 c3 n1", true, "b3 c3 n1 s1"),
+            (new, "", "", true, "s1"),
+            (new, "a0 x0", "a0 x0", false, "a1 b2 s1"),
+            (new, "a1 b1 c1", "a1 b1 c1 s5 t5", false, "a1 b2 s5 t5"),
+            (backup, "a1 b1 c1", "a1 b1 c1 s0 t0", false, "a1 b2 s1"),
+            // A new user brings back neither the deleted t nor the old password of s.
+            (
+                backup,
+                "a1 b1 c1",
+                "a1 b1 c1 n5 s0 t0",
+                false,
+                "a1 b2 n5 s1",
+            ),
+            (backup, "a1 b1 c1", "a5 b1 c1 t0", false, "a5 b2"),
+            (backup, "a1 b1 c1 x0", "a1 b1 c1 s0 x0", false, "a1 b2 s1"),
         ] {
             let restore = Restore {
                 saved: &saved,
                 saved_serial: 1,
                 has_newer_bundle,
-                keeps_own,
+                at_start: &export(card(at_start.0, at_start.1).view()),
             };
             let entries = restore.entries(card(of_bundle, own).view());
             let users = entries
