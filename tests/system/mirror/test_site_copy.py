@@ -142,6 +142,61 @@ def test_a_backup_catches_up_and_a_lost_copy_is_written_again(site, operator, tm
     assert not users(gateway)
 
 
+def test_a_user_that_is_created_on_a_backup_brings_back_no_other(site, operator, tmp_path):
+    [gateway], centre = site.gateways, operator.centre
+    site.forwards()
+    gateway.cli("user", "create", "revoked", stdin="secret\n")
+    wait_for_copy(gateway)
+    gateway.stop()
+    shutil.copytree(gateway.data_dir, tmp_path / "backup")
+    gateway.start()
+    gateway.cli("user", "delete", "revoked")
+    wait_until(lambda: len(copies(centre)) > 1 and CURRENT in copy_check(gateway), "the copy")
+
+    replace_card(gateway)
+    shutil.copytree(tmp_path / "backup", gateway.data_dir)
+    centre.stop()
+    gateway.start()
+    gateway.cli("user", "create", "boiler", stdin="secret\n")
+    wait_for_check(gateway, "a new card would lack the last changes")
+    centre.start()
+    store(gateway, 1)
+    wait_for_copy(gateway)
+    assert users(gateway) == ["boiler"]
+
+
+def test_only_an_apply_that_changes_a_setting_ends_the_wait_and_it_warns(site, operator):
+    [gateway], centre = site.gateways, operator.centre
+    apply(gateway, export(gateway) + redaction())
+    settings = export(gateway)
+    wait_for_copy(gateway)
+    replace_card(gateway)
+    centre.stop()
+    gateway.start()
+    store(gateway, 1)
+    bare = export(gateway)
+    changed = bare.replace("linger.ms = 10", "linger.ms = 20")
+    for text, warns in ((changed, True), (settings, False)):
+        warnings = "".join(apply(gateway, text, "--dry-run")["warnings"])
+        assert ("adds no redaction" in warnings) == warns
+    assert "nothing was stored" in "".join(apply(gateway, bare)["warnings"])
+    centre.start()
+    arrives_redacted(centre, 1)
+    assert export(gateway) == settings
+
+
+def test_the_copy_is_not_written_while_the_mirror_is_paused(site, operator):
+    [gateway], centre = site.gateways, operator.centre
+    site.forwards()
+    gateway.cli("mirror", "pause", "headquarters")
+    gateway.cli("user", "create", "boiler", stdin="secret\n")
+    wait_for_check(gateway, "a new card would lack the last changes")
+    written = copies(centre)
+    gateway.cli("mirror", "resume", "headquarters")
+    wait_for_copy(gateway)
+    assert len(copies(centre)) == len(written) + 1
+
+
 def test_a_newer_bundle_wins_and_changes_at_the_site_stay(operator):
     site = new_site(operator)
     [gateway] = site.gateways
