@@ -166,15 +166,19 @@ impl Config {
     /// The declared transforms that begin at the end of their input when they are new: an alarm or
     /// a command must not come from an old reading.
     pub fn transforms_starting_at_end(&self) -> impl Iterator<Item = &Definition> {
+        let all = self.transforms.iter().map(|table| &table.definition);
+        all.filter(|definition| self.starts_at_end(definition))
+    }
+
+    /// Whether a transform is an alarm or commands devices, and so must not act on history.
+    #[must_use]
+    pub fn starts_at_end(&self, definition: &Definition) -> bool {
         let is_command = |topic: &String| {
             let rule = self.mqtt_publish_rules.rule(topic);
             rule.is_some_and(|rule| !rule.retains())
         };
-        let all = self.transforms.iter().map(|table| &table.definition);
-        all.filter(move |definition| {
-            definition.builtin == Some(Builtin::Alarm)
-                || definition.output_topics.iter().any(is_command)
-        })
+        definition.builtin == Some(Builtin::Alarm)
+            || definition.output_topics.iter().any(is_command)
     }
 
     /// The name of the declared transform that runs right before this one in its chain.

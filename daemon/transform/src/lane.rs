@@ -19,13 +19,14 @@ use kafka_lite::record_batch::DecompressLimits;
 use node::limits::TIER_READ_TIMEOUT;
 use node::losses::{Cause, Recipient};
 use node::partition::{Isolation, Partition, ReadSignal};
-use node::readers::start::transform_start;
+use node::readers::start::{is_new_transform, transform_start};
 use node::readers::{Position, Reader, ReaderKind};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::task;
 use storage::disk::Clock;
 use transform::delivery::{Delivery, Source, Stream};
+use transform::progress::DEPLOYMENTS;
 use transform::state::{Checkpoint, StateKey};
 use transform::stateful::PartitionState;
 use transform::{Builtin, Output, Pass, PassOptions};
@@ -177,12 +178,24 @@ impl Lane {
     async fn first_checkpoint(&self) -> Result<Checkpoint, Stopped> {
         let empty = Checkpoint::default();
         let stored = self.retry(async || self.commit(&empty).await).await?;
-        let is_new = stored == empty && self.running.deployment.is_declared;
-        let start = transform_start(&self.shard, self.running.name(), &self.partition);
-        match start.filter(|_| is_new).map(Checkpoint::at) {
+        let start = self.start_after(&stored);
+        match start.map(Checkpoint::at) {
             Some(start) => self.retry(async || self.commit(&start).await).await,
             None => Ok(stored),
         }
+    }
+
+    /// The offset at which a new transform begins instead of at this checkpoint.
+    fn start_after(&self, stored: &Checkpoint) -> Option<i64> {
+        let (name, catalog) = (self.running.name(), self.shard.catalog());
+        let start = transform_start(&self.shard, name, &self.partition)?;
+        // A deployed transform of this name has been reading until it was declared.
+        let is_outdated = stored.next_offset < start
+            && is_new_transform(&catalog, name, self.partition.topic())
+            && catalog.entry(DEPLOYMENTS, name).is_none();
+        let is_new = *stored == Checkpoint::default() || is_outdated;
+        (is_new && self.running.deployment.is_declared)
+            .then(|| start.max(self.partition.first_offset()))
     }
 
     /// Without a checkpoint it begins at the start of the log, and has skipped nothing.

@@ -12,7 +12,7 @@ use node::losses::{self, Cause};
 use node::partition::Partition;
 use node::readers::{Reader, ReaderKind, start};
 use node::shard::Shard;
-use transform::progress::{Host, Positions, Start};
+use transform::progress::{Host, Positions, Registry, Start};
 use transform::state::{Checkpoint, StateKey};
 use transform::{Definition, StartOffset};
 
@@ -27,7 +27,12 @@ pub(super) async fn prepare(
     definition: &Definition,
     from_offset: Option<StartOffset>,
 ) -> Result<Start, String> {
-    let registry = registry(&shard.settings().transforms, &shard.catalog());
+    let settings = shard.settings();
+    let registry = registry(&settings.transforms, &shard.catalog());
+    // An orphan's position would have a new alarm or command act on history.
+    let is_new = !registry.all().contains_key(&definition.name);
+    let end = (is_new && settings.starts_at_end(definition)).then_some(StartOffset::BeforeEnd(0));
+    let from_offset = from_offset.or(end);
     transform::progress::prepare(&Leaders(shard), &registry, definition, from_offset).await
 }
 
@@ -69,11 +74,16 @@ async fn try_claim(shard: &Rc<Shard>, running: &Running) -> Result<(), String> {
     if running.is_retired.get() {
         return Ok(());
     }
-    let known = registry(&shard.settings().transforms, &shard.catalog());
-    if known.claim(&name, &positions).is_empty() {
+    let settings = shard.settings();
+    let claim = match (settings.transforms_starting_at_end()).any(|it| it.name == name) {
+        true => Registry::claim_without_history,
+        false => Registry::claim,
+    };
+    let known = registry(&settings.transforms, &shard.catalog());
+    if claim(&known, &name, &positions).is_empty() {
         return Ok(());
     }
-    let claimed = change_registry(shard, move |latest| Ok(latest.claim(&name, &positions))).await;
+    let claimed = change_registry(shard, move |latest| Ok(claim(latest, &name, &positions))).await;
     claimed.map_err(|refusal| match refusal {
         Refusal::Invalid(reason) | Refusal::NotFound(reason) | Refusal::Unavailable(reason) => {
             format!("failed to take over a position: {reason}")

@@ -517,3 +517,26 @@ fn an_old_name_that_returns_beside_its_successor_gets_another_id() {
     }
     assert_eq!(world.skipped([3; 16], 0), None);
 }
+
+#[test]
+fn a_transform_without_history_continues_a_removed_one_but_no_deleted_one() {
+    for (name, is_deleted) in [("t", true), ("u", true), ("t", false), ("u", false)] {
+        let (world, first) = (World::new(1, None), job("t", "in", "out"));
+        match is_deleted {
+            true => world.deploy(&first, None).unwrap(),
+            false => world.stored.borrow_mut().declared = vec![first],
+        }
+        world.stored.borrow_mut().end_offset = 5;
+        world.settle();
+        if is_deleted {
+            world.commit(world.registry().delete("t")).unwrap();
+        }
+        let definition = job(name, "in", "out");
+        let positions = world.read_positions(&definition, None);
+        world.stored.borrow_mut().declared = vec![definition];
+        let changes = world.registry().claim_without_history(name, &positions);
+        world.commit(changes).unwrap();
+        let id = world.registry().all()[name].id;
+        assert_eq!(positions.progress(id).is_none(), is_deleted, "{name}");
+    }
+}

@@ -187,9 +187,11 @@ fn of_transform(
         let [from, to] = [before, after].map(|one| (one.on, &one.input_topic, &one.mirror));
         if from == to {
             let module = (old.contents != new.contents).then_some("Its module has changed.");
-            let progress = (old != new).then_some(
-                "It continues with the next record, without what it has kept in memory.",
-            );
+            let keeps_state = after.has_stored_state() && before.builtin == after.builtin;
+            let progress = (old != new).then_some(match keeps_state {
+                true => "It continues with the next record, and keeps its state.",
+                false => "It continues with the next record, without what it has kept in memory.",
+            });
             return module
                 .into_iter()
                 .chain(progress)
@@ -226,10 +228,13 @@ fn of_transform(
                  those that wait to be forwarded."
             ),
             Place::Mirror => format!("It applies to the records of {topic} that are not yet sent."),
+            Place::Topic if starts_at_end => format!(
+                "It reads {topic} from the next new record, unless it replaces a transform with \
+                 the same name or output."
+            ),
             Place::Topic => format!(
                 "It reads {topic} from its stored position, or that of a removed transform with the \
-                 same output, or else from the {} record.",
-                if starts_at_end { "next new" } else { "oldest" }
+                 same output, or else from the oldest record."
             ),
         }
     });

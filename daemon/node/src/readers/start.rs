@@ -8,10 +8,12 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use config::Config;
+use config::transform::TransformConfig;
 use config::value::LogEnd;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
 use kafka_lite::serialize::to_postcard;
@@ -32,6 +34,9 @@ use crate::peers::{self, Call};
 use crate::shard::Shard;
 
 const SPACE: &str = "reader.start";
+
+/// The last part of the key that marks the start of a transform which continues no other one.
+const NEW: &str = "new";
 
 type Ends = Vec<(LogKey, OmittedEnd)>;
 
@@ -95,11 +100,54 @@ pub fn transform_start(shard: &Shard, name: &str, input: &Partition) -> Option<i
     let reader = transform_reader(name, input.topic());
     let end = omitted_end(&shard.catalog(), &reader, input.log().key())?;
     let offset = end.offset.min(input.end_of_epoch(end.leader_epoch));
-    Some(
-        offset
-            .min(input.last_stable_offset())
-            .max(input.first_offset()),
-    )
+    Some(offset.min(input.last_stable_offset()))
+}
+
+/// Whether a position below a transform's start was left by one that had been removed earlier.
+pub fn is_new_transform(catalog: &CatalogSnapshot, name: &str, input_topic: &str) -> bool {
+    let key = entry_key(&transform_reader(name, input_topic), NEW);
+    catalog.entry(SPACE, &key).is_some()
+}
+
+/// Whether the `next` settings add a transform, rather than keep or rename one that has been
+/// reading until now. It must be asked before [`remove_others`].
+fn is_added(shard: &Shard, next: &Config, reader: &Reader) -> bool {
+    let mut transforms = next.transforms_starting_at_end();
+    let own = transforms.find(|it| transform_reader(&it.name, &it.input_topic) == *reader);
+    let Some(own) = own else {
+        return false;
+    };
+    let is_kept = |name: &str| next.transforms.iter().any(|it| it.definition.name == name);
+    let (previous, catalog) = (shard.settings(), shard.catalog());
+    if transform_readers(&previous).any(|known| known == *reader) {
+        // The node is starting, so only the catalog tells what its settings were. Unless a
+        // transform has been removed, the position may be that of an upgrade from release 0.8.0.
+        let mut stored = catalog
+            .entries(SPACE)
+            .filter_map(|(key, _)| transform_of(key));
+        let is_renamed = stored.any(|(name, input)| input == own.input_topic && !is_kept(name));
+        let removal = catalog.entry(SPACE, &removal_key(&own.input_topic));
+        return removal.is_some() && !is_renamed;
+    }
+    let is_continued = |TransformConfig { definition, .. }: &TransformConfig| {
+        let mut outputs = definition.output_topics.iter();
+        let shares_output = outputs.any(|topic| own.output_topics.contains(topic));
+        let is_renamed = shares_output && !is_kept(&definition.name);
+        definition.input_topic == own.input_topic && (definition.name == own.name || is_renamed)
+    };
+    !previous.transforms.iter().any(is_continued)
+}
+
+/// The name and the input topic in a key of a transform's start.
+fn transform_of(key: &str) -> Option<(&str, &str)> {
+    let (kind, rest) = key.split_once('/')?;
+    let (reader, _part) = rest.rsplit_once('/')?;
+    (reader.split_once('/')).filter(|_| kind == ReaderKind::Transform.name())
+}
+
+/// The key that tells that a transform of this input has left the settings.
+fn removal_key(input_topic: &str) -> String {
+    format!("removed/{input_topic}")
 }
 
 /// Stores the start of each new reader of these settings, before they come into force. After a
@@ -108,11 +156,12 @@ pub fn transform_start(shard: &Shard, name: &str, input: &Partition) -> Option<i
 pub fn store(shard: Rc<Shard>, settings: &Config) -> impl Future<Output = ()> + use<> {
     let mut steps = Vec::new();
     for reader in undecided(&shard, settings) {
+        let is_added = is_added(&shard, settings, &reader);
         let shard = Rc::clone(&shard);
         let done = Rc::new(Step::default());
         steps.push(Rc::clone(&done));
         task::spawn(async move {
-            store_until_done(&shard, &reader).await;
+            store_until_done(&shard, &reader, is_added).await;
             done.take();
         });
     }
@@ -140,11 +189,10 @@ pub fn store(shard: Rc<Shard>, settings: &Config) -> impl Future<Output = ()> + 
 async fn remove_others(shard: &Rc<Shard>, transforms: &[Reader]) {
     let catalog = shard.catalog();
     let is_obsolete = |key: &&str| {
-        let reader = key
-            .split_once('/')
-            .filter(|(kind, _)| *kind == ReaderKind::Transform.name());
-        let name = reader.and_then(|(_, rest)| Some(rest.rsplit_once('/')?.0));
-        name.is_some_and(|name| transforms.iter().all(|current| current.name != name))
+        transform_of(key).is_some_and(|(name, input)| {
+            let reader = transform_reader(name, input);
+            !transforms.contains(&reader)
+        })
     };
     let keys = catalog.entries(SPACE).map(|(key, _)| key);
     let keys = Vec::from_iter(keys.filter(is_obsolete).map(str::to_owned));
@@ -154,8 +202,17 @@ async fn remove_others(shard: &Rc<Shard>, transforms: &[Reader]) {
     let removed = controller::change(shard, move |catalog, context| {
         let layers = (catalog.view()).layers(context.node_id, &context.static_configs);
         let mut planner = context.planner(catalog, layers);
-        let remove = |key: &String| planner.set_entry(SPACE, key, None).ok();
-        (Vec::from_iter(keys.iter().filter_map(remove)), ())
+        let mut changes = BTreeMap::new();
+        for key in &keys {
+            changes.insert(key.clone(), None);
+            if let Some((_, input)) = transform_of(key) {
+                changes.insert(removal_key(input), Some(Vec::new()));
+            }
+        }
+        let changes = changes.into_iter();
+        let commands =
+            changes.filter_map(|(key, value)| planner.set_entry(SPACE, &key, value).ok());
+        (Vec::from_iter(commands), ())
     });
     if let Err(code) = removed.await {
         warn!(
@@ -189,10 +246,10 @@ fn undecided(shard: &Shard, settings: &Config) -> Vec<Reader> {
     readers
 }
 
-async fn store_until_done(shard: &Rc<Shard>, reader: &Reader) {
+async fn store_until_done(shard: &Rc<Shard>, reader: &Reader, is_added: bool) {
     let mut has_warned = false;
     while !shard.is_stopping() && !is_stored(&shard.catalog(), reader) {
-        let Err(reason) = try_store(shard, reader).await else {
+        let Err(reason) = try_store(shard, reader, is_added).await else {
             return;
         };
         if !std::mem::replace(&mut has_warned, true) {
@@ -202,7 +259,7 @@ async fn store_until_done(shard: &Rc<Shard>, reader: &Reader) {
     }
 }
 
-async fn try_store(shard: &Rc<Shard>, reader: &Reader) -> Result<(), String> {
+async fn try_store(shard: &Rc<Shard>, reader: &Reader, is_added: bool) -> Result<(), String> {
     let mut ends = ends_of_node(shard, reader).await;
     let call = EndsCall(reader.clone());
     for (_, response) in peers::call_others(shard, call, POSITIONS_CALL_TIMEOUT).await {
@@ -211,16 +268,15 @@ async fn try_store(shard: &Rc<Shard>, reader: &Reader) -> Result<(), String> {
         }
     }
     if reader.kind == ReaderKind::Transform {
-        // Its lanes use the ends only where it has no position.
         let input = reader.name.split_once('/').map(|(_, input)| input);
         let input_id = input.and_then(|input| Some(shard.catalog().topic(input)?.topic_id));
         ends.retain(|(key, _)| Some(key.topic_id) == input_id);
-        return commit(shard, reader.clone(), omitted::encode(&ends)).await;
+        return commit(shard, reader.clone(), omitted::encode(&ends), is_added).await;
     }
     let readers = load_readers(shard, reader.kind).await?;
     let is_new = !readers.contains_key(&reader.name);
     let values = omitted::encode(if is_new { &ends } else { &[] });
-    commit(shard, reader.clone(), values).await?;
+    commit(shard, reader.clone(), values, false).await?;
     match is_new {
         true => info!(%reader, "starting at the latest records"),
         false => info!(%reader, "ignoring start = \"latest\": this reader has run before"),
@@ -267,7 +323,12 @@ async fn load_readers(
 }
 
 /// Stores the entries, unless another node was faster.
-async fn commit(shard: &Rc<Shard>, reader: Reader, values: Vec<Vec<u8>>) -> Result<(), String> {
+async fn commit(
+    shard: &Rc<Shard>,
+    reader: Reader,
+    values: Vec<Vec<u8>>,
+    is_new_transform: bool,
+) -> Result<(), String> {
     let changed = controller::change(shard, move |catalog, context| {
         let view = catalog.view();
         if is_stored(view, &reader) {
@@ -276,8 +337,11 @@ async fn commit(shard: &Rc<Shard>, reader: Reader, values: Vec<Vec<u8>>) -> Resu
         let layers = view.layers(context.node_id, &context.static_configs);
         let mut planner = context.planner(catalog, layers);
         let mut commands = Vec::new();
-        for (part, value) in values.iter().enumerate() {
-            match planner.set_entry(SPACE, &entry_key(&reader, part), Some(value.clone())) {
+        let parts = values.iter().enumerate();
+        let parts = parts.map(|(part, value)| (entry_key(&reader, part), value.clone()));
+        let mark = is_new_transform.then(|| (entry_key(&reader, NEW), Vec::new()));
+        for (key, value) in parts.chain(mark) {
+            match planner.set_entry(SPACE, &key, Some(value)) {
                 Ok(command) => commands.push(command),
                 Err(fault) => return (Vec::new(), Err(fault.message)),
             }
@@ -333,6 +397,6 @@ fn end_of(partition: &Partition) -> Option<(LogKey, OmittedEnd)> {
     ))
 }
 
-fn entry_key(reader: &Reader, part: usize) -> String {
+fn entry_key(reader: &Reader, part: impl Display) -> String {
     format!("{}/{}/{part}", reader.kind.name(), reader.name)
 }

@@ -280,6 +280,15 @@ impl Registry {
         self.changes_to(&ids)
     }
 
+    /// As [`Self::claim`], for a transform that must not act on history: it continues none that
+    /// was deleted.
+    #[must_use]
+    pub fn claim_without_history(&self, name: &str, positions: &Positions) -> Vec<EntryChange> {
+        let mut positions = positions.clone();
+        (positions.checkpoints).retain(|stored| self.state(stored.id) != Some(State::Ended));
+        self.claim(name, &positions)
+    }
+
     /// The changes that create or replace a deployed transform.
     ///
     /// # Errors
