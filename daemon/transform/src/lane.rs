@@ -201,7 +201,7 @@ impl Lane {
     /// Without a checkpoint it begins at the start of the log, and has skipped nothing.
     fn resume_offset(&self, checkpoint: &Checkpoint) -> i64 {
         match checkpoint.next_offset {
-            0 => self.partition.first_offset(),
+            0 if checkpoint.state.is_none() => self.partition.first_offset(),
             offset => offset,
         }
     }

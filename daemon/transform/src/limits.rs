@@ -51,3 +51,6 @@ pub(super) const SPARSE_RECORDS: i64 = 64;
 /// The protocol version from which all nodes know the state in checkpoints, and the causes of a
 /// flow's misses that came with it.
 pub(super) const STORED_STATE_VERSION: u16 = 4;
+
+/// How often a lane with open summaries checks whether their readings were deleted for space.
+pub(super) const LOG_START_CHECK: Duration = Duration::from_secs(1);

@@ -122,6 +122,19 @@ impl PartitionState {
         }
     }
 
+    /// The input now begins at this offset. Summaries that a crash would lose are closed early.
+    pub fn handle_log_start(&mut self, offset: i64) {
+        if let Tables::Summary(summarizer) = &mut self.tables {
+            summarizer.log_start_offset = offset;
+        }
+    }
+
+    /// Whether no state is stored. Without one, a restart cannot tell that input was deleted.
+    #[must_use]
+    pub fn needs_first_checkpoint(&self) -> bool {
+        self.number == 0
+    }
+
     /// Gives it an equal part of the memory limit, which so many partitions share.
     pub fn share_memory(&mut self, partition_count: usize) {
         if let Tables::Summary(summarizer) = &mut self.tables {

@@ -13,7 +13,7 @@ use transform::stateful::{Action, PartitionState};
 use transform::{Output, Unavailable};
 
 use super::{Lane, Stopped, source};
-use crate::limits::BACKOFF;
+use crate::limits::{BACKOFF, LOG_START_CHECK};
 use crate::modules;
 use crate::running::release_idle_instances;
 
@@ -45,7 +45,8 @@ impl Lane {
         loop {
             let due = self.prepare_action(state).await?;
             let end = self.partition.readable_end(Isolation::ReadCommitted);
-            let action = match due == Some(Duration::ZERO) {
+            state.handle_log_start(self.partition.first_offset());
+            let action = match due == Some(Duration::ZERO) || state.needs_first_checkpoint() {
                 true => Action::Store(state.checkpoint()),
                 false => state.poll(self.shard.wall_clock_ms(), end),
             };
@@ -62,6 +63,7 @@ impl Lane {
                 }
                 Action::Write(summaries) => self.write_summaries(state, &summaries).await?,
                 Action::Wait(timer) => {
+                    let timer = timer.map(|left| left.min(LOG_START_CHECK));
                     let at_most = timer.into_iter().chain(due).min();
                     self.wait_for_records(at_most).await;
                 }

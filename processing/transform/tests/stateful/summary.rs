@@ -195,3 +195,21 @@ fn wrong_variables_and_places_are_named() {
             .contains("only between topics")
     );
 }
+
+#[test]
+fn an_interval_closes_early_once_its_readings_are_deleted() {
+    let mut world = World::new();
+    world.now_ms = 2000;
+    let mut lane = Lane::start(&world, &summary(&[]));
+    for (log_start_offset, expected) in [(0, vec![]), (1, vec![("k", 2000, 2)])] {
+        world.append(&Message::new("k", 2000, "1"));
+        lane.settle(&mut world);
+        lane.state.handle_log_start(log_start_offset);
+        lane.settle(&mut world);
+        assert_eq!(counts(&world), expected);
+    }
+    world.append(&Message::new("k", 2001, "1"));
+    Lane::start(&world, &summary(&[])).wait_until(&mut world, 20_000);
+    assert_eq!(counts(&world), [("k", 2000, 2), ("k", 2001, 1)]);
+    assert_eq!(lane.processor.counters().overflows, 0);
+}

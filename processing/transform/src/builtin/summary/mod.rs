@@ -70,6 +70,8 @@ pub(crate) struct Summarizer {
     /// The groups of later intervals, whose readings are all above the last cut.
     later: Table,
     pub(crate) next_offset: i64,
+    /// The readings below this offset cannot be read again.
+    pub(crate) log_start_offset: i64,
     /// The end of the input when the last read began, and the wall clock then.
     last_read: Option<(i64, i64)>,
     last_arrival_ms: i64,
@@ -97,6 +99,7 @@ impl Summarizer {
             due: Table::default(),
             later: Table::default(),
             next_offset: log.start,
+            log_start_offset: 0,
             last_read: None,
             last_arrival_ms: i64::MIN,
             charge: Charge::new(pool),
@@ -250,8 +253,10 @@ impl Summarizer {
 
     fn due_close(&mut self, now_ms: i64, end_offset: i64) -> Option<Close> {
         let cut = self.next_offset;
-        if self.is_full() {
-            self.early_close_count += 1;
+        let is_full = self.is_full();
+        let has_deleted_readings = self.first_open_offset() < self.log_start_offset.min(cut);
+        if is_full || has_deleted_readings {
+            self.early_close_count += u64::from(is_full);
             return Some(Close {
                 cut,
                 time_ms: i64::MAX,
