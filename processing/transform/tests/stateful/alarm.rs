@@ -32,6 +32,23 @@ fn only_changes_are_written_after_the_delay_and_with_hysteresis() {
 }
 
 #[test]
+fn a_late_reading_does_not_shorten_the_wait_and_a_clock_set_back_does_not_block_it() {
+    let definition = defined(Builtin::Alarm, &["WHERE=> 8", "FOR=30s", "RAISED=+"]);
+    for seconds in [[101, 50, 102, 85, 130, 131], [101, 60, 50, 51, 79, 80]] {
+        let mut world = World::new();
+        for second in seconds {
+            assert_eq!(world.output, [], "{seconds:?}");
+            world.append(&Message::new("k", 1000 * second, "9"));
+            let mut lane = Lane::start(&world, &definition);
+            lane.settle(&mut world);
+            lane.begin_checkpoint();
+            lane.settle(&mut world);
+        }
+        assert_eq!(world.values(), ["+"]);
+    }
+}
+
+#[test]
 fn a_reading_that_cannot_be_compared_changes_nothing() {
     let [high, low] = [r#"{"bar":9}"#, r#"{"bar":1}"#];
     for other in [

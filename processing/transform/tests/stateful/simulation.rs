@@ -156,11 +156,13 @@ fn expected_changes(readings: &[Message]) -> Vec<Message> {
                 change("off");
             }
         } else if !raised.contains(key) {
-            let since = waiting.entry(key).or_insert((reading.ms, reading.tag));
-            if reading.ms < since.0 || reading.tag != since.1 {
-                *since = (reading.ms, reading.tag);
-            }
-            if reading.ms - since.0 >= 300 {
+            let run: &mut Vec<&Message> = waiting.entry(key).or_default();
+            run.retain(|earlier| earlier.tag == reading.tag);
+            run.push(reading);
+            let first_ms = run.first().unwrap().ms;
+            let times = run.iter().rev().map(|it| it.ms);
+            let since_ms = times.take_while(|ms| *ms < first_ms).min();
+            if reading.ms - since_ms.unwrap_or(first_ms) >= 300 {
                 raised.insert(key);
                 change("on");
             }

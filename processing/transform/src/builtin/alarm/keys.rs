@@ -14,6 +14,10 @@ use crate::limits::{ALARM_KEYS_MAX, KEY_ENTRY_BYTES};
 use crate::module::ModuleHash;
 use crate::state::take;
 
+/// The stored states of a key, besides 0 for one that waits.
+const RAISED: u8 = 1;
+const WAITING_WITH_EARLIER: u8 = 2;
+
 /// The start of the SHA-256 of a key and an MQTT topic.
 type KeyHash = [u8; 16];
 
@@ -38,6 +42,9 @@ struct Entry {
     is_raised: bool,
     /// The time of the first reading for which the condition has held.
     since_ms: i64,
+    /// While all latest readings are from before `since_ms`, the earliest of their times. They are
+    /// late, or the sensor's clock was set back.
+    earlier_since_ms: Option<i64>,
     tag: ClockTag,
 }
 
@@ -96,12 +103,16 @@ impl AlarmKeys {
         self.remove(hash);
         let change = if level == Level::Alarming {
             let waiting = known.filter(|entry| entry.tag == tag);
-            let since_ms = waiting.map_or(i64::MAX, |entry| entry.since_ms);
-            let since_ms = since_ms.min(record.timestamp);
-            let is_raised = record.timestamp.saturating_sub(since_ms) >= delay_ms;
+            let time_ms = record.timestamp;
+            let since_ms = waiting.map_or(time_ms, |entry| entry.since_ms);
+            let earlier_ms = waiting.and_then(|entry| entry.earlier_since_ms);
+            let earlier_ms =
+                (time_ms < since_ms).then(|| earlier_ms.unwrap_or(time_ms).min(time_ms));
+            let is_raised = time_ms.saturating_sub(earlier_ms.unwrap_or(since_ms)) >= delay_ms;
             let entry = Entry {
                 is_raised,
                 since_ms,
+                earlier_since_ms: earlier_ms.filter(|_| !is_raised),
                 tag,
             };
             self.insert(hash, entry);
@@ -133,8 +144,15 @@ impl AlarmKeys {
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
         for (hash, entry) in &self.entries {
             bytes.extend_from_slice(hash);
-            bytes.extend_from_slice(&[entry.is_raised.into(), entry.tag.0]);
+            let state = match entry.earlier_since_ms {
+                Some(_) => WAITING_WITH_EARLIER,
+                None => entry.is_raised.into(),
+            };
+            bytes.extend_from_slice(&[state, entry.tag.0]);
             bytes.extend_from_slice(&entry.since_ms.to_be_bytes());
+            if let Some(earlier_ms) = entry.earlier_since_ms {
+                bytes.extend_from_slice(&earlier_ms.to_be_bytes());
+            }
         }
     }
 
@@ -144,8 +162,12 @@ impl AlarmKeys {
             let hash: KeyHash = take(rest)?;
             let [state, tag] = take::<2>(rest)?;
             let entry = Entry {
-                is_raised: state != 0,
+                is_raised: state == RAISED,
                 since_ms: i64::from_be_bytes(take(rest)?),
+                earlier_since_ms: match state {
+                    WAITING_WITH_EARLIER => Some(i64::from_be_bytes(take(rest)?)),
+                    _ => None,
+                },
                 tag: ClockTag(tag),
             };
             keys.remove(hash);
