@@ -130,6 +130,8 @@ impl Comparison {
         self.has_number = None;
         let is_whole = matches!(&self.operand, Operand::Text(own) if own.starts_with('['));
         let is_numeric = matches!(self.operand, Operand::Number(..));
+        let is_bare_number =
+            self.takes_bare_number && number_of(text_of(trimmed(value), scratch)).is_some();
         let mut compare_one = |found: &[u8]| {
             let order = self.operand.order_of(text_of(found, scratch));
             let (holds, is_null) = ((self.test)(order), found == b"null");
@@ -153,7 +155,7 @@ impl Comparison {
         };
         match &mut self.member {
             None => compare(trimmed(value)),
-            Some(member) if self.takes_bare_number && number_of(trimmed(value)).is_some() => {
+            Some(member) if is_bare_number => {
                 member.mark_all_seen();
                 compare(trimmed(value));
             }

@@ -89,6 +89,7 @@ fn the_output_is_the_reading_with_one_more_member() {
         ),
         ("> 8", "9.10\n", r#""value":9.10,"#),
         ("> 8", "+09", r#""value":9,"#),
+        ("value > 8", r#""9""#, r#""value":"9","#),
         ("== ON", "ON", ""),
         ("bar > 8", r#"[{"bar":9}]"#, ""),
         ("bar > 8", r#"{"bar":9}{"bar":1}"#, ""),

@@ -3,7 +3,7 @@
 mod keys;
 
 use json_fields::members::Members;
-use json_fields::reader::{Parsed, Reader, number_of, trimmed};
+use json_fields::reader::{Parsed, Reader, number_of, text_of, trimmed};
 use kafka_lite::record_batch::Record;
 use kafka_lite::wall_clock::ClockTag;
 
@@ -96,7 +96,7 @@ impl Alarm {
 /// Appends the members of an object, or a bare number as a member, each with a comma.
 fn write_reading(value: &[u8], out: &mut Vec<u8>) -> Parsed {
     let mut reader = Reader::new(value);
-    if let Some(number) = number_of(value) {
+    if let Some(number) = number_of(text_of(value, &mut Vec::new())) {
         out.extend_from_slice(format!(r#""{BARE_VALUE}":"#).as_bytes());
         // A device may write `+5` or `.5`, which JSON does not allow.
         match reader.scalar().is_ok() && reader.peek().is_none() {
