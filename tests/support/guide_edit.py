@@ -19,22 +19,26 @@ def edited(text: str, block: str) -> str:
     if instruction == "remove the table that begins with":
         [table] = [table for table in tables if table.startswith(lines)]
         return text.replace(table, "")
-    header = re.fullmatch(r"(?:set|add to this list) in the table (\[\S+\])", instruction)
+    verbs = "set|add to this list|remove from this list"
+    header = re.fullmatch(rf"(?:{verbs}) in the table (\[\S+\])", instruction)
     if not header:
         raise AssertionError(f"unknown instruction: {first}")
     [table] = [table for table in tables if table.startswith(f"{header[1]}\n")]
-    if instruction.startswith("add to this list"):
-        return text.replace(table, _extended(table, lines))
+    if "this list" in instruction:
+        return text.replace(table, _with_list(table, lines, instruction.startswith("add")))
     keys = {line.split(" = ")[0] for line in lines.splitlines()}
     kept = [line for line in table.splitlines(keepends=True) if line.split(" = ")[0] not in keys]
     return text.replace(table, f"{''.join(kept)}{lines}")
 
 
-def _extended(table: str, line: str) -> str:
-    """The table with the elements of `KEY = [...]` added to its list, which may not exist yet."""
-    key, added = line.split(" = ", 1)
+def _with_list(table: str, line: str, is_added: bool) -> str:
+    """The table with the elements of `KEY = [...]` added to its list, or removed from it."""
+    key, given = line.split(" = ", 1)
     old = re.search(rf"^{re.escape(key)} = (\[.*?\])\n", table, re.MULTILINE | re.DOTALL)
     if not old:
+        assert is_added, f"the table has no {key}"
         return table + line
-    lists = tomllib.loads(f"old = {old[1]}\nadded = {added}")
-    return table.replace(old[0], f"{key} = {json.dumps(lists['old'] + lists['added'])}\n")
+    lists = tomllib.loads(f"old = {old[1]}\ngiven = {given}")
+    for element in lists["given"]:
+        (lists["old"].append if is_added else lists["old"].remove)(element)
+    return table.replace(old[0], f"{key} = {json.dumps(lists['old'])}\n")

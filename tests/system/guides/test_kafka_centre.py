@@ -178,6 +178,12 @@ def test_a_station_sends_summaries_alarms_and_requested_readings_to_apache_kafka
     assert not [check for check in checks if check["status"] != "ok" and "raw" in check["detail"]]
     site.run("sluice site rollback")
     site.follow("send-summaries", "Undo it")
+    site.run("""
+        mosquitto_pub -h gw1 -p 8883 --cafile plant-7/ca.pem -u pump -P PASSWORD -q 1 \
+          -t plant/pump/pressure -m 7
+    """)
+    assert "raw" not in site.run("sluice topic list").split()
+    assert "transform forget" not in site.attempt("sluice status --output json").stdout
 
 
 def test_orders_pass_through_apache_kafka(site, centre):

@@ -10,7 +10,7 @@ from support.mqtt_client import PUBACK, Client
 from support.producers import produce
 from support.secure import table
 from support.site_settings import apply
-from support.transforms import listed, read_until
+from support.transforms import deploy_builtin, listed, read_until
 
 RULES = ["commands -> valve/shut topic=rule", "desired -> valve/state topic=rule retain=true"]
 MQTT = f"[mqtt]\npublish.rules = {RULES}\n"
@@ -42,6 +42,44 @@ def test_a_new_alarm_or_command_begins_at_the_end_of_its_input(tmp_path, way):
         assert read_until(gateway, "alarms", "up") == ["up"]
         for topic in ("desired", "copies"):
             assert read_until(gateway, topic, "12") == ["10", "11", "12"]
+
+
+@pytest.mark.parametrize("way", ["files", "apply"])
+def test_a_command_continues_only_a_transform_that_the_same_change_removes(tmp_path, way):
+    def declare(name=None):
+        tables = transform("commands").replace('"commands"', f'"{name}"', 1) if name else ""
+        if way == "apply":
+            apply(gateway, MQTT + tables)
+        else:
+            gateway.stop()
+            gateway.tables = MQTT + tables
+            gateway.start()
+
+    def assert_next_command(value):
+        produce(gateway, "raw", [value])
+        expected.append(value)
+        assert read_until(gateway, "commands", value) == expected
+
+    expected = []
+    with Broker(tmp_path, {}, MQTT) as gateway:
+        gateway.cli("topic", "create", "raw")
+        deploy_builtin(gateway, "trial", "filter", "--var WHERE=>8 -i raw -o commands")
+        assert_next_command("10")
+        gateway.cli("transform", "delete", "trial")
+        for name, value in [("first", "11"), ("first", "12"), ("second", "13")]:
+            declare()
+            produce(gateway, "raw", ["99"])
+            declare(name)
+            assert_next_command(value)
+        gateway.cli("transform", "pause", "second")
+        produce(gateway, "raw", ["14"])
+        expected.append("14")
+        declare("renamed")
+        assert_next_command("15")
+        declare()
+        produce(gateway, "raw", ["99"])
+        deploy_builtin(gateway, "trial", "filter", "--var WHERE=>8 -i raw -o commands")
+        assert_next_command("16")
 
 
 def test_a_transform_that_has_run_keeps_its_backlog_when_it_gets_a_publish_rule(tmp_path):
