@@ -56,8 +56,15 @@ class Client:
     """One connection."""
 
     def __init__(self, port, client_id="", host="127.0.0.1", timeout=60, connect=True, source=None,
-                 **options):
-        self.socket = socket.create_connection((host, port), timeout, source and (source, 0))
+                 segment_bytes=None, **options):
+        if segment_bytes:
+            # The handshake fixes the size of segments, as the MTU of a link would.
+            self.socket = socket.socket()
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, segment_bytes)
+            self.socket.settimeout(timeout)
+            self.socket.connect((host, port))
+        else:
+            self.socket = socket.create_connection((host, port), timeout, source and (source, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = b""
         self.session_present = False

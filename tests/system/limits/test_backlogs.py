@@ -163,6 +163,55 @@ def test_quiet_clients_pass_and_a_waiting_one_outlives_its_keep_alive(tmp_path):
         assert broker.metrics().total("sluice_limit_reached_total", limit="mqtt_packet_timeout") > 0
 
 
+class RecordDevice:
+    """An MQTT client with TLS whose records the test sends itself."""
+
+    def __init__(self, broker, name):
+        self.link = socket.create_connection((broker.host, broker.port), 60)
+        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.tls = broker.context.wrap_bio(self.incoming, self.outgoing, False, "localhost")
+        self.complete(self.tls.do_handshake)
+        self.link.sendall(self.encrypt(connect_packet(name, keep_alive=0)))
+        assert self.receive() == b"\x20\2\0\0"
+
+    def complete(self, operation):
+        while True:
+            try:
+                return operation()
+            except ssl.SSLWantReadError:
+                self.link.sendall(self.outgoing.read())
+                received = self.link.recv(65_536)
+                assert received
+                self.incoming.write(received)
+
+    def encrypt(self, data):
+        self.tls.write(data)
+        return self.outgoing.read()
+
+    def receive(self):
+        return self.complete(lambda: self.tls.read(4))
+
+
+@pytest.mark.parametrize("header_bytes", [0, 12], ids=["one record", "header apart"])
+def test_links_that_fail_inside_a_tls_record_delay_nobody(tmp_path, header_bytes):
+    reading, puback = publish_packet("plant", bytes(2_000), 1, 1), bytes([PUBACK << 4, 2, 0, 1])
+    with Gateway(tmp_path, "mqtt", has_tls=True, settings={"memory": "250M"}) as broker:
+        healthy, *failed = [RecordDevice(broker, f"device-{number}") for number in range(600)]
+        rests = []
+        for device in failed:
+            records = device.encrypt(reading[:header_bytes])
+            records += device.encrypt(reading[header_bytes:])
+            device.link.sendall(records[:1_448])
+            rests.append(records[1_448:])
+        healthy.link.sendall(healthy.encrypt(reading))
+        assert healthy.receive() == puback
+        assert of_input(broker, "waits_total") == 0
+        # The links return.
+        for device, rest in zip(failed, rests, strict=True):
+            device.link.sendall(rest)
+        assert all(device.receive() == puback for device in failed)
+
+
 def queue_sizes(port):
     """The sizes of the receive queues on this port of the broker."""
     command = ["ss", "-Htmn", "state", "established", f"sport = :{port}"]

@@ -293,6 +293,21 @@ def test_all_devices_send_at_once(tmp_path, cgroup, shards, device_count, count,
 
 
 @pytest.mark.timeout(1800)
+def test_long_backlogs_arrive_in_the_segments_of_ethernet(tmp_path, cgroup):
+    """Unlike the segments of loopback, these fill each queue, and lasting senders borrow more."""
+    broker = Broker(tmp_path, {"shards": 1})
+    broker.prefix = cgroup.prefix()
+    with broker:
+        devices = [
+            Client(broker.mqtt_port, name, segment_bytes=1_460, keep_alive=0)
+            for name in device_names(2_000)
+        ]
+        with within_limit(cgroup, "backlogs"):
+            bursts.send_readings(devices, 100, 4_000)
+        pool.close_all(devices)
+
+
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("shards", [1, 2])
 def test_tls_devices_send_their_backlogs_at_once(tmp_path, cgroup, shards):
     broker = SecureSite(tmp_path, {"shards": shards})
