@@ -90,8 +90,9 @@ def test_backlogs_of_all_lengths_arrive_whole_and_in_order(tmp_path, protocol, h
     is_websocket = protocol == "mqtt-websocket"
     frame = websocket_frame if is_websocket else bytes
     with Gateway(tmp_path, protocol, has_tls=has_tls) as broker:
-        links = [broker.connect() for _ in range(device_count)]
-        for number, link in enumerate(links):
+        links = []
+        for number in range(device_count):
+            links.append(link := broker.connect())
             if is_websocket:
                 link.sendall(UPGRADE)
                 read_until(link, b"\r\n\r\n")
