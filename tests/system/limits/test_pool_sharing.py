@@ -97,6 +97,23 @@ def test_a_faulty_client_leaves_the_site_its_memory(tmp_path, fill, largest_user
             broker.start()
 
 
+@pytest.mark.parametrize(
+    "fills", [(fill_with_retained, fill_with_sessions), (fill_with_sessions, fill_with_retained)]
+)
+def test_a_client_with_both_faults_leaves_the_site_its_memory(tmp_path, fills):
+    broker = Broker(tmp_path, SMALL)
+    http = listen_http(broker)
+    with broker:
+        checks = [fill(broker) for fill in fills]
+        assert pool.free(broker) > pool_bytes(broker) / 16
+        for topic in ("before-restart", "after-restart"):
+            assert all(serves_existing() for serves_existing in checks)
+            assert pool.create_topics(broker, [topic])
+            assert served_http_count(http, 50) == 50
+            broker.kill()
+            broker.start()
+
+
 def test_the_filters_of_offline_sessions_count_as_sessions(tmp_path):
     with Broker(tmp_path, SMALL) as broker:
         devices = pool.connect_devices(broker, names(100, "device"), LONG_FILTERS, clean=False)
