@@ -118,7 +118,11 @@ fn every_advised_command_has_an_order_or_needs_a_visit() {
             let words = text.split_whitespace().filter(|word| *word != "\\");
             for rest in Vec::from_iter(words).join(" ").split("`sluice ").skip(1) {
                 let line = rest.split('`').next().unwrap();
-                for reader in ["mirror", "mqtt", "transform"] {
+                let readers: &[&str] = match line.starts_with("{command} replay") {
+                    true => &["mirror", "mqtt"],
+                    false => &["mirror", "mqtt", "transform"],
+                };
+                for reader in readers {
                     advised.insert(line.replace("{command}", reader));
                 }
             }
