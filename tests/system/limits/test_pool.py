@@ -165,6 +165,7 @@ def test_a_site_that_does_not_fit_forwards_the_urgent_topics(tmp_path):
         sensor.publish("plant/alarm/fire", '{"name":"ada"}', 1, 1)
         sensor.expect(PUBACK, 1)
         forwarded = "sluice_mirror_records_total"
+        wait_until(lambda: forwarded in str(gateway.metrics().samples), "the mirror to start")
         wait_until(lambda: gateway.metrics().total(forwarded) == 1, "the alarm")
         assert texts(read(centre, "device.alarm")) == ['{"name":null}']
         detail = pool.finding(gateway)
