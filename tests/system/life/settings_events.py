@@ -64,7 +64,7 @@ def variants(files):
     forward |= {"rate.messages.per.second": 9000, "rate.bytes.per.second": "9M"}
     forward |= {"properties": False, "time.property": "time", "start": "latest"}
     tuning |= {"unredacted": list(TOPICS), "headers": "text", "start": "latest"}
-    tuning |= {"unchecked.topics": list(TOPICS)}
+    tuning |= {"unchecked.topics": list(TOPICS), "local.topics": ["scratch"]}
     session = {"client.id": "other", "keep.alive.seconds": 20, "protocol.version": "3.1.1"}
     session |= {"unredacted": list(TOPICS)}
     remote = {"address": f"mqtts://{closed}", "ssl.alpn": "mqtt", "filters": ["in/#"]}
