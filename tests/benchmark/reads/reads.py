@@ -82,7 +82,7 @@ UNMEASURED = {
     "mqtt/src/service/activity/scan.rs": "the newest messages, for the activity of topics",
     "tier/src/backup.rs": "internal topics, which it copies whole",
     "tier/src/leaders.rs": "single batches, which tell the history of a log",
-    "transform/src/mirrored.rs": "the first read of a mirror, while its transforms are unknown",
+    "transform/src/mirrored.rs": "the first read of a mirror at a new leader",
     "transform/src/store.rs": "one piece of a module",
     "transform/src/births.rs": "the births of Sparkplug devices, at a start",
 }
