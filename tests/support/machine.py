@@ -1,8 +1,8 @@
 """A machine with Sluice installed as by the package, on which a guide runs as it is written.
 
-It is a set of namespaces with its own name, ports, processes, /etc, /run and /var/lib. Commands run
-as root, and the broker as the user `sluice`. In a guide, only `sudo sluice` sees the owner's
-socket. Needs root.
+It is a set of namespaces with its own name, ports, processes, /etc, /run, /dev/shm and /var/lib.
+Commands run as root, and the broker as the user `sluice`. In a guide, only `sudo sluice` sees the
+owner's socket. Needs root.
 """
 
 import re
@@ -35,6 +35,7 @@ exec unshare -m sh -c 'mount -t tmpfs none /run/sluice && exec /run/bin/sluice "
 # Runs in the machine's directory. The machine ends when its standard input closes.
 _BOOT = """
 mount -t tmpfs -o mode=755 run /run
+mount -t tmpfs shm /dev/shm
 mkdir -p /run/bin/user /run/sluice /run/systemd/system
 cp -a /etc /run/etc
 mount --bind /run/etc /etc
