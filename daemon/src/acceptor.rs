@@ -14,16 +14,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use access::limits::{CATCH_UP_GRACE, NOT_CAUGHT_UP};
-use access::ticket::{self, ConnectionTicket, Transport};
-use access::{Listener, admission, entrance, loopback};
-use kafka_server::connection;
-use mqtt_server::Framing;
-use node::controller::secured_listeners_wait;
-use node::shard::{Protocol, Shard};
-use runtime::net::TcpStream;
-use runtime::sys::{receive_queue, socket};
-use runtime::task;
+use daemon_access::limits::{CATCH_UP_GRACE, NOT_CAUGHT_UP};
+use daemon_access::ticket::{self, ConnectionTicket, Transport};
+use daemon_access::{Listener, admission, entrance, loopback};
+use daemon_kafka::connection;
+use daemon_mqtt::Framing;
+use daemon_node::controller::secured_listeners_wait;
+use daemon_node::shard::{Protocol, Shard};
+use daemon_runtime::net::TcpStream;
+use daemon_runtime::sys::{receive_queue, socket};
+use daemon_runtime::task;
 use tracing::warn;
 
 use crate::limits::ACCEPT_PAUSE;
@@ -46,9 +46,9 @@ pub(crate) fn start(
     ticket::register_limits(protocol);
     let other_loopback = loopback::bind_other(socket.local_addr()?).inspect(prepare);
     for socket in std::iter::once(socket).chain(other_loopback) {
-        socket.set_nonblocking(runtime::net::uses_epoll())?;
+        socket.set_nonblocking(daemon_runtime::net::uses_epoll())?;
         let descriptor = socket.as_raw_fd();
-        let socket = runtime::net::TcpListener::from_std(socket)?;
+        let socket = daemon_runtime::net::TcpListener::from_std(socket)?;
         shard.add_listener(descriptor);
         let listener = Arc::clone(&listener);
         task::spawn(accept_all(Rc::clone(shard), socket, protocol, listener));
@@ -72,7 +72,7 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
             Protocol::Mqtt => Some(Framing::Plain),
             Protocol::MqttWebSocket => Some(Framing::WebSocket),
             Protocol::Http | Protocol::Schemas => {
-                return http_server::spawn(shard, stream, session, id, ticket);
+                return daemon_http::spawn(shard, stream, session, id, ticket);
             }
         };
         if let Some(framing) = framing {
@@ -84,11 +84,11 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
                 drop(ticket);
             }),
             Some(framing) if shard.is_clustered() => task::spawn(async move {
-                mqtt_server::relay::serve(shard, stream, session, id, framing).await;
+                daemon_mqtt::relay::serve(shard, stream, session, id, framing).await;
                 drop(ticket);
             }),
             Some(framing) => {
-                let served = mqtt_server::serve(shard, stream, session, id, framing);
+                let served = daemon_mqtt::serve(shard, stream, session, id, framing);
                 task::spawn(async move {
                     served.await;
                     drop(ticket);
@@ -100,7 +100,7 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
 
 async fn accept_all(
     shard: Rc<Shard>,
-    socket: runtime::net::TcpListener,
+    socket: daemon_runtime::net::TcpListener,
     protocol: Protocol,
     listener: Arc<Listener>,
 ) {
@@ -118,7 +118,7 @@ async fn accept_all(
             }
             Ok((stream, peer)) => {
                 is_told = false;
-                node::site::wait_until_current(&shard).await;
+                daemon_node::site::wait_until_current(&shard).await;
                 place(&shard, stream, peer.ip(), protocol, Arc::clone(&listener)).await;
             }
             Err(_shut_down) if shard.is_stopping() => break,
@@ -145,7 +145,7 @@ async fn place(
     listener: Arc<Listener>,
 ) {
     let target = match protocol {
-        Protocol::Mqtt | Protocol::MqttWebSocket => mqtt_server::shard_for_connection(shard),
+        Protocol::Mqtt | Protocol::MqttWebSocket => daemon_mqtt::shard_for_connection(shard),
         Protocol::Kafka | Protocol::Http | Protocol::Schemas => {
             shard.process().least_connected_shard(protocol)
         }

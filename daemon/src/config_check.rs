@@ -3,14 +3,15 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use cli::command::tools::access::Account;
-use cli::command::{EXIT_USAGE, complain, show};
-use config::check::check_memory;
-use config::load::{self, DEFAULT_FILE, Flags, check_file};
-use config::site::mirror_keys::warnings_of_files;
-use config::uplink::Uplink;
-use config::warnings::{ignored_files, warnings};
-use config::{Config, environment, passwords};
+use daemon_cli::command::EXIT_USAGE;
+use daemon_cli::command::tools::access::Account;
+use daemon_config::check::check_memory;
+use daemon_config::load::{self, DEFAULT_FILE, Flags, check_file};
+use daemon_config::site::mirror_keys::warnings_of_files;
+use daemon_config::uplink::Uplink;
+use daemon_config::warnings::{ignored_files, warnings};
+use daemon_config::{Config, environment, passwords};
+use daemon_console::terminal::{complain, show};
 
 use crate::start::choose_memory_and_shards;
 
@@ -99,5 +100,5 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
     if config.tier.is_configured() {
         drop(config.tier.locate()?);
     }
-    config::transform::check_modules(config, choose_memory_and_shards(config).0)
+    daemon_config::transform::check_modules(config, choose_memory_and_shards(config).0)
 }

@@ -5,8 +5,8 @@
 use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
-use cli::command::terminal::{Escaping, one_line};
-use config::{Config, LogFormat};
+use daemon_config::{Config, LogFormat};
+use daemon_console::terminal::{Escaping, one_line};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
@@ -46,7 +46,7 @@ impl<S: Subscriber> Layer<S> for KeptWarnings {
             .format_fields(Writer::new(&mut text), event)
             .is_ok()
         {
-            admin::keep_warning(&text);
+            daemon_admin::keep_warning(&text);
         }
     }
 }

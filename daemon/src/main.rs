@@ -3,15 +3,15 @@
 use std::process::ExitCode;
 
 use daemon::command_line;
-use runtime::sandbox::Invocation;
+use daemon_runtime::sandbox::Invocation;
 
 fn main() -> ExitCode {
     match Invocation::of_process() {
-        Some(child) if child.purpose == schema_service::SANDBOX => {
-            return schema_service::serve_sandbox(&child);
+        Some(child) if child.purpose == daemon_schema::SANDBOX => {
+            return daemon_schema::serve_sandbox(&child);
         }
-        Some(child) if child.purpose == transform_service::sandbox::SANDBOX => {
-            return transform_service::sandbox::serve_sandbox(&child);
+        Some(child) if child.purpose == daemon_transform::sandbox::SANDBOX => {
+            return daemon_transform::sandbox::serve_sandbox(&child);
         }
         Some(_) | None => {}
     }

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use runtime::io::disk::{FileDisk, FileDriver};
-use runtime::io::helper_thread::{Completion, Helper};
-use runtime::io::probe::probe;
-use runtime::mail::mailbox;
-use runtime::net::AsyncReadRent;
-use runtime::task;
+use daemon_runtime::io::disk::{FileDisk, FileDriver};
+use daemon_runtime::io::helper_thread::{Completion, Helper};
+use daemon_runtime::io::probe::probe;
+use daemon_runtime::mail::mailbox;
+use daemon_runtime::net::AsyncReadRent;
+use daemon_runtime::task;
 
 use crate::limits::HELPER_THREADS_EPOLL;
 
@@ -42,7 +42,7 @@ fn helper() -> Result<Helper, Failure> {
         |job| job,
     )?;
     wakeup.set_nonblocking(true)?;
-    let mut wakeup = runtime::net::UnixStream::from_std(wakeup)?;
+    let mut wakeup = daemon_runtime::net::UnixStream::from_std(wakeup)?;
     task::spawn(async move {
         loop {
             receiver.drain(|completion| completion());

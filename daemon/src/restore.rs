@@ -2,9 +2,9 @@
 //!
 //! Invariant         `sluice.refused` keeps a broker from starting until the directory is complete.
 
-use config::Config;
-use node::offline::write_logs;
-use runtime::data_directory::{
+use daemon_config::Config;
+use daemon_node::offline::write_logs;
+use daemon_runtime::data_directory::{
     Identity, LockedDirectory, clear_refused, is_marked_read_only, mark_read_only, mark_refused,
 };
 use tier::restore::Restored;

@@ -15,38 +15,39 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use access::{AccessService, audit};
-use bridge_service::BridgeService;
-use config::limits::SMALL_MEMORY_BYTES;
-use config::plan::ShardPlan;
-use http_server::HttpService;
+use daemon_access::{AccessService, audit};
+use daemon_bridge::BridgeService;
+use daemon_config::limits::SMALL_MEMORY_BYTES;
+use daemon_config::plan::ShardPlan;
+use daemon_http::HttpService;
+use daemon_kafka::KafkaService;
+use daemon_kafka::group_service::GroupService;
+use daemon_kafka::refusals::IDLE_CONNECTION;
+use daemon_kafka::transaction_service::TransactionService;
+use daemon_mirror::MirrorService;
+use daemon_mqtt::MqttService;
+use daemon_node::shard::service::Services;
+use daemon_node::shard::{Message, Process, Shard, ShardParts};
+use daemon_node::shard_state::{NotOpened, ShardState};
+use daemon_node_base::ShardId;
+use daemon_node_base::budgets::ShardBudgets;
+use daemon_node_base::limits::IDLE_SWEEP_INTERVAL;
+use daemon_runtime::frame_pool::{free_kept_frames, limit_kept_frames};
+use daemon_runtime::io::clock::ShardClock;
+use daemon_runtime::io::disk::{FileDisk, FileDriver};
+use daemon_runtime::io::helper_thread::{Completion, Helper};
+use daemon_runtime::io::probe::Abilities;
+use daemon_runtime::limits::SHARD_STACK_BYTES;
+use daemon_runtime::mail::MailReceiver;
+use daemon_runtime::net::AsyncReadRent;
+use daemon_runtime::numa::Place;
+use daemon_runtime::sys::{allocator, memory, process};
+use daemon_runtime::task;
+use daemon_tier::TierService;
+use daemon_transform::TransformService;
 use io_uring::IoUring;
-use kafka_server::KafkaService;
-use kafka_server::group_service::GroupService;
-use kafka_server::refusals::IDLE_CONNECTION;
-use kafka_server::transaction_service::TransactionService;
-use mirror_service::MirrorService;
-use mqtt_server::MqttService;
-use node::limits::IDLE_SWEEP_INTERVAL;
-use node::shard::budgets::ShardBudgets;
-use node::shard::service::Services;
-use node::shard::{Message, Process, Shard, ShardId, ShardParts};
-use node::shard_state::{NotOpened, ShardState};
-use runtime::frame_pool::{free_kept_frames, limit_kept_frames};
-use runtime::io::clock::ShardClock;
-use runtime::io::disk::{FileDisk, FileDriver};
-use runtime::io::helper_thread::{Completion, Helper};
-use runtime::io::probe::Abilities;
-use runtime::limits::SHARD_STACK_BYTES;
-use runtime::mail::MailReceiver;
-use runtime::net::AsyncReadRent;
-use runtime::numa::Place;
-use runtime::sys::{allocator, memory, process};
-use runtime::task;
-use storage::disk::Clock;
-use tier_service::TierService;
+use storage_segments::disk::Clock;
 use tracing::{debug, warn};
-use transform_service::TransformService;
 
 use crate::limits::{
     HELPER_THREADS_EPOLL, HELPER_THREADS_RING, RING_ENTRIES_LARGE, RING_ENTRIES_SMALL,
@@ -98,10 +99,10 @@ fn run_thread(start: ShardStart) {
         && let Err(error) = process::pin_thread(processor)
     {
         warn!(shard = start.id, processor, %error, "failed to pin the shard thread to a CPU");
-        admin::process_info::set_unpinned(start.id.into(), &error);
+        daemon_admin::process_info::set_unpinned(start.id.into(), &error);
     }
     allocator::adopt_heap(start.id.into());
-    storage::buffer_pool::set_numa_node(start.place.node.unwrap_or_default());
+    storage_segments::buffer_pool::set_numa_node(start.place.node.unwrap_or_default());
     let entries = if start.process_memory_bytes <= SMALL_MEMORY_BYTES {
         RING_ENTRIES_SMALL
     } else {
@@ -142,7 +143,7 @@ async fn run_shard(start: ShardStart) {
 }
 
 async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
-    let legacy = runtime::net::uses_epoll();
+    let legacy = daemon_runtime::net::uses_epoll();
     let (driver, helper_threads) = if legacy {
         (FileDriver::Thread, HELPER_THREADS_EPOLL)
     } else {
@@ -151,7 +152,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     let bell = start
         .bell
         .set_nonblocking(legacy)
-        .and_then(|()| runtime::net::UnixStream::from_std(start.bell))
+        .and_then(|()| daemon_runtime::net::UnixStream::from_std(start.bell))
         .map_err(|error| {
             format!(
                 "failed to set up the wake-up socket of shard {}: {error}",
@@ -169,7 +170,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     let plan = ShardPlan::of(&start.process.config, start.process_memory_bytes, shards);
     let cache_bytes = usize::try_from(plan.batch_cache_bytes).unwrap_or(usize::MAX);
     limit_kept_frames(plan.kept_buffer_bytes());
-    storage::limit_kept_buffers(plan.kept_buffer_bytes(), cache_bytes);
+    storage_segments::transfer_buffers::limit_kept_buffers(plan.kept_buffer_bytes(), cache_bytes);
     let disk = FileDisk::new(
         start.data_directory,
         driver,
@@ -184,10 +185,10 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
         disk,
         clock: ShardClock::new(start.started),
     });
-    node::refusals::register();
+    daemon_node::refusals::register();
     shard.install(services(&shard));
     task::spawn(run_inbox(Rc::clone(&shard), start.receiver, bell));
-    task::spawn(node::shard::wake_ups::run(Rc::clone(&shard)));
+    task::spawn(daemon_node::shard::wake_ups::run(Rc::clone(&shard)));
     task::spawn(Arc::clone(&start.progress).publish(Rc::clone(&shard)));
     ShardState::open(&shard).await?;
     start.progress.handle_opened();
@@ -208,20 +209,20 @@ fn services(shard: &Shard) -> Services {
     MirrorService::add_to(services)
         .with(TierService::new(shard))
         .with(Rc::new(TransformService::default()))
-        .with(Rc::new(schema_service::SchemaService::default()))
-        .with(Rc::new(site_service::SiteService::default()))
-        .with(Rc::new(upkeep::UpkeepService::default()))
+        .with(Rc::new(daemon_schema::SchemaService::default()))
+        .with(Rc::new(daemon_site::SiteService::default()))
+        .with(Rc::new(daemon_upkeep::UpkeepService::default()))
 }
 
 /// Handles messages of other threads, for ever.
 async fn run_inbox(
     shard: Rc<Shard>,
     mut receiver: MailReceiver<Message>,
-    mut bell: runtime::net::UnixStream,
+    mut bell: daemon_runtime::net::UnixStream,
 ) {
     let mut rung = vec![0; 64];
     loop {
-        if runtime::net::uses_epoll() {
+        if daemon_runtime::net::uses_epoll() {
             task::checkpoint().await;
         }
         receiver.drain(|message| {
@@ -249,7 +250,7 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
     let interval = IDLE_SWEEP_INTERVAL / shard.config().timeout_divisor();
     loop {
         task::sleep(interval).await;
-        node::limit_events::log_suppressed();
+        daemon_node_base::limit_events::log_suppressed();
         let mut busy = false;
         for connection in shard.service::<KafkaService>().connections() {
             let idle = connection.last_active().elapsed();
@@ -263,7 +264,7 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
         shard
             .service::<KafkaService>()
             .drop_old_read_ahead(shard.clock().now());
-        if !busy && (free_kept_frames() | storage::free_kept_buffers()) {
+        if !busy && (free_kept_frames() | storage_segments::transfer_buffers::free_kept_buffers()) {
             memory::give_back_freed_memory();
         }
     }
@@ -272,7 +273,7 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
 /// Ends a shard's connections after their last responses.
 pub(crate) async fn drain(shard: Rc<Shard>) {
     if shard.process().is_on_flash {
-        node::cadence::store_positions(&shard);
+        daemon_node::cadence::store_positions(&shard);
         // For their tasks to append them. Closing the journal flushes it.
         task::sleep(Duration::from_millis(20)).await;
     }
@@ -304,26 +305,26 @@ pub(crate) async fn disconnect_clients_early(shard: Rc<Shard>) {
         return;
     }
     match shard.is_clustered() {
-        true => mqtt_server::home::prepare_hand_over(shard).await,
+        true => daemon_mqtt::home::prepare_hand_over(shard).await,
         false => drain(shard).await,
     }
 }
 
 /// Stores the events of those clients, and forwards them.
 pub(crate) async fn forward_last_events(shard: Rc<Shard>) {
-    mqtt_server::events::flush(&shard).await;
-    mirror_service::forward_last_events(&shard).await;
+    daemon_mqtt::events::flush(&shard).await;
+    daemon_mirror::forward_last_events(&shard).await;
 }
 
 /// Closes a shard. All shards must [`drain`] first: their connections store sessions in its logs.
 pub(crate) async fn stop(shard: Rc<Shard>) {
-    mqtt_server::events::flush(&shard).await;
-    mqtt_server::activity::stop(&shard).await;
+    daemon_mqtt::events::flush(&shard).await;
+    daemon_mqtt::activity::stop(&shard).await;
     audit::flush(&shard).await;
-    node::losses::store_last_refusals(&shard).await;
-    node::peers::stop(&shard);
+    daemon_node::losses::store_last_refusals(&shard).await;
+    daemon_node::peers::stop(&shard);
     shard.state().close().await;
-    node::clock::handle_closed(&shard).await;
+    daemon_node::clock::handle_closed(&shard).await;
     debug!(shard = shard.id(), "stopped");
 }
 

@@ -57,36 +57,6 @@ pub use link_pool::LinkPool;
 pub use mirror::{
     CLOCK_HEADER, Mirror, Resend, STATUS_TOPIC, SourceStart, StatusRecord, TargetProblem,
 };
-pub use mirror_client::creation::{STATUS_CONFIGS, TopicSettings};
-pub use mirror_client::{
-    Address, CloseCause, ConnectionId, KnownBrokers, LinkOutput, LinkState, Login, configs_request,
-    fetched,
-};
-pub use mirror_downlink::{
-    self as downlink, Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics,
-    schema_aliases, schema_fetches,
-};
-pub use mirror_policy::fault::{FailedStep, Right};
-pub use mirror_policy::interruptions::Interruptions;
-#[cfg(feature = "planted-bugs")]
-pub use mirror_policy::planted;
-pub use mirror_policy::refused_times::RefusedTimes;
-pub use mirror_policy::time::Now;
-pub use mirror_policy::topic_names::{DEAD_LETTER_SUFFIX, REQUESTED_SUFFIX, TargetName, near_miss};
-pub use mirror_policy::warnings::Limit;
-pub use mirror_policy::{
-    cleanup, handover, limits, nat, pace, private_topics, rate, refusal, time, topic_names,
-};
-pub use mirror_state::dead_letter::{BRIDGE_HEADER, ERROR_HEADER, LetterWriter};
-pub use mirror_state::origin::{HeaderFormat, Origin, Site, incarnation_of};
-pub use mirror_state::progress::{
-    Admitted, Claimed, Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress,
-    ProgressError, ProgressTable, Receipt, Receipts, Registration, Replay, Sender, Share,
-    StateKeeper, StateKey, StateRecord, StateRequest, StateResponse, Target, Usage, WriterId,
-};
-pub use mirror_state::{
-    MirrorNames, SiteSpelling, SlowPeriod, SourceKey, Timestamps, origin, progress, schemas,
-};
 pub use options::{Options, PartitionMapping};
 pub use outcomes::{Outcome, Outcomes};
 pub use output::{Output, ReadKind, WriteId};

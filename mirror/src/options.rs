@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use kafka_lite::partitioner::murmur2;
 use kafka_lite::record_batch::Compression;
-use mirror_client::{Address, Login};
+use mirror_client::Login;
+use mirror_policy::brokers::Address;
 use mirror_policy::limits;
 use mirror_policy::topic_names::TargetName;
 use mirror_state::SiteSpelling;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::topic_config::ConfigMap;
-use mirror::private_topics::PrivateTopic::{
+use mirror_policy::private_topics::PrivateTopic::{
     ConnectConfigs, ConnectOffsets, ConnectStatus, StreamsChangelog, StreamsRepartition,
 };
-use mirror::private_topics::{PrivateTopic, TopicFacts};
+use mirror_policy::private_topics::{PrivateTopic, TopicFacts};
 
 const COMPACT: &str = "cleanup.policy=compact";
 const CHANGELOG: &str = "cleanup.policy=compact message.timestamp.type=CreateTime";

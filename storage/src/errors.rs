@@ -1,9 +1,8 @@
 //! What can go wrong at each boundary of the engine.
 
+use storage_segments::disk::{DiskError, Operation, Shortage};
+use storage_segments::error::Corrupt;
 use thiserror::Error;
-
-use crate::disk::{DiskError, Operation, Shortage};
-use crate::error::Corrupt;
 
 /// Why an engine does not open.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

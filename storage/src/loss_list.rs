@@ -5,8 +5,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
-
-use crate::limits::LOST_RANGES_MAX;
+use storage_segments::limits::LOST_RANGES_MAX;
 
 /// The losses of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

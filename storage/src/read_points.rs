@@ -7,9 +7,9 @@
 //! Invariants        1. a point is forgotten before positions of its log change (truncation,
 //!                   compaction, removal). 2. at most [`READ_POINTS_MAX`] points.
 
-use crate::cache::LogSlot;
-use crate::limits::READ_POINTS_MAX;
-use crate::lru::Lru;
+use storage_segments::cache::LogSlot;
+use storage_segments::limits::READ_POINTS_MAX;
+use storage_segments::lru::Lru;
 
 /// A batch boundary in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

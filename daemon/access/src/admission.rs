@@ -10,10 +10,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
-use node::admission::{Admission, Applicant, Evicted, SharedPlaces};
-use node::limit_events::Limit;
-use node::shard::{Protocol, Shard, ShardId};
-use runtime::task;
+use daemon_node::shard::{Protocol, Shard};
+use daemon_node_base::ShardId;
+use daemon_node_base::admission::{Admission, Applicant, Evicted, SharedPlaces};
+use daemon_node_base::limit_events::Limit;
+use daemon_runtime::task;
 
 use super::limits::{
     EVICTION_WAIT, EVICTION_WAIT_STEPS, HANDSHAKE_MEMORY_BYTES, HANDSHAKE_MEMORY_DIVISOR,

@@ -10,15 +10,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use daemon_node::shard::Shard;
+use daemon_node::{controller, peers};
+use daemon_node_base::append::Author;
+use daemon_runtime::task;
 use kafka_lite::catalog::AUDIT_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use node::partition::Author;
-use node::shard::Shard;
-use node::{controller, peers};
-use runtime::task;
 use security::audit::{AuditLog, Event, Kind};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
 use super::limits::{
@@ -127,7 +127,7 @@ async fn store(shard: &Rc<Shard>, batch: Vec<u8>) -> Result<(), ErrorCode> {
         0,
         Author::Broker,
         batch,
-        storage::Urgency::Prompt,
+        storage_journal::flush::Urgency::Prompt,
     )
     .await;
     appended.map(drop).map_err(|fault| fault.error)

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use config::limits::TRIAL_TOPIC;
-use node::shard::Shard;
-use runtime::stream::refusal::explain_to_server;
-use runtime::stream::tls_error;
+use daemon_config::limits::TRIAL_TOPIC;
+use daemon_node::shard::Shard;
+use daemon_runtime::stream::refusal::explain_to_server;
+use daemon_runtime::stream::tls_error;
 use security::access::Access;
 use security::acl::{ANONYMOUS, Operation};
 use security::audit::{Event, Kind, shorten};
@@ -264,7 +264,7 @@ impl Client {
         if self.doctor.get().is_some() || resource.strip_prefix("Topic:") == Some(TRIAL_TOPIC) {
             ACCESS_DENIED.count_with_example(&detail);
         } else {
-            if self.listener.config.protocol != config::listener::ListenerProtocol::Admin {
+            if self.listener.config.protocol != daemon_config::listener::ListenerProtocol::Admin {
                 super::limits::CLIENT_DENIED.count_with_example(&detail);
             }
             ACCESS_DENIED.reached(detail);

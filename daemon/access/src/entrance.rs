@@ -10,12 +10,12 @@ use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::listener::{Authentication, ListenerProtocol};
-use node::shard::{Protocol, Shard};
-use runtime::net::TcpStream;
-use runtime::stream::Stream;
-use runtime::sys::socket;
-use runtime::task;
+use daemon_config::listener::{Authentication, ListenerProtocol};
+use daemon_node::shard::{Protocol, Shard};
+use daemon_runtime::net::TcpStream;
+use daemon_runtime::stream::Stream;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use rustls::ServerConfig;
 use security::certificate::common_name;
 

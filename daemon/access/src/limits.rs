@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use node::limit_events::Limit;
+use daemon_node_base::limit_events::Limit;
 
 /// Memory of a TLS handshake whose input stays below `TLS_SMALL_HANDSHAKE_BYTES`, in bytes. One
 /// with more input counts against [`LOGINS_MAX`] too.
@@ -146,7 +146,7 @@ pub(super) static QUOTA: Limit = Limit::new(
 const MEMORY_BYTES_PER_SERIES: u64 = 256 << 10;
 
 /// Series of one metric of topics or users. The smallest of any more are only counted.
-pub fn series_max(process: &node::shard::Process) -> usize {
+pub fn series_max(process: &daemon_node::shard::Process) -> usize {
     let count = process.memory_bytes.div_euclid(MEMORY_BYTES_PER_SERIES);
     usize::try_from(count).unwrap_or(usize::MAX)
 }

@@ -9,12 +9,12 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use config::listener::{Authentication, ListenerConfig, ListenerProtocol};
-use config::tls::server::ServerTls;
-use config::{HostPort, machine_name};
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
+use daemon_config::listener::{Authentication, ListenerConfig, ListenerProtocol};
+use daemon_config::tls::server::ServerTls;
+use daemon_config::{HostPort, machine_name};
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use rustls::ServerConfig;
 use security::crl::{CertificateId, Revocations};
 use tracing::debug;

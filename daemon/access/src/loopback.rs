@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
-use config::HostPort;
+use daemon_config::HostPort;
 use tracing::warn;
 
 /// The second socket of a listener that is `bound` here. To be called after all configured

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use config::security::random_bytes;
-use node::shard::Shard;
-use runtime::io::helper_thread::Helper;
+use daemon_config::security::random_bytes;
+use daemon_node::shard::Shard;
+use daemon_runtime::io::helper_thread::Helper;
 use security::user::PasswordCheck;
 use tracing::error;
 

@@ -3,9 +3,9 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use node::shard::Shard;
-use node::shared_settings::has_member_with_login;
-use runtime::lock::lock;
+use daemon_node::shard::Shard;
+use daemon_node::shared_settings::has_member_with_login;
+use daemon_runtime::lock::lock;
 use tokio::sync::Notify;
 
 static HAS_LOGINS: AtomicBool = AtomicBool::new(false);
@@ -34,7 +34,7 @@ pub(crate) fn update(shard: &Shard) {
     }
 }
 
-/// The text of the [`config::local_socket::Announcement`]; `None` while there is no socket.
+/// The text of the [`daemon_config::local_socket::Announcement`]; `None` while there is no socket.
 pub fn announcement() -> Option<String> {
     lock(&ANNOUNCEMENT).clone()
 }

@@ -2,8 +2,8 @@
 
 use std::sync::{LazyLock, Mutex};
 
-use node::shard::Shard;
-use runtime::lock::lock;
+use daemon_node::shard::Shard;
+use daemon_runtime::lock::lock;
 use security::refused_logins::{Attempt, Entry, RefusedLogins};
 
 use super::Client;

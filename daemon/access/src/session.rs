@@ -7,17 +7,17 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
+use daemon_node::shard::{Process, Protocol, Shard};
+use daemon_node_base::admission::Applicant;
 use kafka_lite::catalog::{CatalogSnapshot, Topic, TopicId};
 use kafka_lite::error_code::ErrorCode;
-use node::admission::Applicant;
-use node::shard::{Process, Protocol, Shard};
 use security::access::Resource;
 use security::acl::{ANONYMOUS, Operation};
 use security::quota::{self, Account, Direction, Quota, Usage};
 use security::revocation::Grant;
 use security::throttled_time::{ThrottledTime, ThrottledTimes};
 use security::user::{Hash, PasswordCheck};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::limits::{CONNECTIONS_PER_USER, QUOTA, REMEMBERED_TOPICS_MAX, series_max};
 use super::users::UserTicket;

@@ -6,10 +6,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use node::limit_events::Limit;
-use node::memory::{Charge, Kind, prices};
-use node::shard::{Process, Protocol, Shard, ShardId};
-use runtime::lock::lock;
+use daemon_config::pool::{Kind, prices};
+use daemon_node::shard::{Process, Protocol, Shard};
+use daemon_node_base::ShardId;
+use daemon_node_base::limit_events::Limit;
+use daemon_node_base::pool::Charge;
+use daemon_runtime::lock::lock;
 
 /// The Kafka connections that the owner's commands may open beyond the limit.
 const OWNER_CONNECTION_COUNT: u64 = 16;
@@ -98,7 +100,7 @@ fn price(protocol: Protocol, transport: Transport) -> (Kind, u64) {
 
 /// The configured limit of a protocol, or else how many of its connections an empty pool holds.
 pub fn connections_alone(process: &Process, protocol: Protocol) -> u64 {
-    let empty = config::pool::Ledger::new(process.memory.pool.ledger().pool_bytes());
+    let empty = daemon_config::pool::Ledger::new(process.memory.pool.ledger().pool_bytes());
     let (kind, bytes) = price(protocol, Transport::Plain);
     let fitting = empty.free_bytes(kind).div_euclid(bytes);
     process.connections_max(protocol).unwrap_or(fitting)

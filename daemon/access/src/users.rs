@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use node::shard::{Process, Protocol};
+use daemon_node::shard::{Process, Protocol};
 use security::user::default_share;
 
 use super::lock;

@@ -14,9 +14,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use access::entrance::{MTLS, NO_COMMON_NAME};
-use access::limits::CHANGE_WITHOUT_QUORUM;
-use access::{Client, Listener, Session};
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -24,12 +21,15 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use daemon_access::entrance::{MTLS, NO_COMMON_NAME};
+use daemon_access::limits::CHANGE_WITHOUT_QUORUM;
+use daemon_access::{Client, Listener, Session};
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_runtime::task;
 use fleet::Order;
 use futures_util::{StreamExt, stream};
-use node::controller;
-use node::shard::Shard;
-use node::shard::control::Control;
-use runtime::task;
 use security::access::{Access, Resource};
 use security::acl::Operation;
 use security::kafka::changes::UNKNOWN;
@@ -195,9 +195,9 @@ pub(super) async fn guard(
 ) -> Response {
     let mut response = serve(Arc::clone(&guard), peer.clone(), request, next).await;
     if !guard.listener.config.authenticates()
-        && let Some(Ok(socket)) = access::proof::announcement().map(HeaderValue::try_from)
+        && let Some(Ok(socket)) = daemon_access::proof::announcement().map(HeaderValue::try_from)
     {
-        (response.headers_mut()).insert(config::local_socket::HEADER, socket);
+        (response.headers_mut()).insert(daemon_config::local_socket::HEADER, socket);
     }
     // A browser keeps six idle connections, so three browsers would make all other clients wait.
     if peer.is_crowded() {

@@ -10,8 +10,8 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use bridge_service::{Resend, ResendError, Start};
-use mirror_service::replay::ReplayStart;
+use daemon_bridge::{Resend, ResendError, Start};
+use daemon_mirror::replay::ReplayStart;
 use serde_json::json;
 
 use super::Admin;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use node::peers::status::report;
+use daemon_node::peers::status::report;
 
 use super::Admin;
 

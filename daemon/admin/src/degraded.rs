@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use runtime::metrics::{Collector, prometheus};
+use daemon_runtime::metrics::{Collector, prometheus};
 use tokio::sync::watch;
 
 use super::listener::AdminListener;

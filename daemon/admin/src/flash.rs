@@ -1,10 +1,10 @@
 //! The flash below the data directory, as a fact for the health checks and as metrics.
 
+use daemon_node::shard::Process;
+use daemon_runtime::io::flash::FlashKind;
+use daemon_runtime::limits::FLASH_PAGE_BYTES;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use health::wear::{CYCLES, Card, Life, RAW_FLASH_CYCLES};
-use node::shard::Process;
-use runtime::io::flash::FlashKind;
-use runtime::limits::FLASH_PAGE_BYTES;
-use runtime::metrics::{Collector, Family, Kind};
 
 /// `None` on other disks. The kernel answers from its memory, so a hanging card does not block it.
 pub(crate) fn card(process: &Process) -> Option<Card> {

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use daemon_kafka::group_service::coordinator;
+use daemon_node::shard::Shard;
+use daemon_runtime::metrics::{Collector, Family, Kind, Sample};
 use kafka_coordinator::group::Coordinator;
-use kafka_server::group_service::coordinator;
-use node::shard::Shard;
-use runtime::metrics::{Collector, Family, Kind, Sample};
 use security::access::{Access, Resource};
 use security::acl::Operation;
 

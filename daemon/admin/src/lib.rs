@@ -43,7 +43,6 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 
-use ::access::Listener;
 use axum::Router;
 use axum::extract::connect_info::IntoMakeServiceWithConnectInfo;
 use axum::extract::{Extension, Request, State};
@@ -51,17 +50,18 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use bridge_service::Bridges;
-use config::Config;
-use config::local_socket::CLIENT_ADDRESS;
+use daemon_access::Listener;
+use daemon_bridge::Bridges;
+use daemon_config::Config;
+use daemon_config::local_socket::CLIENT_ADDRESS;
+use daemon_node::shard::control::Control;
+use daemon_node::shard::{Process, Shard};
+use daemon_runtime::io::disk::FileDriver;
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
+use daemon_runtime::sys::memory::ResidentMemory;
 use health::Finding;
 use health::certificates::Files;
-use node::shard::control::Control;
-use node::shard::{Process, Shard};
-use runtime::io::disk::FileDriver;
-use runtime::lock::lock;
-use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
-use runtime::sys::memory::ResidentMemory;
 use tracing::{error, warn};
 
 pub use self::bundle_users::{BundleProblems, import_bundle_users};
@@ -114,16 +114,16 @@ impl Admin {
                 }
             }
         }
-        let mut lags = node::readers::Report::default();
+        let mut lags = storage_policy::readers::Report::default();
         if !self.bridges.all().is_empty() && silent == 0 {
-            let of_node = |shard| async move { node::readers::of_node(&shard).await };
+            let of_node = |shard| async move { daemon_node::readers::of_node(&shard).await };
             lags = self.control.ask_async(0, of_node).await.unwrap_or_default();
         }
         for bridge in self.bridges.all() {
             bridge.collect(&mut process, &lags);
         }
         self.orders.collect(&mut process);
-        node::limit_events::collect(&mut process);
+        daemon_node_base::limit_events::collect(&mut process);
         process.number(&DISCARD, &[], u64::from(self.discards_records));
         process_info::collect(&mut process, false);
         process.number(&SILENT, &[], silent);
@@ -277,7 +277,7 @@ async fn health(State(admin): State<Arc<Admin>>) -> Response {
 
 /// Ready means that every shard answers and takes records; HTTP starts after recovery.
 async fn readiness(State(admin): State<Arc<Admin>>) -> Response {
-    let trouble = admin.control.ask_all(node::health::trouble).await;
+    let trouble = admin.control.ask_all(daemon_node::health::trouble).await;
     // An update that has made a key unreadable must not count as good.
     let of_listener = || {
         lock(&admin.files)
@@ -321,7 +321,7 @@ async fn metrics(
 
 #[cfg(feature = "count-allocations")]
 fn add_allocations(collector: &mut Collector) {
-    let (count, bytes) = runtime::sys::counting_allocator::counted();
+    let (count, bytes) = daemon_runtime::sys::counting_allocator::counted();
     collector.number(&ALLOCATIONS, &[], count);
     collector.number(&ALLOCATED, &[], bytes);
 }

@@ -4,7 +4,7 @@
 //!                   may buffer (hyper: 400 KiB of headers) times their number is all that the
 //!                   control thread holds for others.
 //! Invariants        1. at most [`ADMIN_CONNECTIONS_MAX`] are served. Until its first request is
-//!                      authenticated, a connection is subject to `node::admission` instead.
+//!                      authenticated, a connection is subject to `daemon_node_base::admission` instead.
 //!                   2. none is open for longer than [`ADMIN_CONNECTION_TIMEOUT`], so that silent
 //!                      ones do not keep others out.
 //!                   3. a connection is closed when the login of its last request is revoked.
@@ -18,16 +18,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use access::Client;
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
-use config::local_socket::CLIENT_ADDRESS;
+use daemon_access::Client;
+use daemon_config::local_socket::CLIENT_ADDRESS;
+use daemon_node::shard::control::Control;
+use daemon_node_base::admission::{Admission, Applicant, SLOT_CHECK_INTERVAL};
+use daemon_node_base::limit_events::Limit;
+use daemon_runtime::sys::process::open_files_max;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse, OptionFuture};
-use node::admission::{Admission, Applicant, SLOT_CHECK_INTERVAL};
-use node::limit_events::Limit;
-use node::shard::control::Control;
-use runtime::sys::process::open_files_max;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -54,10 +54,10 @@ static ADMIN_TIMEOUT: Limit = Limit::new(
 /// A listener that keeps the limits.
 pub(super) struct AdminListener {
     listener: TcpListener,
-    /// See [`access::loopback`].
+    /// See [`daemon_access::loopback`].
     other_loopback: Option<TcpListener>,
     /// `None` while the broker has no shards.
-    served: Option<(Arc<access::Listener>, Arc<Control>)>,
+    served: Option<(Arc<daemon_access::Listener>, Arc<Control>)>,
     admission: Arc<Admission>,
     places_max: usize,
     /// For the connections that have authenticated.
@@ -135,7 +135,7 @@ impl Connected<IncomingStream<'_, AdminListener>> for Peer {
 impl AdminListener {
     pub(super) fn new(
         listener: TcpListener,
-        served: Option<(Arc<access::Listener>, Arc<Control>)>,
+        served: Option<(Arc<daemon_access::Listener>, Arc<Control>)>,
     ) -> Self {
         ADMIN_CONNECTIONS.register();
         ADMIN_TIMEOUT.register();
@@ -196,7 +196,7 @@ impl Connected<IncomingStream<'_, HttpClients>> for Peer {
 }
 
 fn bind_other_loopback(listener: &TcpListener) -> Option<TcpListener> {
-    let socket = access::loopback::bind_other(listener.local_addr().ok()?)?;
+    let socket = daemon_access::loopback::bind_other(listener.local_addr().ok()?)?;
     socket.set_nonblocking(true).ok()?;
     TcpListener::from_std(socket).ok()
 }
@@ -249,7 +249,7 @@ impl Listener for AdminListener {
 }
 
 async fn wait_until_revoked(peer: Peer, control: Option<Arc<Control>>) {
-    let mut revocations = access::watch_revocations();
+    let mut revocations = daemon_access::watch_revocations();
     while revocations.changed().await.is_ok() {
         let client = peer.last_login().clone();
         if let Some((client, control)) = client.zip(control.as_ref()) {

@@ -1,7 +1,7 @@
 //! The Unix socket by which a command proves that the gateway's owner runs it.
 //!
 //! A client's address proves nothing, because every local user and every proxy connects from
-//! loopback. See [`config::local_socket`] for where the socket is.
+//! loopback. See [`daemon_config::local_socket`] for where the socket is.
 //!
 //! Invariants        1. the file has its mode before the socket listens.
 //!                   2. a client counts as the owner only if that mode kept other users out.
@@ -12,10 +12,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use access::proof;
 use axum::serve::Listener;
-use config::local_socket::{self, Announcement, SERVICE_DIRECTORY};
-use node::shard::control::NoAnswer;
+use daemon_access::proof;
+use daemon_config::local_socket::{self, Announcement, SERVICE_DIRECTORY};
+use daemon_node::shard::control::NoAnswer;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -185,7 +185,7 @@ async fn dispatch(mut client: LocalClient, admin: Arc<Admin>, http: mpsc::Sender
         && let Ok(socket) = client.stream.into_inner().into_std()
     {
         let served = (admin.control).execute(0, move |shard| {
-            kafka_server::serve_owner(shard, socket, node_id);
+            daemon_kafka::serve_owner(shard, socket, node_id);
         });
         // A shard that stops closes the connection.
         let _stopping: Result<(), NoAnswer> = served.await;

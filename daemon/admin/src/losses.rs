@@ -14,7 +14,7 @@ use crate::mirrors::axum_json;
 pub(super) async fn list(State(admin): State<Arc<Admin>>) -> Response {
     match admin
         .control
-        .ask(0, |shard| node::losses::report(shard))
+        .ask(0, |shard| daemon_node::losses::report(shard))
         .await
     {
         Ok(report) => axum_json(&json!(report)),

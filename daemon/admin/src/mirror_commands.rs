@@ -6,7 +6,7 @@ use admin_api::mirrors::{Decision, HeldCommands};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use mirror_service::commands::held;
+use daemon_mirror::commands::held;
 use serde_json::json;
 
 use super::Admin;

@@ -8,9 +8,9 @@ use admin_api::mirrors::{Replayed, ReplayedPartition};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use mirror_service::replay::{self, Queued, Replay, ReplayStart};
-use mirror_service::selection::select;
-use node::shard::Shard;
+use daemon_mirror::replay::{self, Queued, Replay, ReplayStart};
+use daemon_mirror::selection::select;
+use daemon_node::shard::Shard;
 use serde_json::json;
 
 use super::Admin;

@@ -11,17 +11,17 @@ use axum::body::Bytes;
 use axum::extract::{Extension, Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use daemon_mirror::selection::{TopicSelection, select};
+use daemon_node::shard::Shard;
+use daemon_site::ledger::Ticket;
+use daemon_transform::request::{PartitionRequest, RequestError};
 use kafka_lite::catalog::{Topic, is_internal};
-use mirror::{DEAD_LETTER_SUFFIX, REQUESTED_SUFFIX};
-use mirror_service::selection::{TopicSelection, select};
-use node::shard::Shard;
+use mirror_policy::topic_names::{DEAD_LETTER_SUFFIX, REQUESTED_SUFFIX};
 use security::access::Resource;
 use security::acl::Operation;
 use serde_json::json;
-use site_service::ledger::Ticket;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use transform::request::Selection;
-use transform_service::request::{PartitionRequest, RequestError};
 
 use super::Admin;
 use super::access::Caller;
@@ -96,7 +96,7 @@ impl Request {
         let selection = Selection {
             times_ms: Some(from_ms?..to_ms?).filter(|times| !times.is_empty())?,
             key,
-            selects_key: mqtt::filter::selects_key,
+            selects_key: mqtt_wire::filter::selects_key,
         };
         Some(Self {
             mirror,

@@ -12,11 +12,11 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use config::mirror::MirrorConfig;
-use mirror::DEAD_LETTER_SUFFIX;
+use daemon_config::mirror::MirrorConfig;
+use daemon_mirror::selection::select;
+use daemon_mirror::verify::{self, Verify};
 use mirror::verify::Request;
-use mirror_service::selection::select;
-use mirror_service::verify::{self, Verify};
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
 use serde_json::json;
 
 use super::Admin;

@@ -11,12 +11,12 @@ use admin_api::mirrors::{self as api, Paused, RetriedTopic};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use daemon_mirror::control;
+use daemon_mirror::retry::{Queued, Retried, Retry};
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::{Control, NoAnswer};
 use kafka_lite::order::StableSort;
-use mirror::DEAD_LETTER_SUFFIX;
-use mirror_service::control;
-use mirror_service::retry::{Queued, Retried, Retry};
-use node::shard::Shard;
-use node::shard::control::{Control, NoAnswer};
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
 use serde_json::{Value, json};
 
 use super::Admin;
@@ -120,7 +120,7 @@ pub(super) fn check_known(shard: &Shard, name: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let names = settings.mirrors.iter().map(|mirror| mirror.name.clone());
-    let choices = config::hint::choices("mirrors", names);
+    let choices = daemon_config::hint::choices("mirrors", names);
     Err((
         StatusCode::NOT_FOUND,
         format!("there is no mirror {name}; {choices}\n"),

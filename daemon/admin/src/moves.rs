@@ -12,11 +12,11 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
 use cluster::control::Operation;
+use daemon_node::controller::{self, OperationError};
+use daemon_node::shard::Shard;
+use daemon_node::{peers, route};
+use daemon_runtime::task;
 use kafka_lite::catalog::{Availability, Topic};
-use node::controller::{self, OperationError};
-use node::shard::Shard;
-use node::{peers, route};
-use runtime::task;
 use serde_json::{Value, json};
 
 use super::Admin;

@@ -10,19 +10,21 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use bridge_service::{BridgeStatus, BridgeTask};
 use bytes::Bytes;
-use mqtt_server::limits::MQTT_STATUS_TIMEOUT;
-use mqtt_server::metrics::Totals;
-use mqtt_server::shares::ShareStatus;
-use mqtt_server::status::{ClientStatus, MqttStatus};
-use mqtt_server::{MqttService, home};
-use node::peers::{self, Call};
-use node::readers::{self, ReaderKind, Report};
-use node::shard::control::NoAnswer;
-use node::shard::{Shard, ShardId};
+use daemon_bridge::{BridgeStatus, BridgeTask};
+use daemon_mqtt::shares::ShareStatus;
+use daemon_mqtt::status::{ClientStatus, MqttStatus};
+use daemon_mqtt::{MqttService, home};
+use daemon_mqtt_storage::base::limits::MQTT_STATUS_TIMEOUT;
+use daemon_mqtt_storage::base::metrics::Totals;
+use daemon_node::peers::{self, Call};
+use daemon_node::readers;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::NoAnswer;
+use daemon_node_base::ShardId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use storage_policy::readers::{ReaderKind, Report};
 use web::limits::ROWS_MAX;
 use web::query::TextSearch;
 
@@ -120,7 +122,7 @@ async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
         fields.insert("offline".to_owned(), json!(offline));
     }
     if let Some(fields) = status.as_object_mut().filter(|_| shard.is_clustered()) {
-        let home_node = home::is_here(shard).then(|| shard.node_id());
+        let home_node = daemon_mqtt_storage::base::role::is_here(shard).then(|| shard.node_id());
         fields.insert("home_node".to_owned(), json!(home_node));
         // Another node is asked for its own status only if the home has not responded.
         if let Some(node) = home::node(shard).filter(|node| *node != shard.node_id()) {

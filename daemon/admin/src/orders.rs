@@ -18,9 +18,18 @@ use std::time::{Duration, Instant};
 
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
-use config::Config;
-use config::fleet::order_topic;
-use config::mirror::MirrorConfig;
+use daemon_config::Config;
+use daemon_config::fleet::order_topic;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::site::Refusal;
+use daemon_node::site::routes;
+use daemon_outbound::Meter;
+use daemon_outbound::kafka::Problem;
+use daemon_outbound::order_topic::OrderTopic;
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use daemon_site::ledger::{self, Ticket};
+use daemon_site::order_copy;
 use fleet::{
     Action, Claim, Inbox, Ledger, LocalState, MissingSettings, Order, OrderHold, OrderResult,
     Readiness, Rejection, Slot,
@@ -28,15 +37,6 @@ use fleet::{
 use futures_util::future::OptionFuture;
 use health::Finding;
 use kafka_lite::catalog::SITE_SPACE;
-use node::site::Refusal;
-use node::site::routes;
-use outbound::Meter;
-use outbound::kafka::Problem;
-use outbound::order_topic::OrderTopic;
-use runtime::lock::lock;
-use runtime::metrics::{Collector, Family, Kind};
-use site_service::ledger::{self, Ticket};
-use site_service::order_copy;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tower_service::Service;
@@ -360,7 +360,7 @@ impl Task {
                 let committed = shard.catalog().entries_changed_at(SITE_SPACE);
                 let process = shard.process();
                 process.site_source().catalog_version >= committed
-                    && node::site::pending_version(shard).is_none()
+                    && daemon_node::site::pending_version(shard).is_none()
                     && (!process.site.is_awaiting_orders()
                         || routes::current(shard).are_early_records_stored())
             });

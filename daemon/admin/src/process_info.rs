@@ -9,12 +9,12 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use admin_api::process as api;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use config::load::Setting;
-use config::site::is_site_key;
+use daemon_config::load::Setting;
+use daemon_config::site::is_site_key;
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::numa::Place;
 use health::bottleneck::Bottleneck;
-use runtime::lock::lock;
-use runtime::metrics::{Collector, Family, Kind};
-use runtime::numa::Place;
 use serde_json::json;
 
 static SETTINGS: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
@@ -113,9 +113,9 @@ pub fn replace_setting(reloaded: Setting) {
 }
 
 /// Records the site settings that have come into force.
-pub fn replace_site_settings(config: &config::Config, source: &node::site::Source) {
+pub fn replace_site_settings(config: &daemon_config::Config, source: &daemon_node::site::Source) {
     let mut all = settings();
-    all.retain(|one| !is_site_key(&one.key) || config::keys::find(&one.key).is_some());
+    all.retain(|one| !is_site_key(&one.key) || daemon_config::keys::find(&one.key).is_some());
     for setting in config.site_text.settings() {
         match all.iter_mut().find(|one| one.key == setting.key) {
             Some(known) => *known = setting,
@@ -132,7 +132,8 @@ pub fn keys_needing_restart(loaded: &[Setting]) -> Vec<String> {
     for one in loaded.iter().chain(current.iter()) {
         let is_same = |other: &Setting| other.key == one.key && other.value == one.value;
         let is_unchanged = loaded.iter().any(is_same) && current.iter().any(is_same);
-        let reloads = || config::keys::change_of(&one.key).is_none_or(|change| change.reloads());
+        let reloads =
+            || daemon_config::keys::change_of(&one.key).is_none_or(|change| change.reloads());
         if !is_unchanged && !reloads() && !keys.contains(&one.key) {
             keys.push(one.key.clone());
         }
@@ -153,14 +154,14 @@ pub(crate) fn description() -> Description {
     let directory = std::env::current_dir().unwrap_or_default();
     api::Process {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        host: config::machine_name(),
+        host: daemon_config::machine_name(),
         cluster_id: CLUSTER_ID.get().cloned(),
         uptime_seconds: uptime().as_secs(),
         config_file: FILE.get().cloned().flatten(),
         working_directory: Some(directory.display().to_string()),
         io_driver: DRIVER.get().map(|name| (*name).to_owned()),
         layout: lock(&LAYOUT).as_ref().map(describe_layout),
-        bottleneck: node::bottleneck::recent(),
+        bottleneck: daemon_node::bottleneck::recent(),
         settings: settings().iter().map(api::Setting::from).collect(),
         site_revision: *lock(&SITE_REVISION),
         ignored_site_edits: lock(&IGNORED_EDITS).clone(),

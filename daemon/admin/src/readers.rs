@@ -6,8 +6,9 @@ use admin_api::readers::{self as api, Forgotten, ForgottenTopic, Readers};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use node::readers::{self, ForgetError, Reader, ReaderKind, Summary};
+use daemon_node::readers::{self, ForgetError};
 use serde_json::json;
+use storage_policy::readers::{Reader, ReaderKind, Summary};
 
 use super::Admin;
 use super::mirrors::{axum_json, failed};

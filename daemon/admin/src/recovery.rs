@@ -7,8 +7,8 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use node::controller::{describe_recovery, recover};
-use runtime::task;
+use daemon_node::controller::{describe_recovery, recover};
+use daemon_runtime::task;
 
 use super::Admin;
 
@@ -26,7 +26,7 @@ pub(super) async fn abandon(
     Path(id): Path<i32>,
 ) -> Response {
     let outcome = admin.control.call(0, move |shard, answer| {
-        drop(answer.send(node::abandon_node(shard, id, method != Method::POST)));
+        drop(answer.send(daemon_node::abandon_node(shard, id, method != Method::POST)));
     });
     match outcome.await {
         Ok(Ok(())) => "ok\n".into_response(),

@@ -10,19 +10,21 @@ use axum::extract::{Extension, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use config::site::TEXT_BYTES_MAX;
-use config::value::printable;
-use node::readers::{self, Report};
-use node::shard::Shard;
-use node::site::Refusal;
-use node::site::routes::{Route, accept, for_owner};
+use daemon_config::site::TEXT_BYTES_MAX;
+use daemon_node::readers;
+use daemon_node::shard::Shard;
+use daemon_node::site::Refusal;
+use daemon_node::site::routes::{accept, for_owner};
+use daemon_site::apply::{self, Action};
+use daemon_site::ledger::Ticket;
+use health::text::printable;
+use routes::Route;
 use security::access::Resource;
 use security::acl::Operation;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use site_service::apply::{self, Action};
-use site_service::ledger::Ticket;
+use storage_policy::readers::Report;
 
 use super::Admin;
 use super::access::Caller;
@@ -127,7 +129,7 @@ async fn apply(
     }
     let name = printable(request.file.as_deref().unwrap_or("site.toml"));
     let text = match order {
-        Some(_) => config::former_keys::with_current_names(&request.text),
+        Some(_) => daemon_config::former_keys::with_current_names(&request.text),
         None => request.text,
     };
     let action = Action::Apply {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use daemon_tier::JobResult;
 use serde_json::{Value, json};
-use tier_service::JobResult;
 
 use super::Admin;
 use crate::mirrors::axum_json;
@@ -17,7 +17,7 @@ use crate::mirrors::axum_json;
 pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
     let status = admin
         .control
-        .ask_async(0, |shard| async move { tier_service::status(&shard).await });
+        .ask_async(0, |shard| async move { daemon_tier::status(&shard).await });
     match status.await {
         Ok(status) => axum_json(&json!(status)),
         Err(no_answer) => unavailable(no_answer),
@@ -31,7 +31,7 @@ pub(super) async fn claim(State(admin): State<Arc<Admin>>, method: Method, uri: 
         site => site.flatten().map(str::to_owned),
     };
     let claimed = admin.control.ask_async(0, move |shard| {
-        tier_service::claim(shard, method == Method::POST, site)
+        daemon_tier::claim(shard, method == Method::POST, site)
     });
     claimed
         .await
@@ -41,7 +41,7 @@ pub(super) async fn claim(State(admin): State<Arc<Admin>>, method: Method, uri: 
 /// Uploads all that is committed in the cluster, and the state.
 pub(super) async fn flush(State(admin): State<Arc<Admin>>, method: Method) -> Response {
     let flushed = admin.control.ask_async(0, move |shard| {
-        tier_service::flush(shard, method == Method::POST)
+        daemon_tier::flush(shard, method == Method::POST)
     });
     flushed
         .await

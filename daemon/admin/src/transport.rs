@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use access::{Client, ClientChain, Listener};
-use node::shard::control::Control;
+use daemon_access::{Client, ClientChain, Listener};
+use daemon_node::shard::control::Control;
 use security::certificate::common_name;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

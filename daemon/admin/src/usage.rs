@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::limits::series_max;
+use daemon_access::limits::series_max;
+use daemon_node::shard::Shard;
+use daemon_node::traffic::{self, TopicTotals};
+use daemon_runtime::metrics::{Collector, Family, Kind, Sample};
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
 use kafka_lite::order::StableSort;
-use node::shard::Shard;
-use node::traffic::{self, TopicTotals};
-use runtime::metrics::{Collector, Family, Kind, Sample};
 use security::access::Resource;
 use security::acl::Operation;
 
@@ -35,7 +35,7 @@ pub(super) async fn samples(admin: &Admin, caller: &Caller) -> Vec<Sample> {
 }
 
 fn collect_users(admin: &Admin, caller: &Caller, collector: &mut Collector) {
-    let (mut times, mut omitted_count) = access::throttled_times(&admin.process);
+    let (mut times, mut omitted_count) = daemon_access::throttled_times(&admin.process);
     if caller.is_anonymous_from_network() {
         omitted_count += std::mem::take(&mut times).len();
     }

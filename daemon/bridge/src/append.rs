@@ -12,26 +12,28 @@ use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster::forward::Sequence;
+use daemon_mqtt::MqttService;
+use daemon_mqtt::bridging::DirectBatch;
+use daemon_mqtt::bridging::{OwnRecord, is_rejected, place_of, retaining};
+use daemon_mqtt_storage::base::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::refusals;
+use daemon_mqtt_storage::log::rules;
+use daemon_mqtt_storage::log::topics::Found;
+use daemon_mqtt_storage::state::retained::Retaining;
+use daemon_node::health;
+use daemon_node::ingest::judges_records;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendResult, Author};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use mqtt::filter::is_topic_name;
-use mqtt::mapping::{Publisher, Target};
-use mqtt::message::Message;
-use mqtt_server::bridging::retained::{self, Retaining};
-use mqtt_server::bridging::topics::{self, Found};
-use mqtt_server::bridging::{DirectBatch, PartitionRef};
-use mqtt_server::bridging::{OwnRecord, is_rejected, place_of, retaining};
-use mqtt_server::{MqttService, refusals, rules};
-use node::health;
-use node::ingest::judges_records;
-use node::losses::Cause;
-use node::partition::AppendResult;
-use node::partition::Author;
-use node::peers::Sequence;
-use node::shard::Shard;
-use storage::Urgency;
+use mqtt_mapping::mapping::{Publisher, Target};
+use mqtt_wire::filter::is_topic_name;
+use mqtt_wire::message::Message;
+use storage_journal::flush::Urgency;
+use storage_policy::losses::Cause;
 
-use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 use crate::losses::count_dropped;
 
 /// Of each message whether it is committed, or why not.
@@ -79,7 +81,8 @@ pub(crate) async fn append_all(
         match place_of(shard, publisher, message).await {
             Ok((place, target)) => {
                 if message.retain && is_deliverable {
-                    let admission = retained::admit(shard, message).await;
+                    let admission =
+                        daemon_mqtt_storage::state::retained::admit(shard, message).await;
                     retained.extend(
                         retaining(shard, admission, message, client_id).map(|one| (number, one)),
                     );
@@ -139,7 +142,8 @@ async fn retain(shard: &Rc<Shard>, messages: BTreeMap<usize, Retaining>, outcome
         Some(async move {
             (
                 number,
-                retained::retain(shard, place, vec![(offset, message)]).await,
+                daemon_mqtt_storage::state::retained::retain(shard, place, vec![(offset, message)])
+                    .await,
             )
         })
     });
@@ -184,7 +188,7 @@ fn start_all(
     let sequence = Sequence::default();
     Vec::from_iter(groups.iter().map(|group| {
         for (number, ..) in &group.members {
-            retained::write_ahead(
+            daemon_mqtt_storage::state::retained::write_ahead(
                 shard,
                 group.place,
                 urgency,
@@ -213,7 +217,7 @@ fn start(
     place: PartitionRef,
     sequence: &Sequence,
     members: &[Member],
-    retained: Vec<retained::Ticket>,
+    retained: Vec<mqtt::retained::Ticket>,
     urgency: Urgency,
 ) -> impl Future<Output = Result<AppendResult, String>> + use<> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -307,16 +311,16 @@ async fn append_one(
         return Ok(None);
     }
     let other = target.clone().fall_back();
-    let find = || topics::find(shard, &other);
+    let find = || daemon_mqtt_storage::log::topics::find(shard, &other);
     if find() == Found::Missing {
-        let made = topics::make(shard, other.topic.clone()).await;
+        let made = daemon_mqtt_storage::log::topics::make(shard, other.topic.clone()).await;
         made.map_err(|code| reason(shard, &other.topic, code))?;
     }
     let Found::Place(place) = find() else {
         return told(shard, client_id, &target.topic, (place, 0), &result);
     };
-    if topics::is_limit_too_low(shard, place, &message.payload) {
-        topics::raise_limit(shard, place).await;
+    if daemon_mqtt_storage::log::topics::is_limit_too_low(shard, place, &message.payload) {
+        daemon_mqtt_storage::log::topics::raise_limit(shard, place).await;
     }
     let record = OwnRecord::new(shard, place, message, &other, client_id);
     let member = (*number, other, record);
@@ -330,7 +334,7 @@ async fn append_one(
     )
     .await;
     if matches!(&result, Ok(Err(fault)) if self::is_too_large(fault.error))
-        && !topics::is_limit_too_low(shard, place, &message.payload)
+        && !daemon_mqtt_storage::log::topics::is_limit_too_low(shard, place, &message.payload)
     {
         // The remote broker would send it for ever, ahead of all others.
         let reason = format!("it exceeds max.message.bytes of topic {}", member.1.topic);

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bridge::BrokerLimits;
-use config::mqtt_bridge::{BridgeConfig, Protocol};
-use config::security::BridgeSecurity;
-use outbound::{Meter, StallMonitor, tokio_stream};
+use daemon_config::mqtt_bridge::{BridgeConfig, Protocol};
+use daemon_config::security::BridgeSecurity;
+use daemon_outbound::{Meter, StallMonitor, tokio_stream};
+use daemon_runtime::sys::socket::give_up_after;
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::v5;
-use runtime::sys::socket::give_up_after;
 use tokio::time::timeout;
 
 use super::codec::{self, Packet};

@@ -7,13 +7,13 @@
 use bridge::echo::is_origin;
 use bridge::inbound::{Request, RequestKind};
 use bytes::{Bytes, BytesMut};
-use config::mqtt_bridge::{BridgeConfig, Protocol};
-use mqtt::message::{Message, MessageProperties, Qos};
-use mqtt::renaming::BridgeFilter;
-use node::losses::Cause;
+use daemon_config::mqtt_bridge::{BridgeConfig, Protocol};
+use mqtt_mapping::renaming::BridgeFilter;
+use mqtt_wire::message::{Message, MessageProperties, Qos};
 use rumqttc::QoS as Qos3;
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::{QoS as Qos5, v5};
+use storage_policy::losses::Cause;
 
 use super::transport::{Frame, variable_integer};
 use crate::limits::MQTT_BRIDGE_RECEIVE_MAX;

@@ -10,24 +10,27 @@ use admin_api::bridges::ResentPartition;
 use bridge::history::{Routes, encode};
 use bridge::{RETRY_PARTITION, StateRecord, StoredCursor};
 use bytes::Bytes;
+use daemon_mqtt::home;
+use daemon_mqtt_storage::base::limits::MQTT_CALL_TIMEOUT;
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
-use mirror::{DEAD_LETTER_SUFFIX, Now, SourceKey};
-use mqtt_server::home;
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::{Isolation, Partition};
-use node::peers::{self, Call};
-use node::shard::Shard;
-use runtime::task;
+use mirror_policy::time::Now;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::SourceKey;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use super::Mode;
 use super::history::{self, LETTERS, LetterCounts, ROUTES, partition_key};
 use super::reads::{self, Query};
 use super::state::{self, Stored, forwarding, log_key};
-use crate::limits::{MQTT_CALL_TIMEOUT, MQTT_FORWARD_RETRY_PAUSE, MQTT_FORWARD_WATCH_PAUSE};
+use crate::limits::{MQTT_FORWARD_RETRY_PAUSE, MQTT_FORWARD_WATCH_PAUSE};
 
 /// Where a replay starts in each partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -139,7 +142,7 @@ impl Resend {
         let bridge = bridge.ok_or_else(|| {
             let all = forwarding(shard).bridges.borrow();
             let names = all.iter().map(|bridge| bridge.config.name.clone());
-            let choices = config::hint::choices("bridges", names);
+            let choices = daemon_config::hint::choices("bridges", names);
             ResendError::NotFound(format!("there is no bridge {name}; {choices}"))
         })?;
         let now = bridge.forward.as_ref().map(|forward| forward.now());
@@ -148,7 +151,7 @@ impl Resend {
                 "bridge {name} forwards nothing"
             )));
         }
-        if !home::is_here(shard) {
+        if !daemon_mqtt_storage::base::role::is_here(shard) {
             return Err("no node is the MQTT home at the moment".to_owned().into());
         }
         self.check_topic(shard)?;
@@ -230,7 +233,7 @@ impl Resend {
                 continue;
             };
             let found =
-                node::call_leader(shard, FindStart(log_key(key), start), Bytes::new()).await;
+                daemon_node::call_leader(shard, FindStart(log_key(key), start), Bytes::new()).await;
             let found = found
                 .map_err(|error| error.to_string())
                 .and_then(|(found, _)| found);

@@ -5,8 +5,8 @@ use std::sync::{LazyLock, Mutex};
 use std::time::Instant;
 
 use bridge::connect_rate::ConnectRate;
-use config::mqtt_bridge::BridgeConfig;
-use runtime::lock::lock;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_runtime::lock::lock;
 
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 static RATE: LazyLock<Mutex<ConnectRate>> = LazyLock::new(Mutex::default);

@@ -5,10 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bridge::{Chunk, RecordId};
-use mirror::SourceKey;
+use daemon_node::shard::Shard;
+use mirror_state::SourceKey;
 use mqtt::session::Cursor;
-use mqtt_server::bridging::desired;
-use node::shard::Shard;
 
 use super::sources::name_of;
 
@@ -30,7 +29,8 @@ pub(super) async fn replaced(
         };
         (topic.get(prefix.len()..).unwrap_or_default().into(), record)
     });
-    let verdicts = desired::are_replaced(shard, local.collect()).await?;
+    let verdicts =
+        daemon_mqtt_storage::state::desired::are_replaced(shard, local.collect()).await?;
     for ((record, _), is_replaced) in records.into_iter().zip(verdicts) {
         replaced.extend(is_replaced.then_some(record));
     }
@@ -45,7 +45,7 @@ pub(super) async fn keep_current(
     key: SourceKey,
     chunk: &mut Chunk,
 ) -> Result<(), String> {
-    let is_of_rule = desired::ownership(shard);
+    let is_of_rule = daemon_mqtt_storage::state::desired::ownership(shard);
     let mut values = Vec::new();
     for (message, _) in &mut chunk.messages {
         let local_topic = message.topic.get(prefix.len()..).unwrap_or_default();

@@ -4,19 +4,20 @@ use std::rc::Rc;
 
 use bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
 use bridge::{StateRecord, StoredCursor};
-use config::mqtt_bridge::BridgeConfig;
-use config::value::LogEnd;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_config::value::LogEnd;
+use daemon_mqtt_storage::log::rules;
+use daemon_node::readers::names::Table;
+use daemon_node::readers::start;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
-use mirror::{Now, SourceKey};
-use mqtt_server::bridging::sessions;
-use mqtt_server::rules;
-use node::readers::names::Table;
-use node::readers::start::{self, OmittedEnd};
-use node::readers::{Reader, ReaderKind};
-use node::shard::Shard;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 use serde::de::DeserializeOwned;
+use storage_policy::readers::omitted::OmittedEnd;
+use storage_policy::readers::{Reader, ReaderKind};
 
 use super::sources::is_selected;
 use super::state::{self, Stored, forwarding};
@@ -95,7 +96,7 @@ pub(super) async fn former_clients(shard: &Rc<Shard>, config: &BridgeConfig) -> 
         let name = super::rename::stored_name(shard, &config.name);
         let address = config.address.to_string();
         let found = shard.call_async(owner, |there| async move {
-            sessions::wait_until_loaded(&there).await;
+            daemon_mqtt_storage::state::sessions::wait_until_loaded(&there).await;
             let mut found = Vec::new();
             for (bridge, stored) in forwarding(&there).stored.borrow().iter() {
                 let sessions = read::<Vec<RemoteSession>>(stored, SESSIONS).into_iter();

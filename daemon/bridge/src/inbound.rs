@@ -16,12 +16,12 @@ use std::time::Instant;
 use bridge::echo::origin;
 use bridge::inbound::BridgeState;
 use bridge::limits::BRIDGE_ECHOES_MAX;
-use config::mqtt_bridge::{BridgeConfig, Protocol};
 use crc32c::crc32c;
-use mqtt::filter::{matches, overlap};
-use mqtt::message::Message;
-use mqtt_server::bridging::{Deliverable, desired, retained};
-use node::shard::Shard;
+use daemon_config::mqtt_bridge::{BridgeConfig, Protocol};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_node::shard::Shard;
+use mqtt_wire::filter::{matches, overlap};
+use mqtt_wire::message::Message;
 
 use super::BridgeTask;
 use super::client::Terms;
@@ -286,13 +286,16 @@ pub(super) fn precedes_resend(config: &BridgeConfig, terms: &Terms) -> bool {
 
 /// The retained message of a topic, or its desired value.
 pub(super) async fn retained_of(shard: &Rc<Shard>, topic: &str) -> Option<Arc<Deliverable>> {
-    if let Some(value) = Box::pin(desired::current(shard, topic)).await {
+    if let Some(value) = Box::pin(daemon_mqtt_storage::state::desired::current(shard, topic)).await
+    {
         return Some(value);
     }
-    retained::wait_until_loaded(shard).await;
-    retained::read(
+    daemon_mqtt_storage::state::retained::wait_until_loaded(shard).await;
+    daemon_mqtt_storage::state::retained::read(
         shard,
-        retained::list_retained(shard, topic, "", 1).await.pop()?,
+        daemon_mqtt_storage::state::retained::list_retained(shard, topic, "", 1)
+            .await
+            .pop()?,
     )
     .await
 }

@@ -6,24 +6,28 @@ use std::time::Duration;
 
 use bridge::limits::BRIDGE_CHUNK_BYTES;
 use bridge::{Chunk, DeadLetters, Message};
-use config::mqtt_bridge::BridgeConfig;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_mqtt_storage::base::refusals;
+use daemon_node::dead_letter;
+use daemon_node::losses::record_rejections;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_node::site::exit::Permit;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record, RecordHeader};
 use kafka_lite::wall_clock::ClockTag;
-use mirror::limits::TOPIC_BYTES_MAX;
-use mirror::{BRIDGE_HEADER, DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
-use mqtt::filter::{is_clean, is_topic_name, matches};
-use mqtt::mapping::CATCH_ALL_TOPIC;
-use mqtt::message::MessageProperties;
-use mqtt::record::RETAIN;
-use mqtt_server::bridging::desired;
-use mqtt_server::refusals;
-use node::dead_letter;
-use node::losses::{Cause, LostFrom, Recipient, RecipientKind, record_rejections};
-use node::shard::Shard;
-use node::shard::control::Control;
-use node::site::exit::{Permit, ReadRedaction, Redaction};
+use mirror_policy::limits::TOPIC_BYTES_MAX;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::SourceKey;
+use mirror_state::dead_letter::{BRIDGE_HEADER, ERROR_HEADER};
+use mqtt_mapping::mapping::CATCH_ALL_TOPIC;
+use mqtt_mapping::record::RETAIN;
+use mqtt_wire::filter::{is_clean, is_topic_name, matches};
+use mqtt_wire::message::MessageProperties;
+use routes::ReadRedaction;
 use serde::{Deserialize, Serialize};
+use storage_policy::losses::{Cause, LostFrom, Recipient, RecipientKind};
+use transform::Redaction;
 
 use super::BridgeTask;
 use super::inbound::{has_payload, retained_of};
@@ -161,7 +165,7 @@ pub(super) async fn read(
 ) -> Result<Chunk, String> {
     let selection = &bridge.forward.selection;
     let (mut chunk, mut redaction) = read_records(shard, permit, bridge, next, monotonic).await?;
-    let is_of_rule = desired::ownership(shard);
+    let is_of_rule = daemon_mqtt_storage::state::desired::ownership(shard);
     for (mut message, refusal) in std::mem::take(&mut chunk.messages) {
         let topic = message.topic.get(selection.prefix.len()..);
         let topic = topic.unwrap_or_default();

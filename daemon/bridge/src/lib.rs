@@ -3,7 +3,7 @@
 //!
 //! What it is        one task per bridge on the control thread: [`client`] speaks to the broker, a
 //!                   shard appends, the core `bridge::inbound` decides.
-//! What it is not    the mapping: that is the listener's (`mqtt_server::bridging`).
+//! What it is not    the mapping: that is the listener's (`daemon_mqtt::bridging`).
 //! Invariants        1. every connection has a client of its own: an acknowledgement cannot reach
 //!                      another connection than the one on which its message came.
 //!                   2. in a cluster only the MQTT home keeps a connection.
@@ -46,16 +46,17 @@ use bridge::inbound::{
     Bridge, BridgeBatch, BridgeCounts, BridgeState, SubscriptionStatus, Subscriptions,
 };
 use bridge::limits::BRIDGE_RETRY_MS;
-use config::Config;
-use config::mqtt_bridge::{BridgeConfig, Protocol};
-use mqtt::renaming::BridgeFilter;
-use mqtt_server::home;
-use node::health::trouble;
-use node::shard::control::Control;
-use node::shard::{Shard, ShardId};
-use outbound::Meter;
-use runtime::lock::lock;
-use runtime::task;
+use daemon_config::Config;
+use daemon_config::mqtt_bridge::{BridgeConfig, Protocol};
+use daemon_mqtt::home;
+use daemon_node::health::trouble;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_node_base::ShardId;
+use daemon_outbound::Meter;
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
+use mqtt_mapping::renaming::BridgeFilter;
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
@@ -306,7 +307,8 @@ impl BridgeTask {
         loop {
             let term = control.ask_async(self.shard, |shard| async move {
                 home::establish(&shard).await;
-                home::term(&shard).filter(|_| home::is_here(&shard))
+                daemon_mqtt_storage::base::role::term(&shard)
+                    .filter(|_| daemon_mqtt_storage::base::role::is_here(&shard))
             });
             match term.await {
                 Ok(term) if term != known => return term,
@@ -330,7 +332,7 @@ impl BridgeTask {
         }
         let _late: Result<(), _> = tokio::time::timeout(
             MQTT_FORWARD_STOP_WAIT,
-            forward.save(control, false, storage::Urgency::Prompt),
+            forward.save(control, false, storage_journal::flush::Urgency::Prompt),
         )
         .await;
     }

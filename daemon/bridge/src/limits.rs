@@ -2,11 +2,6 @@
 
 use std::time::Duration;
 
-pub(crate) use mqtt_server::limits::{
-    MQTT_CALL_TIMEOUT, MQTT_CURSOR_SAVE_INTERVAL, MQTT_LEADER_POLL_INTERVAL,
-    MQTT_MESSAGE_OVERHEAD_BYTES, MQTT_READ_AHEAD_BYTES, MQTT_STATUS_TIMEOUT, MQTT_WATCH_WAIT,
-};
-
 /// Time in seconds for a bridged MQTT broker to accept a connection, TLS and CONNACK included, and
 /// to take what is sent. Then the bridge dials again later.
 pub(crate) const MQTT_BRIDGE_CONNECT_SECONDS: u64 = 15;

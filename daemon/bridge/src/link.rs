@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use bridge::history::{RemoteSession, encode};
 use bridge::inbound::{BridgeState, Setup};
-use config::Config;
-use config::mqtt_bridge::{BridgeConfig, Protocol};
-use config::security::BridgeSecurity;
+use daemon_config::Config;
+use daemon_config::mqtt_bridge::{BridgeConfig, Protocol};
+use daemon_config::security::BridgeSecurity;
+use daemon_mqtt::MqttService;
+use daemon_node::shard::control::Control;
 use kafka_lite::order::StableSort;
-use mirror::refusal::Streak;
-use mqtt_server::MqttService;
-use node::shard::control::Control;
+use mirror_policy::refusal::Streak;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 

@@ -2,9 +2,10 @@
 
 use std::rc::Rc;
 
+use daemon_node::losses;
+use daemon_node::shard::Shard;
 use mirror::{Outcome, Outcomes};
-use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
-use node::shard::Shard;
+use storage_policy::losses::{Cause, Loss, LostFrom, Recipient, RecipientKind};
 
 use super::state::{forwarding, log_key};
 

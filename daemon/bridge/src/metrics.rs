@@ -1,7 +1,7 @@
 //! What bridges count, for `/metrics`.
 
-use node::readers::{ReaderKind, Report};
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use storage_policy::readers::{ReaderKind, Report};
 
 use super::BridgeTask;
 

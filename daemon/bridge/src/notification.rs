@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use daemon_mqtt::bridging::set_bridge_state;
+use daemon_node::shard::control::Control;
 use mqtt::sys::bridge_state_topic;
-use mqtt_server::bridging::set_bridge_state;
-use node::shard::control::Control;
 
 use super::BridgeTask;
 

@@ -10,31 +10,34 @@ use std::time::{Duration, Instant};
 use bridge::limits::BRIDGE_CHUNK_BYTES;
 use bridge::{Chunk, LogBounds, Message};
 use bytes::Bytes;
-use config::mqtt_bridge::BridgeConfig;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_mqtt_storage::base::limits::{MQTT_CALL_TIMEOUT, MQTT_WATCH_WAIT};
+use daemon_mqtt_storage::base::refusals;
+use daemon_mqtt_storage::log::commands::{awaits_time, withhold_restored};
+use daemon_mqtt_storage::log::rules;
+use daemon_node::leader_call::Answered;
+use daemon_node::leader_read::{ReadQuery, read_at_leader, serve_reads};
+use daemon_node::losses;
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::Call;
+use daemon_node::repair;
+use daemon_node::shard::Shard;
+use daemon_node::site::exit::Permit;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use kafka_lite::wall_clock::{Arrival, ClockTag, ExpiryClock};
-use mirror::SourceKey;
-use mqtt::forward::{Selected, Selection};
-use mqtt::history::{Decoder, is_dead_letter};
-use mqtt::record::{Provenance, StoredMessage};
-use mqtt_server::bridging::{awaits_time, withhold_restored};
-use mqtt_server::{refusals, rules};
-use node::leader_call::Answered;
-use node::leader_read::{ReadQuery, read_at_leader, serve_reads};
-use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
-use node::partition::{Isolation, Partition};
-use node::peers::Call;
-use node::repair;
-use node::shard::Shard;
-use node::site::exit::{Permit, ReadRedaction, Redaction};
+use mirror_state::SourceKey;
+use mqtt_mapping::forward::{Selected, Selection};
+use mqtt_mapping::history::{Decoder, is_dead_letter};
+use mqtt_mapping::record::{Provenance, StoredMessage};
+use routes::ReadRedaction;
 use serde::{Deserialize, Serialize};
+use storage_policy::losses::{Cause, Loss, LostFrom, Recipient, RecipientKind};
+use transform::Redaction;
 
 use super::sources::name_of;
 use super::state::log_key;
-use crate::limits::{
-    MQTT_CALL_TIMEOUT, MQTT_FORWARD_LEADER_WAIT, MQTT_FORWARD_READ_BYTES, MQTT_WATCH_WAIT,
-};
+use crate::limits::{MQTT_FORWARD_LEADER_WAIT, MQTT_FORWARD_READ_BYTES};
 
 /// What a leader is asked for, beside the bounds of its log.
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use bridge::Hold;
 use bridge::history::{Routes, encode};
-use config::mqtt_bridge::BridgeConfig;
-use mirror::Now;
-use node::shard::Shard;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_node::shard::Shard;
+use mirror_policy::time::Now;
 
 use super::history::{REMOVED, cursors, read};
 use super::rename::stored_name;

@@ -5,14 +5,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bridge::rename::{NewBridge, RemovedBridge};
-use config::mqtt_bridge::BridgeConfig;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_node::readers::names::{Change, Table};
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_runtime::lock::lock;
 use kafka_lite::order::CollectByInsert;
-use mirror::MirrorNames;
-use mqtt_server::bridging::sessions;
-use node::readers::names::{Change, Table};
-use node::shard::Shard;
-use node::shard::control::Control;
-use runtime::lock::lock;
+use mirror_state::MirrorNames;
 use tracing::info;
 
 use super::BridgeTask;
@@ -101,7 +100,7 @@ async fn find_predecessor(shard: &Rc<Shard>, config: &BridgeConfig) -> Option<St
 
 /// The bridges whose state this shard owns.
 async fn stored_bridges(shard: Rc<Shard>) -> Vec<RemovedBridge> {
-    sessions::wait_until_loaded(&shard).await;
+    daemon_mqtt_storage::state::sessions::wait_until_loaded(&shard).await;
     let all = forwarding(&shard).stored.borrow();
     let with_state = all.iter().filter(|(_, stored)| !stored.is_empty());
     let bridges = with_state.map(|(name, stored)| RemovedBridge {

@@ -6,15 +6,14 @@ use std::sync::Arc;
 
 use bridge::limits::BRIDGE_CHUNK_BYTES;
 use bridge::{Chunk, LogBounds, Message, RETRY_PARTITION};
-use config::mqtt_bridge::BridgeConfig;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_node::shard::Shard;
+use daemon_node::site::exit::Permit;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::wall_clock::ClockTag;
-use mirror::SourceKey;
-use mqtt::record::StoredMessage;
-use mqtt_server::bridging::{desired, retained};
-use node::shard::Shard;
-use node::site::exit::Permit;
+use mirror_state::SourceKey;
+use mqtt_mapping::record::StoredMessage;
 use tracing::warn;
 
 use super::reads::{self, Query, Selector};
@@ -50,7 +49,7 @@ pub(super) async fn read(
     selector: &Selector,
     (key, offset): (SourceKey, i64),
 ) -> Result<Chunk, String> {
-    if !retained::wait_until_loaded(shard).await {
+    if !daemon_mqtt_storage::state::retained::wait_until_loaded(shard).await {
         return Err("it is not loaded yet".to_owned());
     }
     let mut chunk = read_records(shard, permit, selector, (key, offset)).await?;
@@ -59,13 +58,15 @@ pub(super) async fn read(
         last_offsets.insert(Arc::clone(&message.topic), message.offset);
     }
     let (prefix_bytes, mut withheld) = (bridge.forward.selection.prefix.len(), 0_u64);
-    let is_of_rule = desired::ownership(shard);
+    let is_of_rule = daemon_mqtt_storage::state::desired::ownership(shard);
     for (message, defect) in std::mem::take(&mut chunk.messages) {
         if last_offsets.get(&message.topic) != Some(&message.offset) {
             continue;
         }
         let topic = message.topic.get(prefix_bytes..).unwrap_or_default();
-        let current = retained::list_retained(shard, topic, "", 1).await.pop();
+        let current = daemon_mqtt_storage::state::retained::list_retained(shard, topic, "", 1)
+            .await
+            .pop();
         if current.is_none_or(|current| current.offset != message.offset) || is_of_rule(topic) {
             continue;
         }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use bridge::echo::ORIGIN;
 use bridge::inbound::{BridgeState, KeepAlive, RequestKind};
-use mqtt::message::Qos;
-use node::shard::Process;
-use node::shard::control::Control;
-use node::site::order_gate;
-use node::site::routes::Destination;
+use daemon_node::shard::Process;
+use daemon_node::shard::control::Control;
+use daemon_node::site::order_gate;
+use daemon_runtime::lock::lock;
+use mqtt_wire::message::Qos;
+use routes::Destination;
 use rumqttc::mqttbytes::v4;
-use runtime::lock::lock;
 
 use super::client::Client;
 use super::codec::{self, Inbound, Packet, Received};
@@ -249,8 +249,10 @@ impl<'a> Session<'a> {
             .asked_at
             .filter(|_| self.was_idle && !is_receiving)
             .and_then(|at| {
-                let timeout =
-                    mirror::nat::timeout(at - self.heard.1, self.client.terms.response_time)?;
+                let timeout = mirror_policy::nat::timeout(
+                    at - self.heard.1,
+                    self.client.terms.response_time,
+                )?;
                 Some(timeout.saturating_sub(at.elapsed()))
             });
         if idle_left == Some(Duration::ZERO) {
@@ -272,13 +274,13 @@ impl<'a> Session<'a> {
     fn is_idle(&self) -> bool {
         match self.asked_at {
             Some(_) => self.was_idle,
-            None => mirror::nat::timeout(self.heard.1.elapsed(), Duration::ZERO).is_some(),
+            None => mirror_policy::nat::timeout(self.heard.1.elapsed(), Duration::ZERO).is_some(),
         }
     }
 
     /// The transfer time of a large message would hide that a NAT has forgotten the connection.
     fn publish(&mut self, packet: Packet, bytes: usize) -> Result<(), String> {
-        let needs_probe = bytes > mirror::nat::SMALL_REQUEST_BYTES && self.is_idle();
+        let needs_probe = bytes > mirror_policy::nat::SMALL_REQUEST_BYTES && self.is_idle();
         if !needs_probe && self.deferred.is_empty() {
             return self.ask(&packet);
         }

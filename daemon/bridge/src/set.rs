@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use config::Config;
-use config::mqtt_bridge::BridgeConfig;
+use daemon_config::Config;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_node::shard::control::Control;
+use daemon_runtime::lock::lock;
 use futures_util::future::join_all;
-use node::shard::control::Control;
-use runtime::lock::lock;
 use tokio::task::JoinSet;
 
 use super::history::destination;

@@ -8,14 +8,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bridge::{DesiredRules, Forwarder, StoredCursor};
+use daemon_mqtt_storage::log::rules;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
-use mirror::SourceKey;
-use mqtt::history::{History, Order};
-use mqtt::session::PartitionName;
-use mqtt_server::rules;
-use node::readers::{Reader, ReaderKind};
-use node::shard::Shard;
+use mirror_state::SourceKey;
+use mqtt_mapping::history::{History, Order};
+use mqtt_mapping::partition::PartitionName;
+use storage_policy::readers::{Reader, ReaderKind};
 
 use super::history::{self, RULES_VERSION};
 use super::state::Stored;

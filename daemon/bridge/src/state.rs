@@ -10,32 +10,33 @@ use std::sync::Arc;
 
 use bridge::{Hold, RETRY_PARTITION, StateRecord, StoredCursor};
 use bytes::Bytes;
-use config::mqtt_bridge::BridgeConfig;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_mqtt::bridging::CursorStore;
+use daemon_mqtt_storage::base::limits::MQTT_STATUS_TIMEOUT;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_node::cadence::PumpCadence;
+use daemon_node::controller;
+use daemon_node::partition::Partition;
+use daemon_node::peers::{self, Call};
+use daemon_node::readers::{PositionStore, StoreTask};
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::Service;
+use daemon_runtime::task;
 use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use kafka_lite::primitive::Uuid;
-use mirror::SourceKey;
-use mqtt::session::{Cursor, PartitionName, SessionKey};
-use mqtt_server::bridging::{CursorStore, owner_of, sessions};
-use mqtt_server::home;
-use node::cadence::PumpCadence;
-use node::controller;
-use node::partition::Partition;
-use node::peers::{self, Call};
-use node::readers::{
-    LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
-};
-use node::shard::Shard;
-use node::shard::service::Service;
-use runtime::task;
+use mirror_state::SourceKey;
+use mqtt::session::{Cursor, SessionKey};
+use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::Urgency;
-use storage::room::Unmirrored;
+use storage_journal::flush::Urgency;
+use storage_policy::readers::{LocalHold, Position, Reader, ReaderKind, Selection, StoredPosition};
+use storage_policy::room::Unmirrored;
+use storage_segments::log_key::LogKey;
 
 use super::BridgeTask;
 use super::history::{RULES_VERSION, current_rules};
 use super::rename::{names, stored_name};
-use crate::limits::{MQTT_FORWARD_STATE_BYTES, MQTT_STATUS_TIMEOUT};
+use crate::limits::MQTT_FORWARD_STATE_BYTES;
 
 /// The stored values of one bridge.
 pub(super) type Stored = BTreeMap<SourceKey, Vec<u8>>;
@@ -236,10 +237,10 @@ impl PositionStore for BridgeService {
 
 /// The positions of the bridges whose names this shard owns.
 async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredPosition>, String> {
-    if !home::is_loaded(&shard) {
+    if !daemon_mqtt_storage::base::role::is_loaded(&shard) {
         return Err("it is not loaded".to_owned());
     }
-    sessions::wait_until_loaded(&shard).await;
+    daemon_mqtt_storage::state::sessions::wait_until_loaded(&shard).await;
     let (mut positions, names) = (Vec::new(), names(&shard));
     for (stored_name, stored) in forwarding(&shard).stored.borrow().iter() {
         let bridge = names.current(stored_name);
@@ -252,7 +253,7 @@ async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredP
                 Position::keeping_all(offset),
             )
         });
-        positions.extend(node::readers::positions_in(&keys, all));
+        positions.extend(storage_policy::readers::positions_in(&keys, all));
     }
     Ok(positions)
 }
@@ -263,8 +264,8 @@ pub(super) async fn load(shard: Rc<Shard>, bridge: String) -> Result<Stored, Str
     created.map_err(|code| format!("failed to create {MQTT_SESSIONS_TOPIC}: {}", code.name()))?;
     let bridge = stored_name(&shard, &bridge);
     let loaded = shard.call_async(owner_of(&shard, &bridge), |owner| async move {
-        sessions::wait_until_loaded(&owner).await;
-        if sessions::is_corrupt(&owner) {
+        daemon_mqtt_storage::state::sessions::wait_until_loaded(&owner).await;
+        if daemon_mqtt_storage::state::sessions::is_corrupt(&owner) {
             return Err(format!("its cursors in {MQTT_SESSIONS_TOPIC} are corrupt"));
         }
         let stored = forwarding(&owner).stored.borrow();
@@ -355,11 +356,11 @@ async fn write(
             value,
         )
     }));
-    let written = sessions::write_with(shard, &pairs, urgency).await;
+    let written = daemon_mqtt_storage::state::sessions::write_with(shard, &pairs, urgency).await;
     written.map_err(|code| format!("failed to store its cursors: {}", code.name()))?;
     shard
         .call(owner_of(shard, &bridge), move |owner| {
-            sessions::receive(owner, &pairs)
+            daemon_mqtt_storage::state::sessions::receive(owner, &pairs)
         })
         .await;
     Ok(())
@@ -386,7 +387,7 @@ fn apply(shard: &Rc<Shard>, holds: &Holds) {
         let Holds { bridge, holds } = holds.clone();
         shard.send(id, move |there| {
             if holds.is_empty() {
-                node::readers::reload(there);
+                daemon_node::readers::reload(there);
             }
             let partitions = there.state().partitions();
             let reader = Reader::new(ReaderKind::Bridge, &bridge);

@@ -7,12 +7,13 @@
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
-use config::mqtt_bridge::BridgeConfig;
-use mqtt::websocket::{WebSocket, WebSocketError, client as websocket};
-use outbound::tokio_stream::Stream;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_mqtt_storage::base::limits::MQTT_READ_AHEAD_BYTES;
+use daemon_outbound::tokio_stream::Stream;
+use mqtt_wire::websocket::{WebSocket, WebSocketError, client as websocket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
-use crate::limits::{MQTT_BRIDGE_FRAME_BYTES, MQTT_READ_AHEAD_BYTES};
+use crate::limits::MQTT_BRIDGE_FRAME_BYTES;
 
 const CLOSED: &str = "the broker has closed the connection; if it always does, another client may \
                       have the same client.id";

@@ -1,5 +1,5 @@
 //! Moves the MQTT home, and so its bridges, to a node that reaches a broker which this one
-//! cannot. The rule is the mirror's: `mirror::handover`.
+//! cannot. The rule is the mirror's: `mirror_policy::handover`.
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -7,23 +7,24 @@ use std::time::Duration;
 
 use bridge::inbound::BridgeState;
 use bytes::Bytes;
+use daemon_mqtt_storage::base::limits::{MQTT_LEADER_POLL_INTERVAL, MQTT_STATUS_TIMEOUT};
+use daemon_node::append::Location;
+use daemon_node::peers::{self, Call, CallError};
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
-use mirror::handover::{Handover, Step, Uplink};
-use mirror::limits::{LINK_CHECK_TIME, LINK_PROOF_TIME};
-use mirror::refusal::Streak;
-use node::append::Location;
-use node::peers::{self, Call, CallError};
-use node::shard::Shard;
-use node::shard::control::Control;
-use runtime::lock::lock;
-use runtime::task;
+use mirror_policy::handover::{Handover, Step, Uplink};
+use mirror_policy::limits::{LINK_CHECK_TIME, LINK_PROOF_TIME};
+use mirror_policy::refusal::Streak;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tracing::warn;
 
 use super::BridgeTask;
 use super::state::forwarding;
-use crate::limits::{MQTT_FORWARD_UPLINK_INTERVAL, MQTT_LEADER_POLL_INTERVAL, MQTT_STATUS_TIMEOUT};
+use crate::limits::MQTT_FORWARD_UPLINK_INTERVAL;
 
 /// What a bridge knows of the uplinks of the nodes. Shards use it too.
 #[derive(Default)]

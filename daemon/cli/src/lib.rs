@@ -4,5 +4,3 @@
 //! others into one command line.
 
 pub mod command;
-
-pub use kafka_client as client;

@@ -9,14 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use config::address::Address;
+use daemon_config::address::Address;
+use daemon_outbound::metadata::{self, Topic, topic_of};
 use kafka_lite::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_lite::api::metadata::MetadataResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
-use outbound::metadata::{self, topic_of};
-pub use outbound::metadata::{Partition, Topic};
 
 use super::connection::Connection;
 use super::error::{ClientError, check};

@@ -5,17 +5,16 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use config::Config;
-use config::address::Address;
-use config::local_ports::KAFKA_KEY;
-use config::local_socket::{existing, is_bound};
-use config::security::random_bytes;
+use daemon_config::Config;
+use daemon_config::address::Address;
+use daemon_config::local_ports::KAFKA_KEY;
+use daemon_config::local_socket::{existing, is_bound};
+use daemon_config::security::random_bytes;
+use daemon_outbound::kafka_client::{Client, Frame, Sent};
+use daemon_outbound::kafka_problem::{Advice, Peer};
+use daemon_runtime::data_directory::keeps_local_ports;
 use kafka_lite::api::{ApiTable, RequestMessage, ResponseMessage};
 use kafka_lite::sasl::nonce;
-pub use outbound::kafka_client::TLS_ALERT;
-use outbound::kafka_client::{Client, Frame, Sent};
-use outbound::kafka_problem::{Advice, Peer};
-use runtime::data_directory::keeps_local_ports;
 
 use super::error::{ClientError, note_missing_proof};
 use super::limits::{ANSWER_GRACE, CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
@@ -342,8 +341,8 @@ fn unreachable_at(address: &Address, error: &io::Error) -> ClientError {
 /// # Errors
 /// The error of the last address.
 pub fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
-    let addresses = runtime::lookups::resolve(host, port)?;
-    let stream = outbound::connect_directly(addresses, CONNECT_TIMEOUT)?;
+    let addresses = daemon_runtime::lookups::resolve(host, port)?;
+    let stream = daemon_outbound::connect_directly(addresses, CONNECT_TIMEOUT)?;
     stream.set_nodelay(true)?;
     stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     Ok(stream)

@@ -6,10 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use daemon_outbound::kafka_problem::{Problem, ProblemKind, one_line};
 use kafka_lite::catalog::is_internal;
 use kafka_lite::error_code::ErrorCode;
-pub use outbound::kafka_problem::system_words;
-use outbound::kafka_problem::{Problem, ProblemKind, one_line};
 use thiserror::Error;
 
 use super::offsets::TopicPartition;

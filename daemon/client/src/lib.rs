@@ -24,11 +24,10 @@ pub mod local_socket;
 pub mod login;
 pub mod member;
 pub mod offsets;
-pub use kafka_lite::partitioner;
+
 pub mod produce;
 mod retry;
 
-pub use cluster::{Broker, Cluster, Partition, Topic};
-pub use config::address::Address;
+pub use cluster::{Broker, Cluster};
 pub use connection::{Answer, Connection};
 pub use error::ClientError;

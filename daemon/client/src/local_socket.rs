@@ -10,12 +10,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use config::address::Address;
-use config::load::{self, Flags};
-use config::local_socket::{self, ACCEPTED, Announcement};
-use config::value::{ADMIN, url};
-use config::{Config, HostPort, environment};
-use outbound::http::Request;
+use daemon_config::address::Address;
+use daemon_config::load::{self, Flags};
+use daemon_config::local_socket::{self, ACCEPTED, Announcement};
+use daemon_config::value::{ADMIN, url};
+use daemon_config::{Config, HostPort, environment};
+use daemon_outbound::http::Request;
 
 use super::connection::dial;
 use super::limits::{ADMIN_RESPONSE_BYTES_MAX, CONNECT_TIMEOUT, REQUEST_TIMEOUT};

@@ -6,11 +6,11 @@ use std::io;
 use std::net::TcpStream;
 use std::sync::{Arc, OnceLock};
 
-use config::oauth::TokenSource;
+use daemon_config::oauth::TokenSource;
+use daemon_outbound::blocking::BlockingStream;
+use daemon_runtime::stream::refusal::{ClientKeys, explain_to_client};
+use daemon_runtime::stream::tls_error;
 use kafka_lite::sasl::Credentials;
-use outbound::blocking::BlockingStream;
-use runtime::stream::refusal::{ClientKeys, explain_to_client};
-use runtime::stream::tls_error;
 use rustls::ClientConfig;
 
 use super::limits::REQUEST_TIMEOUT;
@@ -64,7 +64,8 @@ impl Login {
         let Some(tokens) = &self.tokens else {
             return Ok(self.credentials.clone());
         };
-        let (credentials, _) = outbound::token::fetch(tokens, &outbound::Meter::default())?;
+        let (credentials, _) =
+            daemon_outbound::token::fetch(tokens, &daemon_outbound::Meter::default())?;
         Ok(Some(credentials))
     }
 }

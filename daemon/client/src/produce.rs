@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use daemon_outbound::metadata::Topic;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
 };
@@ -23,7 +24,7 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchProducer, Compression, RecordHeader,
 };
 
-use super::cluster::{Cluster, RESOURCE_TOPIC, Topic};
+use super::cluster::{Cluster, RESOURCE_TOPIC};
 use super::error::{ClientError, check, internal_topic_words};
 use super::limits::{
     BATCH_BYTES_MAX, RECORD_OVERHEAD_BYTES_MAX, REQUEST_TIMEOUT, ROUND_BYTES_MAX, ROUND_RECORDS_MAX,

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use mirror::downlink::{DownlinkTopics, Start};
-use mirror::{TargetName, limits};
+use mirror_downlink::{DownlinkTopics, Start};
+use mirror_policy::limits;
+use mirror_policy::topic_names::TargetName;
 
 use super::key_types::{UNSET, set};
 use super::mirror::{Key, MirrorConfig, each};

@@ -7,7 +7,7 @@
 //!                   [`RING_FILE_BYTES_MIN`] per file.
 //! Source            docs/features/hardware/memory.md.
 
-use storage::Options;
+use storage_journal::options::Options;
 
 use crate::limits::SMALL_MEMORY_BYTES;
 use crate::plan::ShardPlan;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use fleet::PublicKey;
 use fleet::limits::KEYS_MAX;
-use mirror::topic_names::ORDER_TOPIC;
-use mirror::{SiteSpelling, TargetName};
+use mirror_policy::topic_names::{ORDER_TOPIC, TargetName};
+use mirror_state::SiteSpelling;
 use transform::Definition;
 
 use crate::check::Fault;

@@ -4,10 +4,11 @@
 //! A hint never leads to a wrong unit: `log.retention.hours = 24` must not become
 //! `log.retention.ms = 24`, so the hint shows the value with its unit.
 
+use kafka_lite::duration::TimeUnit;
 use kafka_lite::topic_config::{TOPIC_CONFIGS, broker_config, topic_config};
 
 use super::keys;
-use super::value::{TimeUnit, milliseconds, size};
+use super::value::{milliseconds, size};
 
 /// Keys of other brokers, with ours of the same meaning and unit.
 const FOREIGN_KEYS: [(&str, &str); 22] = [

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use kafka_lite::topic_config::broker_config;
 
-use runtime::data_directory::Owner;
+use daemon_runtime::data_directory::Owner;
 
 use super::{Config, HostPort};
 use crate::limits::FETCH_RESPONSE_BYTES_MAX;

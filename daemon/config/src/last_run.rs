@@ -12,7 +12,7 @@ use std::iter::once;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use runtime::data_directory::{
+use daemon_runtime::data_directory::{
     SETTINGS_STAMP, SettingsEntries, is_unreadable, read_own_settings, read_settings,
 };
 

@@ -154,13 +154,13 @@ pub struct Config {
     /// `mqtt.anonymous`; `None` chooses.
     pub mqtt_anonymous: Option<bool>,
     /// `mqtt.rules`
-    pub mqtt_rules: mqtt::mapping::Mapping,
+    pub mqtt_rules: mqtt_mapping::mapping::Mapping,
     /// `mqtt.live.delivery`
     pub mqtt_live_delivery: bool,
     /// `mqtt.events.topic`; `None` is off.
     pub mqtt_events_topic: Option<String>,
     /// `mqtt.publish.rules`
-    pub mqtt_publish_rules: mqtt::mapping::Outgoing,
+    pub mqtt_publish_rules: mqtt_mapping::mapping::Outgoing,
     /// `mqtt.send.window`
     pub mqtt_send_window: usize,
     /// `mqtt.topics.max`
@@ -216,7 +216,7 @@ pub struct Config {
     /// `storage.pack`.
     pub storage_pack: PackMode,
     /// `storage.on.corruption`.
-    pub storage_on_corruption: runtime::OnCorruption,
+    pub storage_on_corruption: storage_journal::options::OnCorruption,
     /// `storage.scrub.interval.ms`; `None` is off.
     pub storage_scrub_interval: Option<Duration>,
     /// `log.segment.bytes` was not chosen: the size of the disk decides.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Shards of one process; leaves room for the other senders of
-/// [`runtime::limits::MAIL_SENDERS_MAX`]. More are refused at start.
+/// [`daemon_runtime::limits::MAIL_SENDERS_MAX`]. More are refused at start.
 pub const SHARDS_MAX: u16 = 250;
 
 /// Memory limit of the process in bytes up to which everything is sized for a gateway.
@@ -48,7 +48,7 @@ pub const TOKEN_REFRESH_MAX: Duration = Duration::from_secs(3600);
 /// Bytes of the file with MQTT passwords. A larger one is refused.
 pub const PASSWORD_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-const _: () = assert!(SHARDS_MAX as usize + 5 <= runtime::limits::MAIL_SENDERS_MAX);
+const _: () = assert!(SHARDS_MAX as usize + 5 <= daemon_runtime::limits::MAIL_SENDERS_MAX);
 
 /// Seeds of a cluster. Every node contacts all of them when it starts; more are refused.
 pub const SEEDS_MAX: usize = 16;

@@ -115,7 +115,7 @@ pub fn without_image_listener(text: &str) -> Option<String> {
 mod tests {
     use std::fs;
 
-    use runtime::data_directory::DataDirectory;
+    use daemon_runtime::data_directory::DataDirectory;
 
     use super::open_ports;
     use crate::Config;

@@ -23,7 +23,10 @@ pub const SERVER_PROCESSORS_MIN: usize = 8;
 /// there), and above 4 GiB only what a shard for each processor needs.
 pub fn automatic_memory_bytes() -> u64 {
     let machine = machine_memory_bytes().unwrap_or(AUTOMATIC_BYTES_MAX);
-    let limits = [cgroup_limit_bytes(), runtime::numa::allowed_memory_bytes()];
+    let limits = [
+        cgroup_limit_bytes(),
+        daemon_runtime::numa::allowed_memory_bytes(),
+    ];
     let cgroup = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
     choose_memory(machine, cgroup, usable_processors())
 }

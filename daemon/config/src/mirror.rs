@@ -8,11 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
+use kafka_lite::duration::TimeUnit;
 use kafka_lite::record_batch::Compression;
 use kafka_lite::sasl::Mechanism;
-use mirror::downlink::DownlinkTopics;
-use mirror::topic_names::{ORDER_TOPIC, matches};
-use mirror::{Address, HeaderFormat, PartitionMapping, TargetName};
+use mirror::PartitionMapping;
+use mirror_downlink::DownlinkTopics;
+use mirror_policy::brokers::Address;
+use mirror_policy::topic_names::{ORDER_TOPIC, TargetName, matches};
+use mirror_state::origin::HeaderFormat;
 
 use super::downlink::{self, DownlinkConfig};
 use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
@@ -125,7 +128,7 @@ const KEYS: &[Key] = &[
     Key::new("status.interval", "off", "DURATION|off",
         "Time between status records for `sluice fleet status`, 1 s to a day",
         |mirror, text| {
-            let parse = |text: &str| value::duration(text, value::TimeUnit::Seconds, 1, 86_400);
+            let parse = |text: &str| value::duration(text, TimeUnit::Seconds, 1, 86_400);
             let seconds = unless("off", text, parse)?;
             set(&mut mirror.status_interval, Ok(seconds.map(Duration::from_secs)))
         }),
@@ -359,12 +362,12 @@ impl Default for MirrorConfig {
             rekeys: false,
             headers: HeaderFormat::Text,
             compression: Compression::Gzip,
-            batch_bytes: mirror::limits::BATCH_BYTES_DEFAULT,
+            batch_bytes: mirror_policy::limits::BATCH_BYTES_DEFAULT,
             linger: Duration::from_millis(500),
             rate_bytes_per_second: None,
             month_bytes_max: None,
             windows: Vec::new(),
-            keep_after_mirrored: mirror::limits::KEEP_DEFAULT,
+            keep_after_mirrored: mirror_policy::limits::KEEP_DEFAULT,
             drops_oldest: true,
             status_interval: None,
             status_topic: mirror::STATUS_TOPIC.to_owned(),
@@ -605,7 +608,7 @@ pub fn name(value: &str) -> Result<String, String> {
 
 /// Reads the name of a site.
 pub(super) fn site(text: &str) -> Result<String, String> {
-    mirror::Site::new(filled_in(text)?, [0; 8])?;
+    mirror_state::origin::Site::new(filled_in(text)?, [0; 8])?;
     Ok(text.to_owned())
 }
 

@@ -2,8 +2,9 @@
 //!
 //! The table in `docs/reference/mirror.md` says the same.
 
-use mirror::downlink::Start;
-use mirror::{SiteSpelling, TargetName};
+use mirror_downlink::Start;
+use mirror_policy::topic_names::TargetName;
+use mirror_state::SiteSpelling;
 
 use crate::Config;
 use crate::mirror::MirrorConfig;

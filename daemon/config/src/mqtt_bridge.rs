@@ -9,10 +9,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bridge::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX, BRIDGES_MAX};
-use mqtt::filter::{is_topic_filter, is_topic_name};
+use kafka_lite::duration::TimeUnit;
 use mqtt::limits::CLIENT_ID_BYTES_MAX;
-use mqtt::message::Qos;
-use mqtt::renaming::{BridgeFilter, Renaming};
+use mqtt_mapping::renaming::{BridgeFilter, Renaming};
+use mqtt_wire::filter::{is_topic_filter, is_topic_name};
+use mqtt_wire::message::Qos;
 
 use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::mirror::{each, filled_in, name, pattern};
@@ -21,7 +22,7 @@ use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
 use super::uplink_keys::{proxy_keys, tls_keys};
-use super::value::{self, LogEnd, TimeUnit, duration, expected, list, path};
+use super::value::{self, LogEnd, duration, expected, list, path};
 use super::{Config, HostPort, machine_name};
 
 pub(super) type Key = KeyOf<BridgeConfig>;
@@ -488,7 +489,7 @@ fn filter(value: &str) -> Result<BridgeFilter, String> {
 
 #[cfg(test)]
 mod tests {
-    use mqtt::message::Qos;
+    use mqtt_wire::message::Qos;
 
     use super::{BridgeConfig, check_bridges};
     use crate::Config;

@@ -1,7 +1,7 @@
 //! `mqtt.events.topic`, which must be a topic that nothing else is configured to write to.
 
 use kafka_lite::catalog::{check_topic_name, is_internal};
-use mqtt::mapping::CATCH_ALL_TOPIC;
+use mqtt_mapping::mapping::CATCH_ALL_TOPIC;
 
 use crate::Config;
 use crate::downlink::topics_of;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bridge::ForwardOptions;
 use bridge::echo::ORIGIN;
 use bridge::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX};
-use mqtt::filter::{is_clean, is_topic_filter, is_topic_name};
-use mqtt::forward::Selection;
+use mqtt_mapping::forward::Selection;
+use mqtt_wire::filter::{is_clean, is_topic_filter, is_topic_name};
 
 use super::key_types::{UNSET, set, set_some};
 use super::mirror::{byte_rate, drops_oldest, filled_in, keep_time};

@@ -1,6 +1,6 @@
 //! The mirror of a new site, as `sluice site init` writes it and as `mirror.to` abbreviates it.
 
-use mirror::SiteSpelling;
+use mirror_state::SiteSpelling;
 
 use crate::mirror::{MirrorConfig, SCHEMES, site};
 use crate::site::quoted;

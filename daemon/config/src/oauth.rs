@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use health::text::printable;
 use kafka_lite::sasl::Credentials;
 
 use crate::HostPort;
@@ -18,7 +19,7 @@ use crate::route::{Route, TlsKeys};
 use crate::security::required_password;
 use crate::tables::Table as _;
 use crate::tls_files::TlsFiles;
-use crate::value::{self, clean, list, path, printable};
+use crate::value::{self, clean, list, path};
 
 /// Starts the keys of this module.
 const PREFIX: &str = "sasl.oauthbearer.";

@@ -1,10 +1,10 @@
 //! What a single node stores by itself. A directory with nothing else may be emptied to join a
 //! cluster, so everything that is not listed here counts as a client's.
 
+use daemon_runtime::data_directory::OwnData;
 use kafka_lite::catalog::{Command, METADATA_TOPIC, MIRROR_TOPIC, is_internal};
 use kafka_lite::record_batch::Record;
-use mirror::progress::StateKey;
-use runtime::data_directory::OwnData;
+use mirror_state::progress::StateKey;
 
 use crate::Config;
 use crate::site::recorded_keys;
@@ -24,7 +24,7 @@ fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
             // Without topics it only repeats the configuration.
             Some(Ok(Command::SetEntry { space, .. })) => {
                 space == recorded_keys::SPACE
-                    || [mqtt::history::SPACE, mqtt::live::SPACE].contains(&space.as_str())
+                    || [mqtt_mapping::history::SPACE, mqtt::live::SPACE].contains(&space.as_str())
             }
             _ => false,
         },

@@ -10,7 +10,7 @@
 //!                      the default size.
 
 use kafka_lite::limits::DECOMPRESSED_BATCH_BYTES_MAX;
-use mirror::limits::{BATCH_BYTES_DEFAULT, BATCH_EXPANSION_MAX};
+use mirror_policy::limits::{BATCH_BYTES_DEFAULT, BATCH_EXPANSION_MAX};
 
 use crate::Config;
 use crate::limits::REQUEST_ELEMENTS_PER_PARTITION;

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use mirror::schemas::SchemaOptions;
+use mirror_state::schemas::SchemaOptions;
 
 use crate::HostPort;
 use crate::key_types::{UNSET, set_some};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runtime::stream::refusal::ClientKeys;
+use daemon_runtime::stream::refusal::ClientKeys;
 use rustls::ClientConfig;
 
 use crate::HostPort;

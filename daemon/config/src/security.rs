@@ -9,9 +9,9 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use daemon_runtime::stream::refusal::CLIENT_EXTENSION;
 use kafka_lite::sasl::{Credentials, Mechanism};
-use mirror::Login;
-use runtime::stream::refusal::CLIENT_EXTENSION;
+use mirror_client::Login;
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

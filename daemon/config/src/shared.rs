@@ -3,7 +3,7 @@
 use kafka_lite::order::StableSort;
 use kafka_lite::topic_config::broker_config;
 use mirror::PartitionMapping;
-use mirror::downlink::Start;
+use mirror_downlink::Start;
 use serde_json::{Value, json};
 
 use crate::Config;

@@ -9,10 +9,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use encoding_rs::UTF_8;
+use health::text::is_blank;
 
 use super::bundle::overlay;
 use super::secret_mount;
-use super::value::{format_size, is_blank};
+use super::value::format_size;
 
 /// What stands in for bytes that are not valid in the file's encoding.
 pub const INVALID: char = char::REPLACEMENT_CHARACTER;

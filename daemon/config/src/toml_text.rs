@@ -5,13 +5,13 @@
 //! `memory`), and an empty `[mqtt]` beside another. Other syntax errors get a message in terms of
 //! what the user probably did.
 
+use health::text::is_blank;
 use toml::de::{DeTable, DeValue};
 
 use super::hint;
 use super::keys;
 use super::load::line_of;
 use super::text_file::{INVALID, NOT_UTF8, control_character_error, decode_lossy};
-use super::value::is_blank;
 
 /// The text as valid TOML, with its lines where they were.
 ///

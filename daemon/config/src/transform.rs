@@ -234,7 +234,7 @@ pub fn check_mirror(config: &Config, definition: &Definition) -> Result<(), Stri
     let (Some(name), topic) = (&definition.mirror, &definition.input_topic) else {
         return Ok(());
     };
-    let shown = super::value::printable(name);
+    let shown = health::text::printable(name);
     // The requested records of a local topic inherit its transforms.
     let requested = format!("{topic}{}", transform::redaction::REQUESTED_SUFFIX);
     match config.mirrors.iter().find(|mirror| mirror.name == *name) {

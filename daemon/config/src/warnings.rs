@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use health::text::is_blank;
+
 use super::Config;
 use super::ineffective;
 use super::load::DEFAULT_FILE;
@@ -10,7 +12,6 @@ use super::mirror::MirrorConfig;
 use super::passwords;
 use super::security::read_password;
 use super::tls::file_set::FileSet;
-use super::value::is_blank;
 
 /// One line for each finding.
 pub fn warnings(config: &Config) -> Vec<String> {

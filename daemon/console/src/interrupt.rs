@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use runtime::limits::SAME_SIGNAL;
-use runtime::sys::process::{StopSignals, end_now};
+use daemon_runtime::limits::SAME_SIGNAL;
+use daemon_runtime::sys::process::{StopSignals, end_now};
 use rustix::event::{PollFd, PollFlags, poll};
 
 /// Time that a command has to end after that.

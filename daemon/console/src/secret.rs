@@ -4,8 +4,8 @@
 
 use std::io::{self, BufRead, Write};
 
-use config::limits::SECRET_FILE_BYTES_MAX;
-use config::text_file;
+use daemon_config::limits::SECRET_FILE_BYTES_MAX;
+use daemon_config::text_file;
 use rustix::termios::{LocalModes, OptionalActions, isatty, tcgetattr, tcsetattr};
 
 use crate::terminal::complain;

@@ -8,7 +8,7 @@
 
 use std::io::{self, IsTerminal, StdoutLock, Write};
 
-use config::value::is_terminal_control;
+use health::text::is_terminal_control;
 
 /// A writer that escapes control and direction characters, and bytes that are not UTF-8. A write
 /// must not end inside a character.

@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use admin_api::site::Outcome;
 use clap::Args;
-use config::site::ordered_file::{LocalModules, SiteFile};
-use config::value::printable;
+use daemon_config::site::ordered_file::{LocalModules, SiteFile};
+use daemon_console::terminal::{complain, show};
 use fleet::rollout::{Rollout, Site, Stop};
 use fleet::{Order, Slot};
+use health::text::printable;
 use serde_json::json;
 
 use super::centre::{Centre, NO_RESULT_ADVICE, OrderOptions, REPLACED, body_of, seconds};
 use super::failed;
 use super::rollout::{roll_out, rollout_options};
-use cli::command::client::{CommandError, path_parser, topic_name};
-use cli::command::site::describe_outcome;
-use cli::command::{complain, show};
-use console::output::Table;
+use daemon_cli::command::client::{CommandError, path_parser, topic_name};
+use daemon_cli::command::site::describe_outcome;
+use daemon_console::output::Table;
 
 const HELP: &str = "\
 Each file is the export of one site, and is named after it. A site that is offline takes its order

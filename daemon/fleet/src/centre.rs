@@ -5,28 +5,29 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use config::fleet::order_topic;
-use config::value::{TimeUnit, duration};
+use daemon_config::fleet::order_topic;
+use daemon_config::value::duration;
+use daemon_console::terminal::complain;
 use fleet::limits::{ORDER_BYTES_MAX, RESULT_BODY_BYTES_MAX};
 use fleet::rollout::{Site, awaited};
 use fleet::{Order, OrderResult, SigningKey, Slot};
 use kafka_lite::api::create_topics::CreateTopicsResponse;
+use kafka_lite::duration::TimeUnit;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::Compression;
 
 use super::reader::Fleet;
 use super::{failed, key};
-use cli::command::client::{CommandError, TableOptions, path_parser};
-use cli::command::complain;
-use cli::command::time::now_ms;
-use console::output::Format;
-use kafka_client::error::check;
-use kafka_client::fetch::{Fetcher, Position, Verdict};
-use kafka_client::limits::{BATCH_BYTES_MAX, REQUEST_TIMEOUT};
-use kafka_client::offsets::{TopicPartition, Wanted, list_same};
-use kafka_client::produce::{ProduceOptions, Producer};
-use kafka_client::{ClientError, Cluster};
+use daemon_cli::command::client::{CommandError, TableOptions, path_parser};
+use daemon_cli::command::time::now_ms;
+use daemon_client::error::check;
+use daemon_client::fetch::{Fetcher, Position, Verdict};
+use daemon_client::limits::{BATCH_BYTES_MAX, REQUEST_TIMEOUT};
+use daemon_client::offsets::{TopicPartition, Wanted, list_same};
+use daemon_client::produce::{ProduceOptions, Producer};
+use daemon_client::{ClientError, Cluster};
+use daemon_console::output::Format;
 
 /// Pause between two reads of the results.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -285,14 +286,16 @@ impl Centre {
         let timeout_ms = i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         self.cluster.at_controller(|controller| {
             let (mut message, mut throttle_time_ms) = (None, 0);
-            let code = outbound::order_topic::create::<ClientError>(name, timeout_ms, |request| {
-                let answer = controller.call(request)?;
-                let response: CreateTopicsResponse<'_> = answer.read()?;
-                throttle_time_ms = response.throttle_time_ms;
-                let topic = response.topics.first();
-                message = topic.and_then(|topic| Some(topic.error_message.as_deref()?.to_owned()));
-                Ok(topic.map_or(ErrorCode::None, |topic| topic.error_code))
-            })?;
+            let code =
+                daemon_outbound::order_topic::create::<ClientError>(name, timeout_ms, |request| {
+                    let answer = controller.call(request)?;
+                    let response: CreateTopicsResponse<'_> = answer.read()?;
+                    throttle_time_ms = response.throttle_time_ms;
+                    let topic = response.topics.first();
+                    message =
+                        topic.and_then(|topic| Some(topic.error_message.as_deref()?.to_owned()));
+                    Ok(topic.map_or(ErrorCode::None, |topic| topic.error_code))
+                })?;
             check(code, message.as_deref(), || {
                 format!("creating the compacted topic {name}, which the site needs for its orders")
             })

@@ -7,20 +7,20 @@ use admin_api::log::Log;
 use admin_api::readers::Readers;
 use admin_api::site::Export;
 use clap::{Args, ValueEnum};
-use config::fleet::site_name;
+use daemon_config::fleet::site_name;
 use fleet::rollout::Site;
 use fleet::{Order, advice};
 use health::Report;
 use serde_json::{Value, json};
 
 use super::centre::{OrderOptions, response_of};
-use cli::command::admin_client::parse;
-use cli::command::client::{CommandError, finish, topic_name};
-use cli::command::time::rfc3339;
-use cli::command::{cluster, complain, losses, mirror_status, mqtt, site, tier, tools, transform};
-use console::output::{Format, Table};
-use console::terminal::{one_line, stdout};
-use kafka_client::ClientError;
+use daemon_cli::command::admin_client::parse;
+use daemon_cli::command::client::{CommandError, finish, topic_name};
+use daemon_cli::command::time::rfc3339;
+use daemon_cli::command::{cluster, losses, mirror_status, mqtt, site, tier, tools, transform};
+use daemon_client::ClientError;
+use daemon_console::output::{Format, Table};
+use daemon_console::terminal::{complain, one_line, stdout};
 
 const EXAMPLES: &str = "\
 A site keeps only its newest request. If it is offline, it runs that one when it returns. Of several

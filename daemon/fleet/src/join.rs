@@ -5,20 +5,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use config::value::printable;
+use daemon_console::terminal::{complain, show};
 use fleet::renewal::{Outcome, Phase, Target, keys};
 use fleet::rollout::{Rollout, Site, Stop};
 use fleet::{Order, OrderResult, Rejection, Slot};
+use health::text::printable;
 use serde_json::json;
 
 use super::centre::{Centre, NO_RESULT_ADVICE, OrderOptions, body_of, seconds};
 use super::failed;
 use super::rollout::{Recipients, roll_out, rollout_options};
 use super::site_bundles::SiteBundles;
-use cli::command::client::{CommandError, path_parser, topic_name};
-use cli::command::time::now_ms;
-use cli::command::{complain, login, show};
-use console::output::Table;
+use daemon_cli::command::client::{CommandError, path_parser, topic_name};
+use daemon_cli::command::login;
+use daemon_cli::command::time::now_ms;
+use daemon_console::output::Table;
 
 const HELP: &str = "\
 Run `sluice site init` first. A gateway takes the address and login of the centre, its certificate,

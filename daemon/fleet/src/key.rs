@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
-use config::security::{private_key, random_bytes};
+use daemon_config::security::{private_key, random_bytes};
+use daemon_console::terminal::show;
 use fleet::SigningKey;
 
 use super::failed;
-use cli::command::client::{CommandError, path_parser};
-use cli::command::{show, tls};
+use daemon_cli::command::client::{CommandError, path_parser};
+use daemon_cli::command::tls;
 
 const HELP: &str = "\
 The public key is the last word of the output. Give it to `sluice site init --fleet-key`, or put it

@@ -17,8 +17,9 @@ mod site_bundles;
 mod site_status;
 
 use clap::{Args, Subcommand};
-use config::HostPort;
-use config::value::{Protocol, listen_address};
+use daemon_config::HostPort;
+use daemon_config::value::{Protocol, listen_address};
+use daemon_console::terminal::{complain, show};
 use fleet_status::findings::shorten;
 use fleet_status::limits::PROBLEM_BYTES_MAX;
 use fleet_status::{Gateway, State};
@@ -28,11 +29,10 @@ use serde_json::{Value, json};
 
 use self::reader::Fleet;
 use self::renewals::SentBundles;
-use cli::command::client::{CommandError, TableOptions, topic_name};
-use cli::command::time::{now_ms, rfc3339};
-use cli::command::{complain, show};
-use console::output::{Format, Table};
-use kafka_client::ClientError;
+use daemon_cli::command::client::{CommandError, TableOptions, topic_name};
+use daemon_cli::command::time::{now_ms, rfc3339};
+use daemon_client::ClientError;
+use daemon_console::output::{Format, Table};
 
 /// What `--serve` takes.
 const EXPORTER: Protocol = Protocol {

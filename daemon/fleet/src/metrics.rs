@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use daemon_runtime::metrics::{Collector, Family, Kind, prometheus};
 use fleet_status::{Gateway, State};
-use runtime::metrics::{Collector, Family, Kind, prometheus};
 
 /// The value of a metric for one gateway, at a time.
 type Measure = fn(&Gateway, i64) -> Option<u64>;

@@ -1,21 +1,21 @@
 //! Puts the modules of `sluice fleet apply` into the sites' topics. The rules are in
 //! [`fleet::modules`].
 
-use config::fleet::order_topic;
-use config::site::ordered_file::{LocalModules, SiteFile};
+use daemon_config::fleet::order_topic;
+use daemon_config::site::ordered_file::{LocalModules, SiteFile};
+use daemon_console::terminal::complain;
 use fleet::Slot;
 use fleet::modules::{Compressed, Fault, Index, PARTITION, piece_key};
 use fleet::rollout::Site;
 
 use super::centre::Centre;
 use super::failed;
-use cli::command::client::CommandError;
-use cli::command::complain;
-use cli::command::time::now_ms;
-use cli::command::topic::create_partitions;
-use console::progress::write_to_terminal;
-use kafka_client::ClientError;
-use kafka_client::offsets::{TopicPartition, Wanted, by_leader, list_same};
+use daemon_cli::command::client::CommandError;
+use daemon_cli::command::time::now_ms;
+use daemon_cli::command::topic::create_partitions;
+use daemon_client::ClientError;
+use daemon_client::offsets::{TopicPartition, Wanted, by_leader, list_same};
+use daemon_console::progress::write_to_terminal;
 
 /// Whether the site has found the centre's copy of a module corrupt or incomplete. Otherwise a new
 /// copy would only make a download repeat its last chunk.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use config::HostPort;
+use daemon_config::HostPort;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{self, HeaderValue};
@@ -12,7 +12,7 @@ use web::pages::Context;
 use web::pages::fleet::{self, Listing};
 use web::query::Query;
 
-use cli::command::time::now_ms;
+use daemon_cli::command::time::now_ms;
 
 pub(super) const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
@@ -29,7 +29,7 @@ impl Guard {
                 true => Exposure::Loopback,
                 false => Exposure::Network,
             },
-            own_names: [address.host.clone(), config::machine_name()],
+            own_names: [address.host.clone(), daemon_config::machine_name()],
         }
     }
 

@@ -9,9 +9,9 @@ use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Record;
 
-use kafka_client::fetch::{Delivery, Fetcher, Position, Verdict};
-use kafka_client::offsets::{TopicPartition, Wanted, list_same};
-use kafka_client::{ClientError, Cluster};
+use daemon_client::fetch::{Delivery, Fetcher, Position, Verdict};
+use daemon_client::offsets::{TopicPartition, Wanted, list_same};
+use daemon_client::{ClientError, Cluster};
 
 /// Gateways that are kept in memory. The records of further ones count as skipped.
 const GATEWAYS_MAX: usize = 1_000_000;

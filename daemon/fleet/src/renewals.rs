@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::fleet::{order_topic, site_name};
+use daemon_config::fleet::{order_topic, site_name};
 use fleet::renewal::{Header, Phase, Status, record_key};
 use fleet_status::{Gateway, State};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 
-use kafka_client::fetch::{Fetcher, Position, Verdict};
-use kafka_client::offsets::{TopicPartition, Wanted, list_same};
-use kafka_client::{ClientError, Cluster};
+use daemon_client::fetch::{Fetcher, Position, Verdict};
+use daemon_client::offsets::{TopicPartition, Wanted, list_same};
+use daemon_client::{ClientError, Cluster};
 
 /// The serial of the last bundle that was sent, by topic and record key.
 #[derive(Default)]

@@ -2,20 +2,20 @@
 
 use admin_api::mirrors::Paused;
 use clap::Args;
-use config::fleet::site_name;
+use daemon_config::fleet::site_name;
 use fleet::Order;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::centre::OrderOptions;
-use cli::command::admin_client::parse;
-use cli::command::client::CommandError;
-use cli::command::forget::reader_name;
-use cli::command::mirror_commands::CommandsRequest;
-use cli::command::mirror_request::RequestedRecords;
-use cli::command::names::topic_name;
-use cli::command::{forget, mirror, mirror_replay, mqtt_resend, site};
-use console::output::Format;
+use daemon_cli::command::admin_client::parse;
+use daemon_cli::command::client::CommandError;
+use daemon_cli::command::forget::reader_name;
+use daemon_cli::command::mirror_commands::CommandsRequest;
+use daemon_cli::command::mirror_request::RequestedRecords;
+use daemon_cli::command::names::topic_name;
+use daemon_cli::command::{forget, mirror, mirror_replay, mqtt_resend, site};
+use daemon_console::output::Format;
 
 const EXAMPLES: &str = "\
 A site keeps only its newest request. If it is offline, it runs that one when it returns.

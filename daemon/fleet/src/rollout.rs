@@ -6,8 +6,8 @@ use fleet::Order;
 use fleet::rollout::{Options, Rollout, Site, Step, Stop};
 
 use super::centre::{Centre, POLL_INTERVAL};
-use cli::command::client::CommandError;
-use console::progress::write_to_terminal;
+use daemon_cli::command::client::CommandError;
+use daemon_console::progress::write_to_terminal;
 
 const DEFAULT_WATCH: Duration = Duration::from_secs(600);
 

@@ -10,7 +10,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use config::HostPort;
+use daemon_config::HostPort;
+use daemon_console::terminal::complain;
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::prometheus::CONTENT_TYPE;
 use fleet_status::Gateway;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -18,8 +21,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use runtime::lock::lock;
-use runtime::metrics::prometheus::CONTENT_TYPE;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use web::pages::fleet::Listing;
@@ -27,11 +28,10 @@ use web::pages::fleet::Listing;
 use super::page::{self, Guard, PLAIN_TEXT};
 use super::reader::Fleet;
 use super::{StatusArguments, metrics};
-use cli::command::client::CommandError;
-use cli::command::complain;
-use cli::command::time::now_ms;
-use console::interrupt::Interrupt;
-use kafka_client::{ClientError, Cluster};
+use daemon_cli::command::client::CommandError;
+use daemon_cli::command::time::now_ms;
+use daemon_client::{ClientError, Cluster};
+use daemon_console::interrupt::Interrupt;
 
 /// Time between two reads of the topic, and the steps in which a signal is noticed.
 const READ_INTERVAL: Duration = Duration::from_secs(5);

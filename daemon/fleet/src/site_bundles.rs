@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use config::fleet::FleetConfig;
-use config::load::check_contents;
-use config::security::random_bytes;
-use config::text_file;
+use daemon_config::fleet::FleetConfig;
+use daemon_config::load::check_contents;
+use daemon_config::security::random_bytes;
+use daemon_config::text_file;
 use fleet::bundle::{ARCHIVE_BYTES_MAX, Bundle, Manifest, ORDER_SECRET};
 use fleet::bundle_modules::BundleModules;
 use fleet::limits::BUNDLE_ORDER_BYTES_MAX;
@@ -13,7 +13,7 @@ use fleet::renewal::{Header, Secret, Target, record_key};
 use fleet::rollout::Stage;
 use fleet::{PublicKey, SigningKey};
 
-use cli::command::site::{check_current, read_plan};
+use daemon_cli::command::site::{check_current, read_plan};
 
 /// The files are read again when they are sent, so that a large fleet takes little memory.
 pub(super) struct SiteBundles {

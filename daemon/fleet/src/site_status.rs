@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use fleet_status::Gateway;
 use web::fleet_site::{figures, headline, last_report, old_note, title};
 
-use cli::command::tools::finding_lines;
-use console::terminal::stdout;
+use daemon_cli::command::tools::finding_lines;
+use daemon_console::terminal::stdout;
 
 /// Prints the gateways of one site.
 pub(super) fn print(site: &str, gateways: &[&Gateway], now_ms: i64) -> io::Result<()> {

@@ -9,16 +9,16 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Instant;
 
-use access::Session;
-use access::ticket::ConnectionTicket;
+use daemon_access::Session;
+use daemon_access::ticket::ConnectionTicket;
+use daemon_node::cadence::WriteCadence;
+use daemon_node::shard::{ConnectionId, Protocol, Shard};
+use daemon_runtime::stream::Stream;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use http_api::Refusal;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use node::cadence::WriteCadence;
-use node::shard::{ConnectionId, Protocol, Shard};
-use runtime::stream::Stream;
-use runtime::sys::socket;
-use runtime::task;
 
 use crate::limits::{
     HEAD_BYTES_MAX, HEAD_TIMEOUT, IDLE_TIMEOUT, REQUEST, UNREAD_RESPONSE, WRITE_TIMEOUT,

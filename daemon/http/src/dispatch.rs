@@ -2,8 +2,10 @@
 
 use std::rc::Rc;
 
-use access::Session;
 use bytes::Bytes;
+use daemon_access::Session;
+use daemon_node::shard::Protocol;
+use daemon_runtime::task;
 use http_api::route::{self, Head, Route};
 use http_api::spool::Bounds;
 use http_api::{Refusal, influx_api};
@@ -13,8 +15,6 @@ use hyper::header::{
 };
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
-use node::shard::Protocol;
-use runtime::task;
 use security::quota::Direction;
 
 use crate::connection::Connection;

@@ -9,22 +9,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::append::{Location, append_request, own_request};
+use daemon_node::leader_call::{Answered, LeaderCall, LeaderError};
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, AppendRequest, Author};
+use daemon_runtime::promise::promise;
+use daemon_runtime::task;
 use http_api::idempotency::{Admission, Comparison, admit};
 use http_api::outcome::Outcome;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
 use kafka_lite::wall_clock::ClockTag;
-use node::append::{Location, append_request, own_request};
-use node::leader_call::{Answered, LeaderCall, LeaderError};
-use node::partition::{AppendFault, AppendRequest, Author, Isolation, Partition};
-use node::peers::Call;
-use node::shard::Shard;
-use runtime::promise::promise;
-use runtime::task;
 use serde::{Deserialize, Deserializer, Serialize};
-use storage::disk::Clock;
-use storage::{LogKey, Urgency};
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use crate::HttpService;
 use crate::limits::{COMMIT_TIMEOUT, LEADER_TIMEOUT, RETRY_PAUSE};
@@ -140,7 +142,7 @@ impl AppendOnce {
         if offset < partition.first_offset() {
             return Outcome::Stale(self.counter);
         }
-        let transformed = match node::ingest::preview(shard, partition.topic(), batch) {
+        let transformed = match daemon_node::ingest::preview(shard, partition.topic(), batch) {
             Some(preview) => preview.await.ok().flatten(),
             None => None,
         };
@@ -194,7 +196,7 @@ pub(crate) async fn append(
         has_own_timestamps: BatchHeader::decode(&batch)
             .is_ok_and(|header| header.clock_tag() == ClockTag::NONE),
     };
-    match node::call_leader(shard, call, batch).await {
+    match daemon_node::call_leader(shard, call, batch).await {
         Ok((outcome, _)) => outcome,
         Err(LeaderError::Absent) => refused(ErrorCode::UnknownTopicOrPartition),
         Err(LeaderError::NotSent) => refused(ErrorCode::NotLeaderOrFollower),

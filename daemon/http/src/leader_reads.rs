@@ -3,14 +3,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_node::leader_call::Answered;
+use daemon_node::leader_read::ReadQuery;
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
 use http_api::render::{Renderer, Style};
 use http_api::route::Start;
 use kafka_lite::record_batch::DecompressLimits;
-use node::leader_call::Answered;
-use node::leader_read::ReadQuery;
-use node::partition::{Isolation, Partition};
-use node::peers::Call;
-use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use storage::ReadError;
 

@@ -27,11 +27,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use node::leader_call::serve_leader;
-use node::leader_read::serve_reads;
-use node::shard::service::Service;
-use node::shard::{ConnectionId, Shard};
-use runtime::memory_budget::MemoryBudget;
+use backpressure::memory_budget::MemoryBudget;
+use daemon_node::leader_call::serve_leader;
+use daemon_node::leader_read::serve_reads;
+use daemon_node::shard::service::Service;
+use daemon_node::shard::{ConnectionId, Shard};
 
 use self::connection::Connection;
 pub use self::connection::spawn;
@@ -59,7 +59,7 @@ impl HttpService {
         let upload_bytes = shard.budgets().requests.limit_bytes() >> 1;
         let connections_max = shard
             .process()
-            .connection_scale(node::shard::Protocol::Http);
+            .connection_scale(daemon_node::shard::Protocol::Http);
         let connections_max = connections_max.div_euclid(shard.shard_count().into());
         let streams_max = (connections_max >> 1).max(limits::EVENT_STREAMS_MIN);
         Rc::new(Self {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use node::limit_events::Limit;
+use daemon_node_base::limit_events::Limit;
 
 /// Bytes of a request line with its headers, as in nginx. A browser also sends the cookies of other
 /// programs on the gateway. Only a connection with such a head grows its buffer. Above it: 431.

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::{Client, Session};
+use daemon_access::{Client, Session};
 use http_api::Refusal;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;

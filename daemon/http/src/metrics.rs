@@ -4,9 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use node::limit_events::Limit;
-use node::shard::Shard;
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_node::shard::Shard;
+use daemon_node_base::limit_events::Limit;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 
 use crate::HttpService;
 use crate::limits::{READ_FAILED, REQUEST, UNREAD_RESPONSE, WRITE_FAILED};

@@ -6,21 +6,21 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use access::Session;
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
+use daemon_access::Session;
+use daemon_node::leader_call::LeaderError;
+use daemon_node::leader_read::read_at_leader;
+use daemon_node::partition::DownloadPause;
+use daemon_runtime::task;
 use futures_util::stream::{self, StreamExt};
 use http_api::Refusal;
 use http_api::route::{Read, Start};
 use hyper::Response;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use node::leader_call::LeaderError;
-use node::leader_read::read_at_leader;
-use node::partition::DownloadPause;
-use runtime::memory_budget::Reservation;
-use runtime::task;
 use security::acl::Operation;
 use security::quota::Direction;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::connection::Connection;
 use crate::leader_reads::{AwaitRecords, DOWNLOADING, ReadRecords};
@@ -161,7 +161,7 @@ impl Reader {
             self.is_at_end = position.is_at_end;
             self.pause = self.session.charge(shard, Direction::Fetch, bytes.len());
             if let Some(topic) = shard.catalog().topic(&self.topic) {
-                node::traffic::count_fetched(shard, topic.topic_id, bytes.len());
+                daemon_node::traffic::count_fetched(shard, topic.topic_id, bytes.len());
             }
             let _memory = memory.into();
             return Ok((!bytes.is_empty()).then_some(Chunk { bytes, _memory }));

@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use access::Session;
 use bytes::Bytes;
+use daemon_access::Session;
+use daemon_node::shard::Shard;
+use daemon_schema::Rights;
 use hyper::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Request, Response};
-use node::shard::Shard;
 use schema::{Error, Permission, Route};
-use schema_service::Rights;
 use security::access::{Access, Resource};
 use security::acl::{Operation, SUBJECT_PREFIX};
 
@@ -68,7 +68,7 @@ async fn serve(
     let lookup = route.as_lookup().filter(|_| {
         subject.is_some_and(|subject| {
             !access.allows_subject_by_name(Operation::Write, subject)
-                && schema_service::validates_records(shard, subject)
+                && daemon_schema::validates_records(shard, subject)
         })
     });
     let rights = match access {
@@ -77,7 +77,7 @@ async fn serve(
         Access::Nothing => return Err(Error::new(Error::FORBIDDEN, "The login has been revoked.")),
     };
     if let Some(lookup) = lookup {
-        return match schema_service::request(shard, rights, &lookup, request.body()).await {
+        return match daemon_schema::request(shard, rights, &lookup, request.body()).await {
             Err(error) if error.status() == 404 => {
                 session.report_denial(shard, &line, Operation::Write, resource);
                 let message = format!(
@@ -93,7 +93,7 @@ async fn serve(
             }
         };
     }
-    let result = schema_service::request(shard, rights, &route, request.body()).await;
+    let result = daemon_schema::request(shard, rights, &route, request.body()).await;
     let resource = resource.to_string();
     match &result {
         Ok((body, true)) => session.report_change(shard, &line, [&resource, body, "ok"]),

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::Session;
+use daemon_access::Session;
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use http_api::Refusal;
 use kafka_lite::catalog::{Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 

@@ -12,15 +12,15 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use access::inflow::{ClientReader, ClientSocket};
+use backpressure::input::Buffered;
 use bytes::Bytes;
+use daemon_access::inflow::{ClientReader, ClientSocket};
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::stream::{Stream, Writer};
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use hyper::rt::ReadBufCursor;
-use node::shard::Shard;
-use runtime::backpressure::input::Buffered;
-use runtime::notify::Notify;
-use runtime::stream::{Stream, Writer};
-use runtime::sys::socket;
-use runtime::task;
 
 use crate::limits::{FULL_READS_PER_TURN, LINGER_TIMEOUT, READ_BUFFER_BYTES, WRITE_COPY_BYTES};
 

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use backpressure::memory_budget::Reservation;
+use daemon_runtime::task::timeout;
 use http_api::limits::BODY_BYTES_MAX;
 use http_api::spool::{self, Bounds, Spool};
 use http_api::{Refusal, body};
@@ -13,8 +15,6 @@ use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use hyper::body::{Body, Incoming};
 use hyper::header::CONTENT_ENCODING;
-use runtime::memory_budget::Reservation;
-use runtime::task::timeout;
 
 use crate::connection::Connection;
 use crate::dispatch::header;
@@ -218,7 +218,7 @@ impl Memory {
             return Ok(self.grow_to(connection, bytes).is_ok());
         }
         let budgets = connection.shard.budgets();
-        let bytes = bytes as u64 + access::limits::REQUEST_OVERHEAD_BYTES;
+        let bytes = bytes as u64 + daemon_access::limits::REQUEST_OVERHEAD_BYTES;
         self.shared = budgets.requests.try_reserve(bytes);
         if self.shared.is_none() {
             let reserved = Box::pin(timeout(

@@ -4,9 +4,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::Session;
 use bytes::Bytes;
+use daemon_access::Session;
+use daemon_node::peers::append_to_leader;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendResult, Author};
+use daemon_runtime::task;
 use futures_util::future::join_all;
+use health::writers::{WriterKind, WriterName};
 use http_api::Refusal;
 use http_api::batches::{Batches, Context};
 use http_api::limits::RECORDS_MAX;
@@ -20,15 +25,10 @@ use hyper::http::request::Parts;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
-use node::cadence::{WriterKind, WriterName};
-use node::partition::{AppendResult, Author};
-use node::peers::append_to_leader;
-use node::shard::Shard;
-use runtime::task;
 use security::acl::Operation;
 use security::quota::Direction;
-use storage::Urgency;
-use storage::disk::Clock;
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
 
 use crate::connection::Connection;
 use crate::limits::{
@@ -237,7 +237,7 @@ fn check_mqtt_topics(
     if access.is_exempt_from_acls() {
         return Ok(());
     }
-    let Some(subscribed) = node::ingest::subscribed_topic(shard, topic) else {
+    let Some(subscribed) = daemon_node::ingest::subscribed_topic(shard, topic) else {
         return Ok(());
     };
     let limits = DecompressLimits {

@@ -19,11 +19,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::service::Service;
+use daemon_node::shard::{ConnectionId, Shard};
+use daemon_runtime::task;
 use kafka_lite::fetch_session::{FetchSessionOptions, FetchSessions};
-use node::partition::Partition;
-use node::shard::service::Service;
-use node::shard::{ConnectionId, Shard};
-use runtime::task;
 
 pub use self::relay::serve_owner;
 

@@ -156,7 +156,7 @@ pub(crate) const ORPHAN_AGE_MIN: Duration = Duration::from_secs(5);
 /// Longest time for an administrative request, whatever the client asks for.
 pub(crate) const ADMIN_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
-const _: () = assert!(READ_BUFFER_IDLE_BYTES <= access::limits::READ_BUFFER_BYTES);
+const _: () = assert!(READ_BUFFER_IDLE_BYTES <= daemon_access::limits::READ_BUFFER_BYTES);
 const _: () = assert!(ANSWER_LOOKS_MAX_CROWDED < ANSWER_LOOKS_MAX);
 
 /// Time for the response to a client that has revoked its own login. Then it is closed.

@@ -1,7 +1,7 @@
 //! The limits at which the Kafka API refuses a request or closes a connection.
 
+use daemon_node_base::limit_events::Limit;
 use kafka_coordinator::group::limits::GroupLimit;
-use node::limit_events::Limit;
 
 pub(super) static REQUEST_BYTES: Limit = Limit::new(
     "socket_request_max_bytes",

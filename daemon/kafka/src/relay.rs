@@ -20,19 +20,19 @@ use std::rc::{Rc, Weak};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use access::ticket::{ConnectionTicket, Transport};
-use access::{Client, Listener, Session};
 use bytes::Bytes;
-use config::HostPort;
-use config::local_socket::{ACCEPTED, CLIENT_ADDRESS};
+use daemon_access::ticket::{ConnectionTicket, Transport};
+use daemon_access::{Client, Listener, Session};
+use daemon_config::HostPort;
+use daemon_config::local_socket::{ACCEPTED, CLIENT_ADDRESS};
+use daemon_node::peers::{self, Tunnel, TunnelKind};
+use daemon_node::shard::{ConnectionId, Protocol, Shard};
+use daemon_runtime::lock::lock;
+use daemon_runtime::net::{TcpListener, TcpStream};
+use daemon_runtime::stream::{Reader, Stream, Writer};
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::order::CollectByInsert;
-use node::peers::{self, Tunnel, TunnelKind};
-use node::shard::{ConnectionId, Protocol, Shard};
-use runtime::lock::lock;
-use runtime::net::{TcpListener, TcpStream};
-use runtime::stream::{Reader, Stream, Writer};
-use runtime::sys::socket;
-use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
@@ -121,7 +121,7 @@ async fn connect_owner(
     let way = (Protocol::Kafka, Transport::LocalSocket);
     let ticket = ConnectionTicket::for_relayed(&shard, CLIENT_ADDRESS.ip(), way).await;
     let _ticket = ticket.ok_or(io::ErrorKind::QuotaExceeded)?;
-    socket.set_nonblocking(runtime::net::uses_epoll())?;
+    socket.set_nonblocking(daemon_runtime::net::uses_epoll())?;
     // A connection only reads, writes and shuts down, which all stream sockets do alike.
     let mut stream = Stream::new(TcpStream::from_std(OwnedFd::from(socket).into())?);
     let client = keyed_client(CLIENT_ADDRESS, true);
@@ -182,7 +182,7 @@ fn port_for(shard: &Shard, node_id: i32) -> io::Result<u16> {
     let shard = shard.ok_or(io::ErrorKind::NotConnected)?;
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
-    listener.set_nonblocking(runtime::net::uses_epoll())?;
+    listener.set_nonblocking(daemon_runtime::net::uses_epoll())?;
     let listener = TcpListener::from_std(listener)?;
     task::spawn(accept_all(shard, listener, node_id));
     ports.insert(node_id, port);

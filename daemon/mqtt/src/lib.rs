@@ -31,15 +31,10 @@ mod intake;
 mod routing;
 mod service;
 
-use mqtt_storage::{base, log, state};
-
-pub use self::base::{limits, metrics, refusals};
 pub use self::client::reader::{Framing, serve};
 pub use self::intake::deletion::{Deletion, delete_retained};
-pub use self::log::rules;
 pub use self::routing::router::spread::shard_for_connection;
 pub use self::routing::shares;
 pub use self::service::{
     MqttService, activity, bridging, clients, events, home, relay, status, subscribers,
 };
-pub use self::state::retained::list_retained;

@@ -14,29 +14,31 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use cluster::Leadership;
 use cluster::forward::Verdict;
+use daemon_node_base::ShardId;
+use daemon_node_base::append::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
+use daemon_runtime::promise::{Promise, promise};
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::BatchHeader;
-use runtime::promise::{Promise, promise};
-use runtime::task;
-use storage::LogKey;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use crate::controller;
 use crate::ingest::Incoming;
-use crate::partition::{
-    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Leadership,
-    Partition,
-};
-use crate::shard::{CallAnswer, Shard, ShardId};
+use crate::partition::Partition;
+use crate::shard::{CallAnswer, Shard};
 
 /// Produce version whose rules apply to batches that the broker builds.
 pub const OWN_API_VERSION: i16 = 9;
 
 /// A partition and the shard that owns it on this node. Other crates cannot make one up: a
-/// partition that may be elsewhere has only a name, such as a [`storage::LogKey`].
+/// partition that may be elsewhere has only a name, such as a [`storage_segments::log_key::LogKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Location {
@@ -163,7 +165,7 @@ pub fn own_request(shard: &Shard, author: Author, batch: impl Into<Bytes>) -> Ap
         acks_all: true,
         has_gaps: false,
         fence: None,
-        urgency: storage::Urgency::Prompt,
+        urgency: storage_journal::flush::Urgency::Prompt,
         sequence: None,
     }
 }
@@ -223,7 +225,7 @@ pub fn append_in(
     shard: &Rc<Shard>,
     partition: &Partition,
     leadership: Leadership,
-    urgency: storage::Urgency,
+    urgency: storage_journal::flush::Urgency,
     batch: impl Into<Bytes>,
 ) -> Promise<AppendResult> {
     let request = AppendRequest {

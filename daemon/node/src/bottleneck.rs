@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use daemon_node_base::limits::{BOTTLENECK_AGE_MAX, BOTTLENECK_BATCH_BYTES, BOTTLENECK_INTERVAL};
+use daemon_runtime::lock::lock;
+use daemon_runtime::machine;
 use health::bottleneck::{Bottleneck, TopicWeights, Usage};
 use kafka_lite::catalog::{Topic, TopicId};
-use runtime::lock::lock;
-use runtime::machine;
 
-use crate::limits::{BOTTLENECK_AGE_MAX, BOTTLENECK_BATCH_BYTES, BOTTLENECK_INTERVAL};
 use crate::shard::Shard;
 use crate::{controller, mqtt_partitions};
 

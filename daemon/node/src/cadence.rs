@@ -1,4 +1,4 @@
-//! The urgency of a connection's or a service's writes, by the rules of [`storage::flush`].
+//! The urgency of a connection's or a service's writes, by the rules of [`storage_journal::flush`].
 //!
 //! A client may open a connection for each write. So the first write of a connection also counts
 //! for its address, in a table that all shards share.
@@ -9,11 +9,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use health::writers::Writers;
-pub use health::writers::{WriterKind, WriterName};
-use storage::Urgency;
-use storage::disk::Clock;
-use storage::flush::{Cadence, POSITION_DELAY, Pump, Writer};
+use health::writers::{WriterKind, WriterName, Writers};
+use storage_journal::flush::{Cadence, POSITION_DELAY, Pump, Urgency, Writer};
+use storage_segments::disk::Clock;
 
 use crate::shard::Shard;
 
@@ -230,7 +228,7 @@ impl Drop for AddressWrite {
 }
 
 fn with_address<T>(hash: u8, change: impl FnOnce(&mut Cadence, Duration) -> T) -> Option<T> {
-    let mut table = runtime::lock::lock(&ADDRESSES);
+    let mut table = daemon_runtime::lock::lock(&ADDRESSES);
     let new = || (Instant::now(), vec![Cadence::default(); 1 << u8::BITS]);
     let (origin, cadences) = table.get_or_insert_with(new);
     Some(change(

@@ -1,6 +1,6 @@
 //! The node's clock history and arrival marks, which all shards share: sampling, loading, saving.
 //!
-//! The rules are in `storage::age`. A member of a cluster applies them to the cluster time, because
+//! The rules are in `storage_policy::age`. A member of a cluster applies them to the cluster time, because
 //! the clocks of a site share their time source and their power cuts, and so go wrong together.
 
 mod exchange;
@@ -13,15 +13,16 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
-pub use clock_timeline::CentreReading;
 use clock_timeline::Timeline;
 use cluster::time::{LocalTime, SKEW_MAX_MS, in_words};
+use daemon_node_base::limits::TIMELINE_SAVE_INTERVAL;
+use daemon_runtime::clock_files;
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
 use kafka_lite::wall_clock::ClockStatus;
-use runtime::clock_files;
-use runtime::lock::lock;
-use runtime::task;
-use storage::age::{Ages, ClockHistory, Sample};
-use storage::{LogKey, RecoveredLog};
+use storage::RecoveredLog;
+use storage_policy::age::{Ages, ClockHistory, Sample};
+use storage_segments::log_key::LogKey;
 use tracing::{info, warn};
 
 pub(crate) use self::exchange::serve;
@@ -29,7 +30,6 @@ pub use self::exchange::share;
 pub(crate) use self::timeline::{handle_no_agreement, marked, true_time_ms};
 use crate::controller::CONTROLLER_SHARD;
 use crate::deletion::ages::note_arrivals;
-use crate::limits::TIMELINE_SAVE_INTERVAL;
 use crate::shard::Shard;
 
 /// The state, and copies of what is needed for each record, so that no record takes the mutex.

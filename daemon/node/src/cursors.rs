@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use daemon_runtime::task;
 use kafka_lite::order::CollectByInsert;
-use runtime::task;
-use storage::log_cursor::{self, LogCursor};
-use storage::{DiskError, LogKey};
+use storage_policy::log_cursor;
+use storage_policy::log_cursor::LogCursor;
+use storage_segments::disk::DiskError;
+use storage_segments::log_key::LogKey;
 
 use crate::partition::Partition;
 use crate::shard::Shard;

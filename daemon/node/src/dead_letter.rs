@@ -3,9 +3,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use runtime::task;
+use daemon_node_base::append::Author;
+use daemon_runtime::task;
 
-use crate::partition::Author;
 use crate::shard::Shard;
 use crate::{controller, peers};
 
@@ -31,7 +31,7 @@ pub fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> impl Future<O
             0,
             Author::Broker,
             batch,
-            storage::Urgency::Prompt,
+            storage_journal::flush::Urgency::Prompt,
         );
         appended.await.is_ok()
     })

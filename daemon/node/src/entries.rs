@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use runtime::task;
+use daemon_runtime::task;
 
 use crate::controller;
 use crate::shard::Shard;

@@ -6,18 +6,19 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use daemon_node_base::limits::{
+    RECENT_LOSS_AGE_MAX, RECENT_LOSSES_MAX, REPORTED_RANGES_MAX, UNHANDLED_LOSS_AGE_MAX,
+};
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::task;
 use health::ShardFacts;
 use health::cluster::Cluster;
 use health::damage::Damage;
 use health::flows::Flow;
 use health::node::{Repair, Storage};
 use kafka_lite::order::{CollectByInsert, StableSort};
-use runtime::metrics::{Collector, Family, Kind};
-use runtime::task;
-use storage::disk::Shortage;
+use storage_segments::disk::Shortage;
 
-use crate::limits::REPORTED_RANGES_MAX;
-use crate::limits::{RECENT_LOSS_AGE_MAX, RECENT_LOSSES_MAX, UNHANDLED_LOSS_AGE_MAX};
 use crate::peers::{self, status::ClusterReport};
 use crate::repair::RepairReport;
 use crate::shard::Shard;
@@ -72,7 +73,7 @@ pub fn flows(shard: Rc<Shard>) -> impl Future<Output = Vec<Flow>> {
     })
 }
 
-fn node_facts(shard: &Shard, readers: crate::readers::Report) -> ShardFacts {
+fn node_facts(shard: &Shard, readers: storage_policy::readers::Report) -> ShardFacts {
     let report = (shard.is_clustered() && shard.id() == 0).then(|| peers::status::report(shard));
     let mut facts = ShardFacts {
         refusal: trouble(shard),

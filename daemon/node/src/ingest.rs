@@ -5,7 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::Config;
+use daemon_config::Config;
+use daemon_node_base::append::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
@@ -13,9 +16,7 @@ use kafka_lite::record_batch::ProduceFault;
 use kafka_lite::topic_config::SchemaValidation;
 use security::kafka::publish::SubscribedTopic;
 
-use crate::partition::{
-    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Partition,
-};
+use crate::partition::Partition;
 use crate::shard::Shard;
 use crate::shard::service::Preview;
 

@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use kafka_lite::record_batch::BatchHeader;
-use runtime::metrics::{Collector, Family, Kind};
 
 /// The counters of one shard.
 #[derive(Debug, Default)]

@@ -11,17 +11,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node_base::ShardId;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::primitive::Uuid;
-use runtime::task;
-use storage::LogKey;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use crate::controller;
 use crate::partition::Partition;
 use crate::peers::{self, Call, CallError};
 use crate::route;
-use crate::shard::{Shard, ShardId};
+use crate::shard::Shard;
 
 /// Time between attempts to reach a leader; short beside a failover.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);

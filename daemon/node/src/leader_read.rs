@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::leader_call::{Answered, LeaderCall, LeaderError, call_leader, serve_leader};
 use crate::partition::Partition;

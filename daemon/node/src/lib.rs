@@ -39,5 +39,4 @@ pub mod traffic;
 pub mod verdict;
 
 pub use leader_call::call_leader;
-pub use node_base::{admission, limit_events, limits};
 pub use suspects::{abandon_node, startup_obstacle};

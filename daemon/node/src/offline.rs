@@ -5,14 +5,17 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use cluster::controller::encode_change;
+use daemon_runtime::io::clock::ShardClock;
+use daemon_runtime::io::disk::FileDisk;
+use daemon_runtime::task;
 use kafka_lite::catalog::{METADATA_TOPIC, is_internal};
-use runtime::io::clock::ShardClock;
-use runtime::io::disk::FileDisk;
-use runtime::task;
-use storage::{AppendError, DiskError, Engine, Entry, LogConfig, LogEvents, Options, SideKind};
+use storage::{AppendError, Engine, Entry, LogEvents};
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::SideKind;
+use storage_policy::losses::{Cause, Certainty, Loss, LostFrom, Recipient};
+use storage_segments::disk::DiskError;
 use tier::restore::{Restored, RestoredLog};
 
-use crate::losses::{Cause, Certainty, Loss, LostFrom, Recipient};
 use crate::partition::Log;
 use crate::route::CONTROLLER_KEY;
 

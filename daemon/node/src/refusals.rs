@@ -1,9 +1,9 @@
 //! The limits at which partitions and the catalog refuse or drop something, for every writer.
 
+use daemon_node_base::limit_events::Limit;
 use kafka_lite::catalog::CatalogLimit;
 use kafka_lite::record_batch::{BatchReadError, DecompressError, ProduceFault, RecordFault};
 
-use crate::limit_events::Limit;
 use crate::partition::Partition;
 
 static MAX_MESSAGE_BYTES: Limit = Limit::new(

@@ -3,12 +3,13 @@
 //! In a cluster the answer comes from the leaders' announcements and may be slightly out of date:
 //! the partition itself has the last word. A single node leads all its partitions.
 
+use daemon_node_base::ShardId;
 use kafka_lite::catalog::Topic;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::controller;
 use crate::peers::leader_of;
-use crate::shard::{Shard, ShardId};
+use crate::shard::Shard;
 
 /// The controller's log: Kafka's id of the metadata topic.
 pub const CONTROLLER_KEY: LogKey = LogKey {

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::control::{HOSTS_SPACE, LOGINS_SPACE};
-use config::client_listeners::{self, Registered};
+use daemon_config::client_listeners::{self, Registered};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::StableSort;
 
@@ -24,7 +24,7 @@ const SPACE: &str = "settings-3";
 /// The same of release 0.8.0. A node removes its entry, so it has one only while it runs that.
 const FORMER_SPACE: &str = "settings-2";
 
-/// The [`config::Config::client_listeners`] of each node, under the same key.
+/// The [`daemon_config::Config::client_listeners`] of each node, under the same key.
 const LISTENERS_SPACE: &str = "client-listeners";
 
 /// One byte under the same key: 1 if the node has a flush budget, else 0.
@@ -45,7 +45,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Stores this node's host name and listeners, and its checksums whenever its settings change. A
 /// witness stores no records, so it may differ.
 pub(crate) async fn register(shard: Rc<Shard>) {
-    let (host, changed) = (config::machine_name().into_bytes(), &shard.site.changed);
+    let (host, changed) = (
+        daemon_config::machine_name().into_bytes(),
+        &shard.site.changed,
+    );
     let listeners = shard.config().client_listeners().into_bytes();
     let flash = vec![u8::from(shard.process().is_on_flash)];
     let logins = vec![u8::from(shard.config().has_logins())];
@@ -119,7 +122,7 @@ pub(crate) fn is_all_flash(catalog: &CatalogSnapshot) -> bool {
 /// The host name of a node, if it has registered one.
 pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Option<String> {
     if node == shard.node_id() {
-        return Some(config::machine_name());
+        return Some(daemon_config::machine_name());
     }
     let host = catalog.entry(HOSTS_SPACE, &node.to_string())?;
     Some(String::from_utf8_lossy(host).into_owned())

@@ -4,13 +4,13 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-pub use cluster::StateLog;
-use cluster::{AppendCallback, StateError, StateWriter};
-use runtime::metrics::{Collector, Family, Kind};
-use storage::Urgency;
+use cluster::{AppendCallback, Leadership, StateError, StateLog, StateWriter};
+use daemon_node_base::append::{AppendRequest, Author};
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use storage_journal::flush::Urgency;
 
 use crate::append::{Location, append_request, own_request};
-use crate::partition::{AppendRequest, Author, Leadership, Partition, ShardHost};
+use crate::partition::{Partition, ShardHost};
 use crate::shard::Shard;
 
 /// On how many replicas a change of a state must be.

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard};
 
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
 use kafka_lite::order::CollectByInsert;
 use replication::NodeId;
-use runtime::lock::lock;
-use runtime::task;
 use serde::Serialize;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use tracing::{info, warn};
 
 use crate::partition::Partition;

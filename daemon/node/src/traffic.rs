@@ -6,9 +6,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use daemon_runtime::task;
 use kafka_lite::catalog::TopicId;
 use kafka_lite::record_batch::BatchHeader;
-use runtime::task;
 
 use crate::shard::Shard;
 

@@ -6,8 +6,8 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use daemon_runtime::task;
 use health::Report;
-use runtime::task;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 

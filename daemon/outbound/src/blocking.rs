@@ -4,8 +4,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
-use config::HostPort;
-use config::route::Route;
+use daemon_config::HostPort;
+use daemon_config::route::Route;
 use rustls::{ClientConfig, ClientConnection};
 
 use crate::dial::Dialer;
@@ -28,7 +28,7 @@ impl BlockingStream {
     /// Wraps a socket. With `tls`, it performs the handshake with the server `host`.
     ///
     /// # Errors
-    /// An error of the socket, or one that [`runtime::stream::tls_error`] recognizes.
+    /// An error of the socket, or one that [`daemon_runtime::stream::tls_error`] recognizes.
     pub fn new(socket: TcpStream, tls: Option<Arc<ClientConfig>>, host: &str) -> io::Result<Self> {
         let (socket, address) = (Meter::default().wrap(socket), Unconfirmed::default());
         Self {

@@ -9,11 +9,11 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
-use config::HostPort;
-use config::route::Tls;
-use config::tier::TierConfig;
+use daemon_config::HostPort;
+use daemon_config::route::Tls;
+use daemon_config::tier::TierConfig;
+use daemon_runtime::lock::lock;
 use kafka_lite::backoff::Backoff;
-use runtime::lock::lock;
 use tier::s3::{self, Endpoint, Outcome, Reply, Signed};
 use tier::store::{Request, Response, Store, TierError};
 

@@ -9,12 +9,12 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use config::HostPort;
-use config::proxy::Proxy;
-use config::route::Route;
-use runtime::limits::HELPER_STACK_BYTES;
-use runtime::lock::lock;
-use runtime::lookups::Lookups;
+use daemon_config::HostPort;
+use daemon_config::proxy::Proxy;
+use daemon_config::route::Route;
+use daemon_runtime::limits::HELPER_STACK_BYTES;
+use daemon_runtime::lock::lock;
+use daemon_runtime::lookups::Lookups;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};

@@ -32,7 +32,7 @@ pub fn cluster_request() -> MetadataRequest<'static> {
 pub fn topic_request() -> CreatePartitionsRequest<'static> {
     CreatePartitionsRequest {
         topics: vec![CreatePartitionsTopic {
-            name: config::limits::TRIAL_TOPIC.into(),
+            name: daemon_config::limits::TRIAL_TOPIC.into(),
             count: 2,
             assignments: None,
         }],

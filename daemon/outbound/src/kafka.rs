@@ -1,10 +1,10 @@
 //! A blocking connection to a broker with a mirror's TLS and SASL settings.
 
-use config::HostPort;
-use config::security::Security;
+use daemon_config::HostPort;
+use daemon_config::security::Security;
+use daemon_runtime::stream::refusal::ClientKeys;
 use kafka_lite::api::RequestMessage;
 use kafka_lite::sasl::nonce;
-use runtime::stream::refusal::ClientKeys;
 
 use crate::blocking::BlockingStream;
 use crate::kafka_client::Client;
@@ -49,7 +49,12 @@ impl Connection {
     /// # Errors
     /// The step that failed.
     pub fn open(address: &HostPort, security: &Security, meter: &Meter) -> Result<Self, Problem> {
-        Self::open_as(config::limits::DOCTOR_CLIENT_ID, address, security, meter)
+        Self::open_as(
+            daemon_config::limits::DOCTOR_CLIENT_ID,
+            address,
+            security,
+            meter,
+        )
     }
 
     /// As [`Self::open`], with this client id.

@@ -5,7 +5,7 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
-use config::HostPort;
+use daemon_config::HostPort;
 use kafka_lite::api::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, OWN_SOFTWARE,
 };

@@ -6,14 +6,14 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 
-use config::HostPort;
-use config::value::printable;
+use daemon_config::HostPort;
+use daemon_runtime::stream::refusal::{ClientKeys, explain_to_client};
+use daemon_runtime::stream::tls_error;
+use health::text::printable;
 use kafka_lite::api::ApiKey;
 use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::{Credentials, Mechanism};
-use runtime::stream::refusal::{ClientKeys, explain_to_client};
-use runtime::stream::tls_error;
 use rustls::Error::{AlertReceived, InvalidCertificate};
 
 /// Why a cluster cannot be used, and what to do.

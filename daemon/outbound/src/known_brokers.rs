@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use config::mirror::MirrorConfig;
-use mirror::KnownBrokers;
-use runtime::lock::lock;
+use daemon_config::mirror::MirrorConfig;
+use daemon_runtime::lock::lock;
+use mirror_policy::brokers::KnownBrokers;
 
 /// By the name of the mirror.
 static BROKERS: Mutex<BTreeMap<String, KnownBrokers>> = Mutex::new(BTreeMap::new());

@@ -29,7 +29,6 @@ pub mod token;
 pub mod tokio_stream;
 
 use kafka_lite::random::Random;
-pub use mirror::refusal::Turns;
 
 pub use self::dial::connect_directly;
 pub use self::meter::Meter;

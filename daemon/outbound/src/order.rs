@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
-use runtime::lock::lock;
+use daemon_runtime::lock::lock;
 
 use crate::limits::{ADDRESSES_MAX, FAILED_ADDRESSES_MAX};
 

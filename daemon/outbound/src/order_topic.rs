@@ -9,9 +9,9 @@ mod view;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use config::HostPort;
-use config::mirror::MirrorConfig;
-use config::security::Security;
+use daemon_config::HostPort;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::security::Security;
 use fleet::limits::ORDER_BYTES_MAX;
 use fleet::{Inbox, Rejection, Slot};
 use kafka_lite::api::create_topics::{
@@ -32,7 +32,7 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchReadError, BatchView, Compression, DecompressError,
     DecompressLimits,
 };
-use mirror::{Address, KnownBrokers};
+use mirror_policy::brokers::{Address, KnownBrokers};
 
 pub use self::pieces::PieceReader;
 use self::view::{Silence, View};

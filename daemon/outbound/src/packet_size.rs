@@ -11,9 +11,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Mutex;
 use std::time::Instant;
 
-use config::HostPort;
-use runtime::lock::lock;
-use runtime::sys::tcp_status::TcpStatus;
+use daemon_config::HostPort;
+use daemon_runtime::lock::lock;
+use daemon_runtime::sys::tcp_status::TcpStatus;
 use socket2::SockRef;
 use tracing::info;
 

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use config::HostPort;
-use runtime::sys::tcp_status::TcpStatus;
+use daemon_config::HostPort;
+use daemon_runtime::sys::tcp_status::TcpStatus;
 
 use crate::dial::Dialer;
 pub use crate::limits::{MTU_BYTES_MAX, PACKET_BYTES, SMALL_PACKET_BYTES};

@@ -4,10 +4,10 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Instant;
 
-use config::HostPort;
-use config::mirror::MirrorConfig;
-use config::security::Security;
-use config::uplink::Uplink;
+use daemon_config::HostPort;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::security::Security;
+use daemon_config::uplink::Uplink;
 use kafka_lite::api::metadata::{MetadataRequest, MetadataResponse};
 
 use crate::kafka::{Connection, Problem};

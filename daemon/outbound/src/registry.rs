@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use config::mirror::MirrorConfig;
-use config::registry::RemoteRegistry;
-use config::value::printable;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::registry::RemoteRegistry;
+use health::text::printable;
 
 use crate::blocking::BlockingStream;
 use crate::http::{HttpError, Request, Response, basic_authorization, host_header};

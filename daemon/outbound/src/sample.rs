@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use config::HostPort;
+use daemon_config::HostPort;
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use kafka_lite::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
-use mirror::fetched::{listed_offset, visit_records};
+use mirror_client::fetched::{listed_offset, visit_records};
 
 use crate::kafka::{Connection, NAMED_TOPICS_VERSION, Problem};
 

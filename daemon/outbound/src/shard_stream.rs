@@ -7,10 +7,10 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::HostPort;
-use config::route::Route;
-use runtime::net::{AsyncReadRent, TcpStream, UnixStream};
-use runtime::stream::Stream;
+use daemon_config::HostPort;
+use daemon_config::route::Route;
+use daemon_runtime::net::{AsyncReadRent, TcpStream, UnixStream};
+use daemon_runtime::stream::Stream;
 
 use crate::tls::{explain_handshake, server_name};
 use crate::{Meter, StallMonitor, Unconfirmed, dial};
@@ -37,7 +37,7 @@ impl Attempt<'_> {
         timeout: Duration,
     ) -> io::Result<(Stream, Unconfirmed, StallMonitor)> {
         // With io_uring, the runtime expects blocking sockets.
-        let uses_epoll = runtime::net::uses_epoll();
+        let uses_epoll = daemon_runtime::net::uses_epoll();
         let (signal, outcome) = dial::spawn(self.target, self.route, self.meter, timeout)?;
         signal.set_nonblocking(uses_epoll)?;
         let mut signal = UnixStream::from_std(signal)?;

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use config::HostPort;
-use config::route::Route;
-use runtime::stream::refusal::explain_to_client;
-use runtime::stream::tls_error;
+use daemon_config::HostPort;
+use daemon_config::route::Route;
+use daemon_runtime::stream::refusal::explain_to_client;
+use daemon_runtime::stream::tls_error;
 use rustls::pki_types::ServerName;
 
 /// The name that a server's certificate must have.

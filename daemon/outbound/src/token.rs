@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use config::oauth::{TokenRequest, TokenSource};
+use daemon_config::oauth::{TokenRequest, TokenSource};
 use kafka_lite::sasl::Credentials;
 use serde_json::Value;
 

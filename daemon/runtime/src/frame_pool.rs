@@ -8,7 +8,8 @@ use std::cell::RefCell;
 use std::thread::LocalKey;
 
 use bytes::Bytes;
-use storage::buffer_pool::{self, BufferPool, PoolKind};
+use storage_segments::buffer_pool;
+use storage_segments::buffer_pool::{BufferPool, PoolKind};
 
 use crate::limits::FRAME_POOL_BYTES_MAX;
 
@@ -85,7 +86,7 @@ mod tests {
         let kept_on = |node| {
             let frame = freeze(take(1 << 20));
             let drop_there = move || {
-                storage::buffer_pool::set_numa_node(node);
+                storage_segments::buffer_pool::set_numa_node(node);
                 drop(frame);
                 kept_bytes()
             };

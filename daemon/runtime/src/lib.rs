@@ -32,7 +32,3 @@ pub mod task;
 
 #[cfg(test)]
 mod test_directory;
-
-pub use storage::OnCorruption;
-
-pub use backpressure::{self, memory_budget};

@@ -73,7 +73,7 @@ pub const READ_RETRY_TIME: Duration = Duration::from_secs(10);
 pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The flash page that the estimate of wear assumes. A flush programs at least one.
-pub const FLASH_PAGE_BYTES: u64 = storage::limits::FLASH_PAGE_BYTES;
+pub const FLASH_PAGE_BYTES: u64 = storage_segments::limits::FLASH_PAGE_BYTES;
 
 /// How long the estimate of wear takes a write to stay in the page cache: Linux's default of
 /// `vm.dirty_expire_centisecs`. Overwriting it within this time programs nothing.

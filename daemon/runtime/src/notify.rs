@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ops::Deref;
 use std::time::Duration;
 
-use storage::notify::Changes;
+use storage_segments::notify::Changes;
 
 use crate::task;
 

@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use node::memory::Kind;
-use node::shard::Shard;
+use daemon_config::pool::Kind;
+use daemon_node::shard::Shard;
 use schema::{Bundle, Error};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use crate::limits::{CACHE_ENTRY_BYTES, SCHEMA_AGE_MAX, SUBJECT_AGE_MAX, cache_bytes_max};
 use crate::{SchemaService, calls};

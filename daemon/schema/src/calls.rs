@@ -7,20 +7,20 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use access::AccessService;
 use bytes::Bytes;
+use daemon_access::AccessService;
+use daemon_node::controller;
+use daemon_node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
+use daemon_node::partition::Partition;
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{CatalogSnapshot, SCHEMAS_TOPIC};
-use node::controller;
-use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
-use node::partition::Partition;
-use node::peers::Call;
-use node::shard::Shard;
 use schema::parser::{Failure, Job, Parser, Reply};
 use schema::{Bundle, Error, Index, Outcome, Provenance, Route};
 use security::access::Access;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::SchemaService;
 use crate::limits::{FAILED, LEADER_TIMEOUT, LOOKUP_TIMEOUT, REQUEST_TIMEOUT, TOO_LARGE};
@@ -218,7 +218,7 @@ async fn exchange<const IS_LOOKUP: bool>(
     if shard.catalog().topic(SCHEMAS_TOPIC).is_none() && shard.is_clustered() {
         controller::catch_up(shard).await.map_err(|_| no_leader())?;
     }
-    match node::call_leader(shard, SchemaCall::<IS_LOOKUP>, encode(request)?).await {
+    match daemon_node::call_leader(shard, SchemaCall::<IS_LOOKUP>, encode(request)?).await {
         Ok((response, payload)) => response.map(|()| Some(payload.concat())),
         Err(LeaderError::Absent) => Ok(None),
         Err(LeaderError::NotSent) => Err(no_leader()),

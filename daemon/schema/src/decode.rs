@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use daemon_node::shard::Shard;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
-use node::shard::Shard;
 use schema::parser::{Failure, Parser, Payloads, Task};
 use schema::{Bundle, split_prefix};
 

@@ -1,8 +1,8 @@
 //! What the registry contributes to the health checks.
 
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::SCHEMAS_TOPIC;
-use node::shard::Shard;
 
 use crate::store::Store;
 

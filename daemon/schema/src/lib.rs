@@ -19,11 +19,12 @@ mod worker;
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use cluster::Leadership;
+use daemon_node::ingest::Incoming;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::{Loading, Service};
 use kafka_lite::catalog::SCHEMAS_TOPIC;
-use node::ingest::Incoming;
-use node::partition::{Leadership, Partition};
-use node::shard::Shard;
-use node::shard::service::{Loading, Service};
 use schema::parser::{Failure, Parser};
 
 pub use self::calls::{Found, Rights, find, keep_remote, local_ids, request};

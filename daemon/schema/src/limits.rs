@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use node::limit_events::Limit;
-use node::shard::Shard;
+use daemon_node::shard::Shard;
+use daemon_node_base::limit_events::Limit;
 
 use crate::worker::Lane;
 

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cluster::{OnCorruption, StateError, StateRecord};
-use node::memory::{self, Charge};
-use node::partition::{Leadership, Partition};
-use node::shard::Shard;
-use node::state::{self, Acks, StateLog};
-use runtime::memory_budget::MemoryBudget;
-use runtime::metrics::{Collector, Family, Kind};
-use runtime::promise::promise;
-use runtime::task;
+use backpressure::memory_budget::MemoryBudget;
+use cluster::{Leadership, OnCorruption, StateError, StateLog, StateRecord};
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::state::{self, Acks};
+use daemon_node_base::pool::Charge;
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::promise::promise;
+use daemon_runtime::task;
 use schema::parser::Parser;
 use schema::{Context, Error, Index, Outcome, Record};
 use security::access::Access;
@@ -103,7 +103,7 @@ impl Store {
             partition: Rc::clone(partition),
             log: state::open(shard, partition, leadership, Acks::Majority),
             index: RefCell::default(),
-            index_memory: shard.pool().charge(memory::Kind::Schemas, 0),
+            index_memory: shard.pool().charge(daemon_config::pool::Kind::Schemas, 0),
             lock: MemoryBudget::new("schema_registry", 1),
             is_committing: Cell::new(false),
             other_keys: RefCell::default(),

@@ -11,18 +11,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backpressure::memory_budget::Reservation;
+use daemon_node::ingest::Incoming;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, Author};
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
 use kafka_lite::topic_config::SchemaValidation;
-use node::ingest::Incoming;
-use node::partition::{AppendFault, Author};
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::task;
 use schema::definition::Format;
 use schema::{Bundle, Error, Requirement};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use crate::inspection::{Inspection, Requirements, Violation};
 use crate::limits::{

@@ -10,12 +10,12 @@ use std::rc::Rc;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use daemon_node::shard::Shard;
+use daemon_runtime::io::helper_thread::Helper;
+use daemon_runtime::lock::lock;
+use daemon_runtime::sandbox::{Fault, Invocation, Sandbox};
+use daemon_runtime::task;
 use kafka_lite::serialize::to_postcard;
-use node::shard::Shard;
-use runtime::io::helper_thread::Helper;
-use runtime::lock::lock;
-use runtime::sandbox::{Fault, Invocation, Sandbox};
-use runtime::task;
 use schema::parser::{Engine, Failure, Job, Parser, Reply};
 
 use crate::SchemaService;

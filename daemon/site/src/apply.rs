@@ -9,16 +9,16 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use admin_api::site::{ChangeReport, Outcome};
-use config::fleet::NO_COPY;
-use config::site::history::{FILES_KEY, History, Step};
-use config::transform::MODULE_NOT_STORED;
+use daemon_config::fleet::NO_COPY;
+use daemon_config::site::history::{FILES_KEY, History, Step};
+use daemon_config::transform::MODULE_NOT_STORED;
+use daemon_node::shard::{Process, Shard};
+use daemon_node::site::{Refusal, members};
+use daemon_node::{controller, peers};
+use daemon_runtime::task;
 use fleet::copy::{self, PENDING_KEY};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::CollectByInsert;
-use node::shard::{Process, Shard};
-use node::site::{Refusal, members};
-use node::{controller, peers};
-use runtime::task;
 
 use super::ledger::{Entry, Ticket, serial_in_force};
 use super::requests::{Proposal, Request, Response, ask, is_temporary};

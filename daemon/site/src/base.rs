@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::Config;
-use config::security::random_bytes;
-use config::site::edits::{SPACE, base_entries};
-use config::site::hidden::{self, TagKey};
-use node::shard::Shard;
-use node::{controller, entries};
-use runtime::task;
+use daemon_config::Config;
+use daemon_config::security::random_bytes;
+use daemon_config::site::edits::{SPACE, base_entries};
+use daemon_config::site::hidden::{self, TagKey};
+use daemon_node::shard::Shard;
+use daemon_node::{controller, entries};
+use daemon_runtime::task;
 
 /// Stores what this node's `files` say as its base for the settings in force, if that is due.
 /// Returns `false` if the controller has not confirmed it.

@@ -2,15 +2,15 @@
 
 use std::rc::Rc;
 
-use config::site::edits::use_current_login;
-use config::site::history::History;
-use config::site::parse_stored;
+use daemon_config::site::edits::use_current_login;
+use daemon_config::site::history::History;
+use daemon_config::site::parse_stored;
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_node::site::{Refusal, members};
+use daemon_runtime::task;
 use fleet::{Claim, Ledger, PublicKey, Slot};
 use kafka_lite::catalog::CatalogSnapshot;
-use node::controller;
-use node::shard::Shard;
-use node::site::{Refusal, members};
-use runtime::task;
 
 use super::apply::commit_entries;
 

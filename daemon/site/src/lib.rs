@@ -1,7 +1,7 @@
 //! Changes of the site settings: `sluice site apply`, and the ledger of orders from the centre.
 //!
 //! This crate checks a change on all nodes and commits it. The settings in force, the routes and
-//! the exit of records are in `node::site`, because partitions and uplinks need them.
+//! the exit of records are in `daemon_node::site`, because partitions and uplinks need them.
 
 pub mod apply;
 pub mod base;
@@ -13,8 +13,8 @@ pub mod requests;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use node::shard::service::Service;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::Service;
 
 /// Responds to the other nodes' calls about settings.
 #[derive(Default)]

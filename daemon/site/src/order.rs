@@ -9,11 +9,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use node::controller::CONTROLLER_SHARD;
-use node::peers::{self, Call};
-use node::shard::Shard;
-use node::site::POLL_INTERVAL;
-use runtime::task;
+use daemon_node::controller::CONTROLLER_SHARD;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_node::site::POLL_INTERVAL;
+use daemon_runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

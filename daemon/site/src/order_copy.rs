@@ -4,13 +4,13 @@
 
 use std::rc::Rc;
 
-use config::site::history::History;
-use config::site::{SiteText, parse_stored};
+use daemon_config::site::history::History;
+use daemon_config::site::{SiteText, parse_stored};
+use daemon_node::shard::Shard;
+use daemon_node::site::Refusal;
+use daemon_runtime::task;
 use fleet::{Ledger, LocalChanges, LocalState};
 use kafka_lite::catalog::CatalogSnapshot;
-use node::shard::Shard;
-use node::site::Refusal;
-use runtime::task;
 
 use super::apply::commit_entries;
 use super::ledger;

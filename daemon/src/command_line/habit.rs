@@ -6,8 +6,8 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
-use config::hint;
-use config::value::printable;
+use daemon_config::hint;
+use health::text::printable;
 
 /// The command that a row is for (empty for all), the rejected words, and the advice.
 #[rustfmt::skip]
@@ -144,7 +144,7 @@ fn for_start(word: &str, words: &[&str]) -> Option<String> {
         .map(|(_, value)| value)
         .or_else(|| from_flag.next().copied());
     let hint = hint::for_key(name, value);
-    let hint = hint.and_then(|hint| Some((config::keys::find(hint.key)?.flag(), hint)));
+    let hint = hint.and_then(|hint| Some((daemon_config::keys::find(hint.key)?.flag(), hint)));
     match hint {
         Some((flag, hint)) => Some(hint.ask(&format!("'--{flag}'"))),
         // The parser's own suggestion would not mind the unit.

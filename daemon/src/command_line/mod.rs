@@ -15,12 +15,13 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
-use cli::command::client::path_parser;
-use cli::command::tools::{ShowArguments, ToolCommand};
-use cli::command::{ClientCommand, EXIT_USAGE, complain, exit_code, login};
-use config::environment::CLIENT_VARIABLES;
-use config::keys::{self, Key};
-use config::load::Flags;
+use daemon_cli::command::client::path_parser;
+use daemon_cli::command::tools::{ShowArguments, ToolCommand};
+use daemon_cli::command::{ClientCommand, EXIT_USAGE, exit_code, login};
+use daemon_config::environment::CLIENT_VARIABLES;
+use daemon_config::keys::{self, Key};
+use daemon_config::load::Flags;
+use daemon_console::terminal::complain;
 use daemon_fleet::FleetCommand;
 
 /// What was asked for.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use node::shard::Shard;
-use runtime::task;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use tracing::warn;
 
 /// The interval at which an opening shard publishes its progress.

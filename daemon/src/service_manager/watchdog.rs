@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use node::health;
-use node::shard::Shard;
-use node::shard::control::{Control, NoAnswer};
+use daemon_node::health;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::{Control, NoAnswer};
 use tracing::{info, warn};
 
 use super::StatusLine;
@@ -119,7 +119,7 @@ fn report(before: &Verdict, now: &Verdict, status: &StatusLine) {
 
 #[cfg(test)]
 mod tests {
-    use node::shard::control::NoAnswer;
+    use daemon_node::shard::control::NoAnswer;
 
     use super::{Sample, Verdict, Watchdog};
 

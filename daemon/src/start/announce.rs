@@ -2,13 +2,13 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
-use cli::command::show;
-use config::local_ports::open_ports;
-use config::mirror::MirrorConfig;
-use config::value::KAFKA;
-use config::{Config, HostPort};
-use node::shard::Process;
-use runtime::io::disk::FileDriver;
+use daemon_config::local_ports::open_ports;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::value::KAFKA;
+use daemon_config::{Config, HostPort};
+use daemon_console::terminal::show;
+use daemon_node::shard::Process;
+use daemon_runtime::io::disk::FileDriver;
 use tracing::{info, warn};
 
 use super::centre_report::{brokers, requested_mirror};
@@ -43,7 +43,7 @@ pub(super) fn announce(
         "started"
     );
     if let Some(divisor) = config.test_timeout_divisor {
-        let variable = config::test_timeouts::DIVISOR_VARIABLE;
+        let variable = daemon_config::test_timeouts::DIVISOR_VARIABLE;
         warn!(
             divisor,
             "{variable} is set: timeouts are shortened for tests"
@@ -125,7 +125,7 @@ fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
         warn!("{note}");
         text.push_str(&format!("NOTE: {note}.\n"));
     }
-    for warning in config::site::mirror_keys::warnings(config) {
+    for warning in daemon_config::site::mirror_keys::warnings(config) {
         warn!("{warning}");
         text.push_str(&format!("WARNING: {warning}.\n"));
     }
@@ -182,8 +182,9 @@ fn publish_example(mqtt: SocketAddr) -> String {
 }
 
 fn unused_processors(config: &Config, sizes: &Sizes) -> Option<String> {
-    let processors = runtime::sys::process::allowed_processors().len();
-    let note = config::memory::unused_processors(sizes.memory_bytes, sizes.shards, processors);
+    let processors = daemon_runtime::sys::process::allowed_processors().len();
+    let note =
+        daemon_config::memory::unused_processors(sizes.memory_bytes, sizes.shards, processors);
     note.filter(|_| config.memory_bytes.is_none() && config.shards.is_none())
 }
 

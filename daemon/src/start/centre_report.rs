@@ -3,11 +3,11 @@
 //! The centre is tried on a connection of its own, while clients are already served. Other mirrors
 //! are not tried: their links may be metered, or closed at this time of day.
 
-use cli::command::show;
-use config::mirror::MirrorConfig;
-use config::new_mirror::NAME;
-use config::value::printable;
-use config::{Config, HostPort};
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::new_mirror::NAME;
+use daemon_config::{Config, HostPort};
+use daemon_console::terminal::show;
+use health::text::printable;
 
 use super::site_checks::blocking;
 
@@ -36,7 +36,7 @@ pub(super) fn start(config: &Config, own_cluster: &str) {
         ))),
         None => show(format_args!(
             "WARNING: --mirror-to has no effect, because applied settings are in force; {}.\n",
-            config::site::edits::ADVICE
+            daemon_config::site::edits::ADVICE
         )),
     }
 }
@@ -48,7 +48,7 @@ async fn report(mirror: Box<MirrorConfig>, own_cluster: String) {
     } else {
         "without TLS, which SSL://HOST:PORT would add"
     };
-    match blocking(move || outbound::probe_centre(&mirror, &own_cluster)).await {
+    match blocking(move || daemon_outbound::probe_centre(&mirror, &own_cluster)).await {
         Ok(()) => show(format_args!("The centre at {brokers} answered.\n")),
         Err(reason) => show(format_args!(
             "WARNING: the centre at {brokers} did not answer: {}.\n  \

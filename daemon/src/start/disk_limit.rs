@@ -4,9 +4,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
-use config::Config;
-use runtime::io::mount;
-use storage::disk_budget::DeviceSpace;
+use daemon_config::Config;
+use daemon_runtime::io::mount;
+use storage_segments::disk_budget::DeviceSpace;
 
 /// The limit at the start; housekeeping adapts it to later changes of the free space.
 pub(super) fn resolve(config: &Config) -> io::Result<Option<u64>> {
@@ -28,7 +28,7 @@ fn limit_bytes(space: &DeviceSpace, own_bytes: u64) -> u64 {
     (available.div_euclid(4) * 3).max(
         space
             .total_bytes
-            .div_euclid(node::limits::AUTO_DISK_LIMIT_PARTS),
+            .div_euclid(daemon_node_base::limits::AUTO_DISK_LIMIT_PARTS),
     )
 }
 

@@ -8,11 +8,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use config::check::check_memory;
-use config::{Config, memory};
-use runtime::io::device::Device;
-use runtime::io::probe;
-use runtime::sys::process;
+use daemon_config::check::check_memory;
+use daemon_config::{Config, memory};
+use daemon_runtime::io::device::Device;
+use daemon_runtime::io::probe;
+use daemon_runtime::sys::process;
 use rustix::fs::statvfs;
 use tracing::{info, warn};
 

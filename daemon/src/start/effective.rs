@@ -2,9 +2,9 @@
 
 use std::net::TcpListener;
 
-use admin::process_info::set_effective;
-use config::value::format_size;
-use node::shard::{Process, Protocol};
+use daemon_admin::process_info::set_effective;
+use daemon_config::value::format_size;
+use daemon_node::shard::{Process, Protocol};
 
 use super::prepare::Prepared;
 
@@ -55,7 +55,10 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
         ("mqtt.connections.max", Protocol::Mqtt),
         ("http.connections.max", Protocol::Http),
     ] {
-        set_effective(key, access::ticket::connections_alone(process, protocol));
+        set_effective(
+            key,
+            daemon_access::ticket::connections_alone(process, protocol),
+        );
     }
     set_effective("mqtt.anonymous", config.allows_anonymous_mqtt());
     set_effective(

@@ -9,13 +9,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use access::Listener;
-use admin::Admin;
-use config::passwords::Stamp;
-use config::tls::file_set::FileSet;
-use config::uplink::Uplink;
+use daemon_access::Listener;
+use daemon_admin::Admin;
+use daemon_config::passwords::Stamp;
+use daemon_config::tls::file_set::FileSet;
+use daemon_config::uplink::Uplink;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use health::certificates::Files;
-use runtime::metrics::{Collector, Family, Kind};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 

@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use admin::process_info::{self, Layout};
-use config::Config;
-use config::limits::SMALL_MEMORY_BYTES;
-use config::value::format_size;
+use daemon_admin::process_info::{self, Layout};
+use daemon_config::Config;
+use daemon_config::limits::SMALL_MEMORY_BYTES;
+use daemon_config::value::format_size;
+use daemon_runtime::numa::{self, Place};
+use daemon_runtime::sys::{allocator, memory};
 use kafka_lite::order::CollectByInsert;
-use runtime::numa::{self, Place};
-use runtime::sys::{allocator, memory};
 use tracing::{info, warn};
 
 use super::SHARED_ARENA_SHARDS_MAX;

@@ -4,15 +4,15 @@ use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::{Listener, listener};
-use admin::Admin;
-use admin::process_info;
-use config::listener::{ListenerConfig, ListenerProtocol};
-use config::{Config, HostPort};
-use node::peers::Resolver;
-use node::shard::Protocol;
-use runtime::sys::process::StopSignals;
-use runtime::task;
+use daemon_access::{Listener, listener};
+use daemon_admin::Admin;
+use daemon_admin::process_info;
+use daemon_config::listener::{ListenerConfig, ListenerProtocol};
+use daemon_config::{Config, HostPort};
+use daemon_node::peers::Resolver;
+use daemon_node::shard::Protocol;
+use daemon_runtime::sys::process::StopSignals;
+use daemon_runtime::task;
 
 use super::not_started::{NotStarted, failure, no_answer, usage};
 use super::prepare::bind;
@@ -103,7 +103,7 @@ pub(super) async fn serve(
         let published = admin.control.execute(0, |shard| {
             let watched = listeners.clone();
             let is_needed = move || watched.iter().any(|listener| hides_partitions(listener));
-            node::repair::avoid_leaderships(shard, Box::new(is_needed));
+            daemon_node::repair::avoid_leaderships(shard, Box::new(is_needed));
             task::spawn(listener::publish_addresses(Rc::clone(shard), listeners));
         });
         published.await.map_err(no_answer)?;
@@ -119,7 +119,7 @@ pub(super) async fn serve(
             ListenerProtocol::Http => Protocol::Http,
             ListenerProtocol::Schemas => Protocol::Schemas,
             ListenerProtocol::Admin => {
-                admin::start(socket, listener, admin).map_err(failure("listener.listen"))?;
+                daemon_admin::start(socket, listener, admin).map_err(failure("listener.listen"))?;
                 continue;
             }
         };

@@ -16,16 +16,16 @@ use cluster::control::{
     Candidate, Claim, ConversionStep, JoinRequest, NextStep, Rejection, RejectionAction, Visit,
     VisitResponse, conversion_step, next_step, preferred_node_id,
 };
-use config::plan::pool_bytes;
-use config::pool::{Ledger, prices};
-use config::{Config, HostPort, machine_name};
-use kafka_lite::catalog::NodeRegistration;
-use node::peers::Endpoint;
-use runtime::data_directory::{
+use daemon_config::plan::pool_bytes;
+use daemon_config::pool::{Ledger, prices};
+use daemon_config::{Config, HostPort, machine_name};
+use daemon_node::peers::Endpoint;
+use daemon_runtime::data_directory::{
     DataDirectory, DataDirectoryError, Identity, LockedDirectory, complete_discard,
     discard_if_unused, require_intact_marker, require_known_features,
 };
-use runtime::sys::process::StopSignals;
+use daemon_runtime::sys::process::StopSignals;
+use kafka_lite::catalog::NodeRegistration;
 use tracing::{info, warn};
 use uuid::Uuid;
 
@@ -47,10 +47,10 @@ pub(super) fn open_directory(
     signals: &StopSignals,
 ) -> Result<DataDirectory, NotStarted> {
     require_known_features(&config.data_dir).map_err(unusable)?;
-    if config.storage_on_corruption == storage::OnCorruption::Halt {
+    if config.storage_on_corruption == storage_journal::options::OnCorruption::Halt {
         require_intact_marker(&config.data_dir).map_err(unusable)?;
     } else if config.cluster.is_some() {
-        runtime::data_directory::correct_flipped_bits(&config.data_dir);
+        daemon_runtime::data_directory::correct_flipped_bits(&config.data_dir);
     }
     discard_unused(config).map_err(unusable)?;
     let (Some(cluster), Some(endpoint)) = (&config.cluster, endpoint) else {

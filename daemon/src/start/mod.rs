@@ -36,23 +36,24 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use access::Listener;
-use admin::Admin;
-use bridge_service::Bridges;
-use cli::command::complain;
-use config::load::Flags;
-use config::{Config, HostPort, machine_name};
-use node::shard::control::Control;
-use node::shard::{Message, Process, Protocol, ShardId};
-use node::shard_state::NotOpened;
-use runtime::failure::Failure;
-use runtime::io::disk::FileDriver;
-use runtime::limits::SAME_SIGNAL;
-use runtime::lock::lock;
-use runtime::mail::{MailReceiver, Mailbox, mailbox};
-use runtime::sys::memory as system_memory;
-use runtime::sys::process::{self, StopSignals};
-use storage::disk_budget::DiskUse;
+use daemon_access::Listener;
+use daemon_admin::Admin;
+use daemon_bridge::Bridges;
+use daemon_config::load::Flags;
+use daemon_config::{Config, HostPort, machine_name};
+use daemon_console::terminal::complain;
+use daemon_node::shard::control::Control;
+use daemon_node::shard::{Message, Process, Protocol};
+use daemon_node::shard_state::NotOpened;
+use daemon_node_base::ShardId;
+use daemon_runtime::failure::Failure;
+use daemon_runtime::io::disk::FileDriver;
+use daemon_runtime::limits::SAME_SIGNAL;
+use daemon_runtime::lock::lock;
+use daemon_runtime::mail::{MailReceiver, Mailbox, mailbox};
+use daemon_runtime::sys::memory as system_memory;
+use daemon_runtime::sys::process::{self, StopSignals};
+use storage_segments::disk_budget::DiskUse;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -105,12 +106,12 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let prepared = prepare(flags, &signals)?;
     let (process, receivers) = build_process(&prepared)?;
     effective::record(&prepared, &process);
-    let renewals = config::bundle::stored_renewals(prepared.data.root()).unwrap_or_default();
-    *lock(&process.site.renewal) = config::bundle::status(&process.config, &renewals);
+    let renewals = daemon_config::bundle::stored_renewals(prepared.data.root()).unwrap_or_default();
+    *lock(&process.site.renewal) = daemon_config::bundle::status(&process.config, &renewals);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
     let root = prepared.data.root();
     named_files::remember(root, prepared.texts.clone(), &[&prepared.loaded]);
-    admin::process_info::set_driver(driver.name());
+    daemon_admin::process_info::set_driver(driver.name());
     let control = Arc::new(Control::new(&process).map_err(usage)?);
     let bridges = Bridges::new(Arc::clone(&control), process.endpoint.is_some());
     let supervision = Supervision {
@@ -132,10 +133,10 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         bridges,
         check_next_start: Arc::new(move || next_start.problem()),
         files: Mutex::default(),
-        orders: admin::OrderStatus::default(),
-        bundle_problems: admin::BundleProblems::default(),
-        cluster_secret: admin::cluster_secret::SecretChange::default(),
-        doctor: cli::command::tools::doctor_in_process,
+        orders: daemon_admin::OrderStatus::default(),
+        bundle_problems: daemon_admin::BundleProblems::default(),
+        cluster_secret: daemon_admin::cluster_secret::SecretChange::default(),
+        doctor: daemon_cli::command::tools::doctor_in_process,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -278,28 +279,28 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
             .unwrap_or_else(|| prepared.flash.is_some()),
         flash: prepared.flash.clone(),
         disk_use: DiskUse::default(),
-        shared_disk: storage::SharedDisk::default(),
+        shared_disk: storage_segments::shared_disk::SharedDisk::default(),
         open_files: sizes.open_files,
         advertised,
         identity: data.identity().clone(),
         doubt: data.doubt().map(str::to_owned),
         had_heads: data.had_heads(),
-        directory_id: runtime::data_directory::directory_id(data.root()),
+        directory_id: daemon_runtime::data_directory::directory_id(data.root()),
         repaired_marker: data.repaired_marker().cloned(),
         endpoint: prepared.endpoint.clone(),
         mailboxes,
         connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
         mqtt_connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
         http_connections: ends.iter().map(|_| AtomicU32::new(0)).collect(),
-        memory: node::memory::NodeMemory::new(sizes.memory_bytes, sizes.shards),
+        memory: daemon_node::memory::NodeMemory::new(sizes.memory_bytes, sizes.shards),
         mqtt_topics_full: AtomicBool::default(),
         applied_catalog_version: 0.into(),
         address_counts: Mutex::default(),
         failure: Failure::default(),
-        clock: node::clock::NodeClock::new(data.root()),
-        losses: node::losses::Losses::default(),
-        repairs: node::repair::Repairs::new(data.root()),
-        site: node::site::SiteState::new(data.root()),
+        clock: daemon_node::clock::NodeClock::new(data.root()),
+        losses: daemon_node::losses::Losses::default(),
+        repairs: daemon_node::repair::Repairs::new(data.root()),
+        site: daemon_node::site::SiteState::new(data.root()),
         settings: Mutex::new(Arc::new(config.clone())),
         config,
     };
@@ -396,13 +397,13 @@ async fn serve(
     let site = SiteSettings::new(Arc::clone(&admin), supervision.files, watch);
     let mut tasks = site.start();
     let current = control.run(0, |shard| async move {
-        node::site::wait_until_current(&shard).await;
-        node::readers::start::store(Rc::clone(&shard), &shard.settings()).await;
+        daemon_node::site::wait_until_current(&shard).await;
+        daemon_node::readers::start::store(Rc::clone(&shard), &shard.settings()).await;
     });
     current.await.map_err(no_answer)?;
-    tasks.spawn(admin::import_bundle_users(Arc::clone(&admin)));
+    tasks.spawn(daemon_admin::import_bundle_users(Arc::clone(&admin)));
     // The first client of a listener must already learn of the socket.
-    let (local_socket, local_clients) = admin::LocalSocket::open(&admin);
+    let (local_socket, local_clients) = daemon_admin::LocalSocket::open(&admin);
     tasks.spawn(local_socket.run());
     match process.config.is_witness {
         true => drop(listeners),
@@ -411,20 +412,20 @@ async fn serve(
     listeners::serve(tables, &admin, &process.config).await?;
     site.start_bridges().await;
     centre_report::start(&process.settings(), &process.identity.cluster_id);
-    let serving = admin::serve_mqtt_status(&admin).await;
+    let serving = daemon_admin::serve_mqtt_status(&admin).await;
     serving.map_err(no_answer)?;
-    admin::serve_local_clients(local_clients, &admin);
+    daemon_admin::serve_local_clients(local_clients, &admin);
     if let Some(listener) = admin_listener {
-        admin::start(listener, Listener::keyed("admin.listen"), &admin)
+        daemon_admin::start(listener, Listener::keyed("admin.listen"), &admin)
             .map_err(failure("admin.listen"))?;
     }
     let reloader = Reloader {
         site,
         listeners: secured,
     };
-    tasks.spawn(admin::cluster_secret::run(Arc::clone(&admin)));
+    tasks.spawn(daemon_admin::cluster_secret::run(Arc::clone(&admin)));
     if process.config.takes_orders() || process.config.keeps_copy() {
-        tasks.spawn(admin::take_orders(
+        tasks.spawn(daemon_admin::take_orders(
             Arc::clone(&admin),
             Arc::new(reloader.clone()),
         ));
@@ -490,12 +491,12 @@ async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> 
         let _is_in_time = tokio::time::timeout_at(events_deadline, forwarded)
             .await
             .is_ok();
-        control.run_on_all(mirror_service::store_progress).await?;
+        control.run_on_all(daemon_mirror::store_progress).await?;
         control
-            .run_on_all(mqtt_server::home::prepare_hand_over)
+            .run_on_all(daemon_mqtt::home::prepare_hand_over)
             .await?;
         // Other clients are served until no shard leads what another node can take.
-        control.run_on_all(node::peers::hand_over).await?;
+        control.run_on_all(daemon_node::peers::hand_over).await?;
         control.run_on_all(shard_thread::drain).await?;
         control.run_on_all(shard_thread::stop).await
     });

@@ -8,18 +8,18 @@
 //! | The TLS files of a listener | The listener refuses all clients |
 //! | A module | Its transform passes no record |
 //!
-//! The files of uplinks never stop a start; see [`config::uplink`].
+//! The files of uplinks never stop a start; see [`daemon_config::uplink`].
 
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use config::cluster::ClusterConfig;
-use config::listener::ListenerConfig;
-use config::transform::{TransformConfig, check_modules};
-use config::{Config, passwords};
-use node::peers::{Endpoint, Resolver};
-use runtime::data_directory::{SettingsEntries, read_settings, write_settings};
+use daemon_config::cluster::ClusterConfig;
+use daemon_config::listener::ListenerConfig;
+use daemon_config::transform::{TransformConfig, check_modules};
+use daemon_config::{Config, passwords};
+use daemon_node::peers::{Endpoint, Resolver};
+use daemon_runtime::data_directory::{SettingsEntries, read_settings, write_settings};
 use tracing::{info, warn};
 
 use crate::config_check::check_named_files;

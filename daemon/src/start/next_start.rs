@@ -3,16 +3,16 @@
 use std::net::{IpAddr, TcpListener};
 use std::sync::Mutex;
 
-use cli::command::tools::access;
-use config::check::check_memory;
-use config::load::Flags;
-use config::passwords::{Stamp, stamp};
-use config::tls::file_set::FileSet;
-use config::{Config, environment, last_run};
+use daemon_cli::command::tools::access;
+use daemon_config::check::check_memory;
+use daemon_config::load::Flags;
+use daemon_config::passwords::{Stamp, stamp};
+use daemon_config::tls::file_set::FileSet;
+use daemon_config::{Config, environment, last_run};
+use daemon_node::peers::Resolver;
+use daemon_runtime::data_directory::inspect;
+use daemon_runtime::lock::lock;
 use health::node::StartProblem;
-use node::peers::Resolver;
-use runtime::data_directory::inspect;
-use runtime::lock::lock;
 
 use super::choose_memory_and_shards;
 use super::named_files::{self, Fault};

@@ -1,8 +1,8 @@
 //! Why a broker does not start: one line, and the exit code that tells a supervisor whether another
 //! start may help.
 
-use cli::command::EXIT_USAGE;
-use node::shard::control::NoAnswer;
+use daemon_cli::command::EXIT_USAGE;
+use daemon_node::shard::control::NoAnswer;
 
 /// Why the broker did not start: one line, and the exit code.
 #[derive(Debug)]

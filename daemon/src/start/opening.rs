@@ -4,8 +4,8 @@
 use std::net::TcpListener;
 use std::time::Instant;
 
-use admin::degraded::Background;
-use node::shard::Process;
+use daemon_admin::degraded::Background;
+use daemon_node::shard::Process;
 use tracing::warn;
 
 use crate::limits::ADMIN_DELAY;
@@ -96,7 +96,7 @@ fn repair_obstacle(process: &Process) -> Option<String> {
     if process.repairs.has_corrupt_replica() {
         Some("the node is waiting for a copy of a corrupt log; start the other nodes".to_owned())
     } else if process.doubt.is_some() {
-        node::startup_obstacle(process)
+        daemon_node::startup_obstacle(process)
     } else {
         None
     }

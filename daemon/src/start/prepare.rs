@@ -10,25 +10,25 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use admin::process_info;
-use cli::command::show;
-use config::check::check_memory;
-use config::limits::SMALL_MEMORY_BYTES;
-use config::listener::{ListenerProtocol, exposures};
-use config::load::Flags;
-use config::warnings::{ignored_files, warnings};
-use config::{Config, HostPort, environment, keys, last_run, memory};
-use node::peers::{Endpoint, Resolver};
-use runtime::data_directory::{
+use daemon_admin::process_info;
+use daemon_config::check::check_memory;
+use daemon_config::limits::SMALL_MEMORY_BYTES;
+use daemon_config::listener::{ListenerProtocol, exposures};
+use daemon_config::load::Flags;
+use daemon_config::warnings::{ignored_files, warnings};
+use daemon_config::{Config, HostPort, environment, keys, last_run, memory};
+use daemon_console::terminal::show;
+use daemon_node::peers::{Endpoint, Resolver};
+use daemon_runtime::data_directory::{
     DataDirectory, SettingsEntries, create_files_as_owner, is_marked_ports_closed, is_of_the_disk,
     mark_ports_closed,
 };
-use runtime::io::device::Device;
-use runtime::io::flash::{Flash, FlashKind};
-use runtime::io::mount::{Mount, nearest_existing};
-use runtime::io::probe::{self, Abilities};
-use runtime::numa::Place;
-use runtime::sys::process::{self, StopSignals};
+use daemon_runtime::io::device::Device;
+use daemon_runtime::io::flash::{Flash, FlashKind};
+use daemon_runtime::io::mount::{Mount, nearest_existing};
+use daemon_runtime::io::probe::{self, Abilities};
+use daemon_runtime::numa::Place;
+use daemon_runtime::sys::process::{self, StopSignals};
 use rustix::fs::statvfs;
 use tracing::{info, warn};
 
@@ -130,7 +130,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     warn_if_volatile(&config);
     tell_last_stop(&data);
     data.begin_use().map_err(failure("data directory"))?;
-    runtime::io::copy_on_write::disable(data.root());
+    daemon_runtime::io::copy_on_write::disable(data.root());
     record_local_ports(&config, &data);
     data.separate_copies();
     resolver.store_in(data.root());

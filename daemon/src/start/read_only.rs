@@ -11,13 +11,13 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Config;
+use daemon_config::Config;
+use daemon_node::shard::Process;
+use daemon_node::shard::control::Control;
+use daemon_runtime::data_directory::{Owner, inspect};
+use daemon_runtime::io::mount::{self, Mount};
+use daemon_runtime::sys::process::{self, StopSignals};
 use health::Finding;
-use node::shard::Process;
-use node::shard::control::Control;
-use runtime::data_directory::{Owner, inspect};
-use runtime::io::mount::{self, Mount};
-use runtime::sys::process::{self, StopSignals};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
@@ -75,7 +75,7 @@ impl ReadOnly {
         runtime.block_on(async {
             let (reason, receiver) = watch::channel(String::new());
             if let Some(listener) = admin {
-                admin::degraded::start(listener, receiver, true)
+                daemon_admin::degraded::start(listener, receiver, true)
                     .map_err(failure("admin.listen"))?;
             }
             while let Some(obstacle) = self.obstacle()? {
@@ -185,7 +185,7 @@ pub(super) async fn report_if_read_only(control: &Control, path: &Path) {
     let detail = "the disk has turned read-only, so the gateway takes and forwards no records";
     let failure = Finding::failed("file system", detail)
         .advise("check dmesg and run fsck on the gateway, or replace its card");
-    let sent = control.run(0, |shard| mirror_service::send_last_status(shard, failure));
+    let sent = control.run(0, |shard| daemon_mirror::send_last_status(shard, failure));
     if tokio::time::timeout(LAST_STATUS_TIMEOUT, sent)
         .await
         .is_err()

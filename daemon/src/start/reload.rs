@@ -8,21 +8,21 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::Listener;
-use admin::{OwnFiles, process_info};
-use bridge_service::Bridges;
-use config::load::{self, Flags, Setting};
-use config::mirror::MirrorConfig;
-use config::new_mirror;
-use config::security::Security;
-use config::uplink::Uplink;
-use config::warnings::ignored_files;
-use config::{Config, environment, ineffective, last_run, passwords};
-use mirror_service::MirrorService;
-use mqtt_server::MqttService;
-use node::shard::Shard;
-use node::shard::control::Control;
-use runtime::sys::process::StopSignals;
+use daemon_access::Listener;
+use daemon_admin::{OwnFiles, process_info};
+use daemon_bridge::Bridges;
+use daemon_config::load::{self, Flags, Setting};
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::new_mirror;
+use daemon_config::security::Security;
+use daemon_config::uplink::Uplink;
+use daemon_config::warnings::ignored_files;
+use daemon_config::{Config, environment, ineffective, last_run, passwords};
+use daemon_mirror::MirrorService;
+use daemon_mqtt::MqttService;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_runtime::sys::process::StopSignals;
 use tokio::io::unix::AsyncFd;
 use tracing::{error, info, warn};
 
@@ -224,7 +224,7 @@ pub(super) async fn reload_listener(control: &Control, listener: &Listener) -> R
         listener = name,
         revoked, "the list of revoked certificates has changed"
     );
-    result.and(on_all_shards(control, access::close_revoked_connections).await)
+    result.and(on_all_shards(control, daemon_access::close_revoked_connections).await)
 }
 
 /// Reads the files of an uplink again. Those that are read for each use are only checked.

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use config::Config;
-use config::site::history::History;
-use config::site::parse_stored;
+use daemon_config::Config;
+use daemon_config::site::history::History;
+use daemon_config::site::parse_stored;
+use daemon_node::shard::Process;
+use daemon_runtime::data_directory::set_required_features;
 use kafka_lite::catalog::CatalogSnapshot;
-use node::shard::Process;
-use runtime::data_directory::set_required_features;
 use tracing::{info, warn};
 
 use super::site_checks::blocking;

@@ -7,8 +7,8 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-use config::Config;
-use node::peers::is_absent;
+use daemon_config::Config;
+use daemon_node::peers::is_absent;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use tracing::warn;
 

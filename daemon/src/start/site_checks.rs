@@ -4,22 +4,23 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use admin::Admin;
-use config::check::check_memory;
-use config::site::changes::changed_uplinks;
-use config::site::hidden::{Known, TagKey};
-use config::site::history::History;
-use config::site::{confine, edits, mirror_keys, parse_stored};
-use config::transform::check_modules;
-use config::uplink::Uplink;
-use config::warnings::warnings_of_change;
-use config::{Config, load};
+use ::routes::Review;
+use daemon_admin::Admin;
+use daemon_config::check::check_memory;
+use daemon_config::site::changes::changed_uplinks;
+use daemon_config::site::hidden::{Known, TagKey};
+use daemon_config::site::history::History;
+use daemon_config::site::{confine, edits, mirror_keys, parse_stored};
+use daemon_config::transform::check_modules;
+use daemon_config::uplink::Uplink;
+use daemon_config::warnings::warnings_of_change;
+use daemon_config::{Config, load};
+use daemon_mirror::selection;
+use daemon_node::shard::{Process, Shard};
+use daemon_node::site::routes;
+use daemon_site::apply::PROBE_TIMEOUT;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::StableSort;
-use mirror_service::selection;
-use node::shard::{Process, Shard};
-use node::site::routes::{self, Review};
-use site_service::apply::PROBE_TIMEOUT;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
@@ -74,10 +75,10 @@ pub(super) async fn check(
     let (next, warnings) = checked.await?;
     let settings = Arc::clone(&next);
     let on_shard = admin.control.run(0, |shard: Rc<Shard>| async move {
-        let of_transforms = transform_service::pinned::check_settings(&shard, &settings).await?;
+        let of_transforms = daemon_transform::pinned::check_settings(&shard, &settings).await?;
         let check_routes = routes::settings_check(&shard, &settings);
         shard.yield_if_due().await;
-        let bypasses = mqtt_server::rules::bypasses(&shard, &settings);
+        let bypasses = daemon_mqtt_storage::log::rules::bypasses(&shard, &settings);
         Ok::<_, String>((of_transforms, check_routes, bypasses))
     });
     let (of_transforms, check_routes, bypasses) =
@@ -133,7 +134,7 @@ fn check_on_disk(
 
 /// Checks that no node that is down could later pass records around a transform of `next`.
 pub(super) async fn check_replicas(admin: &Admin, next: Arc<Config>) -> Result<(), String> {
-    let check = move |shard: &Rc<Shard>| transform_service::manage::check_reach(shard, &next);
+    let check = move |shard: &Rc<Shard>| daemon_transform::manage::check_reach(shard, &next);
     let checked = admin.control.ask(0, check).await;
     checked.map_err(|error| error.to_string())?
 }
@@ -164,5 +165,5 @@ async fn probe(admin: &Admin, uplink: Uplink) -> Result<(), String> {
     if let Uplink::Bridge(bridge) = &uplink {
         return admin.bridges.probe(bridge).await;
     }
-    blocking(move || outbound::probe(&uplink)).await
+    blocking(move || daemon_outbound::probe(&uplink)).await
 }

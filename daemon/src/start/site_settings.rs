@@ -4,20 +4,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::{Admin, process_info};
-use config::site::hidden::TagKey;
-use config::site::history::History;
-use config::site::{changes, edits, mirror_keys};
-use config::transform::MODULE_NOT_STORED;
-use config::{Config, ineffective};
+use daemon_admin::{Admin, process_info};
+use daemon_config::site::hidden::TagKey;
+use daemon_config::site::history::History;
+use daemon_config::site::{changes, edits, mirror_keys};
+use daemon_config::transform::MODULE_NOT_STORED;
+use daemon_config::{Config, ineffective};
+use daemon_node::shard::control::NoAnswer;
+use daemon_node::shard::{Process, Shard};
+use daemon_node::site::{self, Source};
+use daemon_runtime::lock::lock;
+use daemon_site::base::{store_base, store_tag_key};
+use daemon_site::ledger::unchanged_order;
+use daemon_site::requests::{self, Proposal, Request, Response};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
-use node::shard::control::NoAnswer;
-use node::shard::{Process, Shard};
-use node::site::{self, Source};
-use runtime::lock::lock;
-use site_service::base::{store_base, store_tag_key};
-use site_service::ledger::unchanged_order;
-use site_service::requests::{self, Proposal, Request, Response};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tracing::{error, info, warn};
@@ -236,7 +236,7 @@ impl SiteSettings {
         Ok(())
     }
 
-    /// See [`site_service::base`].
+    /// See [`daemon_site::base`].
     async fn store_base(&self) -> bool {
         let own = Arc::clone(&self.state.lock().await.own);
         let store = move |shard: Rc<Shard>| async move {
@@ -273,7 +273,7 @@ impl SiteSettings {
         } = &*self.admin;
         let changes = changes::between(&process.settings(), &next);
         let settings = Arc::clone(&next);
-        let store_starts = move |shard| node::readers::start::store(shard, &settings);
+        let store_starts = move |shard| daemon_node::readers::start::store(shard, &settings);
         control.run(0, store_starts).await?;
         self.admin.bridges.stop_changed(&next).await;
         let (settings, version) = (Arc::clone(&next), source.catalog_version);
@@ -299,7 +299,7 @@ impl SiteSettings {
         Ok(())
     }
 
-    /// See [`site_service::order`].
+    /// See [`daemon_site::order`].
     async fn wait_for_turn(&self, next: &Config, source: &Source) -> Result<(), NoAnswer> {
         let (process, version) = (&self.admin.process, source.catalog_version);
         let is_applied = version > process.site_source().catalog_version;
@@ -311,10 +311,10 @@ impl SiteSettings {
             );
         }
         let turn = self.admin.control.run(0, move |shard| async move {
-            site_service::order::set_prepared(&shard, version);
+            daemon_site::order::set_prepared(&shard, version);
             if is_ordered && is_applied {
-                let is_home = mqtt_server::home::is_here(&shard);
-                site_service::order::wait_for_others(&shard, version, is_home).await;
+                let is_home = daemon_mqtt_storage::base::role::is_here(&shard);
+                daemon_site::order::wait_for_others(&shard, version, is_home).await;
             }
         });
         turn.await
@@ -322,8 +322,8 @@ impl SiteSettings {
 
     async fn wait_for_rules(&self) -> Result<(), String> {
         let postponed = self.admin.control.run(0, |shard| async move {
-            mqtt_server::rules::settled(&shard).await;
-            mqtt_server::rules::postponement(&shard)
+            daemon_mqtt_storage::log::rules::settled(&shard).await;
+            daemon_mqtt_storage::log::rules::postponement(&shard)
         });
         match postponed.await.map_err(|error| error.to_string())? {
             Some(reason) => Err(format!("the MQTT rules are not in force yet: {reason}")),
@@ -403,7 +403,7 @@ impl SiteSettings {
             [&current, &own],
         ));
         let changes = changes::between(&current, &next);
-        if is_apply && site_service::apply::ends_hold(process, &catalog, !changes.is_empty()) {
+        if is_apply && daemon_site::apply::ends_hold(process, &catalog, !changes.is_empty()) {
             warnings.extend(warning_of_release(&current, &next));
         }
         drop(state);

@@ -5,10 +5,10 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::HostPort;
-use config::cluster::{ClusterConfig, ClusterSecrets};
-use config::tls::cluster::is_wrong_secret;
-use node::peers::Endpoint;
+use daemon_config::HostPort;
+use daemon_config::cluster::{ClusterConfig, ClusterSecrets};
+use daemon_config::tls::cluster::is_wrong_secret;
+use daemon_node::peers::Endpoint;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

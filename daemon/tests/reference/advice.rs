@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::keys;
+use daemon_config::keys;
 use fleet::advice;
 use kafka_lite::topic_config::{BROKER_CONFIGS, broker_config, read_only_advice, topic_config};
 

@@ -129,7 +129,8 @@ impl Page {
             self.lines
                 .push("Each [key of the broker](../keys.md#broker) is also a flag.".to_owned());
         }
-        let is_key = |flag: &Arg| is_start && config::keys::find(flag.get_id().as_str()).is_some();
+        let is_key =
+            |flag: &Arg| is_start && daemon_config::keys::find(flag.get_id().as_str()).is_some();
         let is_listed =
             |flag: &&Arg| !(is_for_login(flag) || is_key(flag) || flag.get_id() == "help");
         self.add_arguments(command.get_arguments().filter(is_listed));
@@ -272,10 +273,10 @@ fn the_short_help_of_start_fits_two_screens_and_the_long_one_has_every_key() {
         short.lines().all(|line| line.chars().count() <= 80),
         "{short}"
     );
-    for key in config::keys::all() {
+    for key in daemon_config::keys::all() {
         assert!(long.contains(&key.variable()), "{}", key.name);
     }
-    for [name, ..] in config::keys::tables()
+    for [name, ..] in daemon_config::keys::tables()
         .into_iter()
         .flat_map(|table| table.keys)
     {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use runtime::data_directory::features::{EARLIER_FEATURES, LATER_FEATURES};
-use runtime::data_directory::{OwnPages, STATE_FILES};
+use daemon_runtime::data_directory::features::{EARLIER_FEATURES, LATER_FEATURES};
+use daemon_runtime::data_directory::{OwnPages, STATE_FILES};
 
 use crate::{header, keep_current, root, row};
 

@@ -1,6 +1,6 @@
 //! The page of all keys.
 
-use config::keys::{self, Change, Key, REQUIRED, UNSET};
+use daemon_config::keys::{self, Change, Key, REQUIRED, UNSET};
 use kafka_lite::topic_config::{
     ConfigDefinition, ConfigKind, ConfigRule, TOPIC_CONFIGS, broker_config,
 };

@@ -18,9 +18,9 @@ mod verdict;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use daemon_runtime::limits::FLASH_PAGE_BYTES;
 use health::wear::{CYCLES, Card, life_text};
 use kafka_lite::api::ApiKey;
-use runtime::limits::FLASH_PAGE_BYTES;
 
 const COMMAND: &str = "UPDATE_DOCS=1 cargo test -p sluice --test reference";
 

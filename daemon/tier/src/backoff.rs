@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use node::shard::Shard;
-use outbound::Turns;
-use storage::disk::Clock;
+use daemon_node::shard::Shard;
+use mirror_policy::refusal::Turns;
+use storage_segments::disk::Clock;
 use tier::TierError;
 
 use crate::TierService;
@@ -52,7 +52,7 @@ impl Backoff {
             .clamp(BACKOFF_MAX.0, BACKOFF_MAX.1);
         let pause = self
             .pauses
-            .fail(&mut outbound::jitter(), BACKOFF_MIN, longest);
+            .fail(&mut daemon_outbound::jitter(), BACKOFF_MIN, longest);
         self.until = shard.clock().now() + pause;
     }
 

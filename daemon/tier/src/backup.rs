@@ -5,18 +5,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::controller;
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::Partition;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_node::site::exit::{self, Content, Permit};
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, MQTT_RETAINED_TOPIC, SCHEMAS_TOPIC};
-use node::controller;
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::Partition;
-use node::peers::{self, Call};
-use node::shard::Shard;
-use node::site::exit::{self, Content, Permit};
-use node::site::routes::Destination;
-use runtime::task;
+use routes::Destination;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 use tier::TierError;
 use tier::backup::{Backup, LogPiece, Logs, Saved, Writer};
 use tracing::warn;
@@ -131,7 +131,8 @@ impl Logs for Leaders<'_> {
             let (topic, partition) = (topic.map_or("?", |one| &one.name), log.partition);
             TierError::Local(format!("failed to read {topic}-{partition}: {reason}"))
         };
-        let called = node::call_leader(self.0, StateRead { log, offset }, Bytes::new()).await;
+        let called =
+            daemon_node::call_leader(self.0, StateRead { log, offset }, Bytes::new()).await;
         let (response, batches) = called.map_err(|error| failed(error.to_string()))?;
         let (end_offset, term) = response.map_err(failed)?;
         Ok(LogPiece {
@@ -166,7 +167,8 @@ impl Versions {
                 partition: 0,
             };
             let offset = i64::MAX;
-            let called = node::call_leader(shard, StateRead { log, offset }, Bytes::new()).await;
+            let called =
+                daemon_node::call_leader(shard, StateRead { log, offset }, Bytes::new()).await;
             if let Ok((Ok((end_offset, _)), _)) = called {
                 schemas = Some(end_offset);
             }

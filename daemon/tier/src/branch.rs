@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::{TIER_CLAIM_KEY, TIER_NEXT_KEY};
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
 use tier::TierError;
 use tier::branch::{LogCopy, is_unused, suggest_name};
 use tier::claim::Ownership;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
-use runtime::lock::lock;
+use daemon_runtime::lock::lock;
 use tier::TierError;
 use tier::silence::Silence;
 

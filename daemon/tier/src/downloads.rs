@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::TimeSearch;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::TimestampedOffset;
-use node::partition::Partition;
-use node::shard::Shard;
-use node::shard::service::TimeSearch;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tier::extent::Extent;
 use tier::key::LogId;
 use tier::reader::Reader;

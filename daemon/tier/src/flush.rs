@@ -4,16 +4,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::controller;
+use daemon_node::leader_call::{Answered, LeaderCall, LeaderError};
+use daemon_node::partition::Partition;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC, is_internal};
-use node::controller;
-use node::leader_call::{Answered, LeaderCall, LeaderError};
-use node::partition::Partition;
-use node::peers::{self, Call};
-use node::shard::Shard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 use tier::TierError;
 use tier::backup::SAVED_TOPICS;
 use tier::key::LogId;
@@ -96,7 +96,7 @@ impl LeaderCall for FlushLog {
                 // After the last records are forwarded, and before the state is saved.
                 task::sleep(CURSOR_DELAY / 2).await;
                 shard.service::<TierService>().wants_positions.set(false);
-                node::cadence::store_positions(&shard);
+                daemon_node::cadence::store_positions(&shard);
             });
         }
         (self.advance(shard, partition), Vec::new())
@@ -182,7 +182,7 @@ impl FlushedLog {
                 wanted_end: self.wanted_end,
             },
         );
-        match node::call_leader(shard, call, Bytes::new()).await {
+        match daemon_node::call_leader(shard, call, Bytes::new()).await {
             Ok((progress, _)) if self.progress.is_flushed => {
                 self.progress.high_watermark = progress.high_watermark;
             }

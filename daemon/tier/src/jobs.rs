@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::task;
-use storage::disk::Clock;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use storage_segments::disk::Clock;
 use tier::TierError;
 
 use crate::TierService;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::task;
-use storage::disk::Clock;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use storage_segments::disk::Clock;
 
 use crate::limits::{BUSY_TICK, IDLE_TICK};
 use crate::{TierService, log_id};

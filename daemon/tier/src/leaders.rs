@@ -4,15 +4,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::leader_call::{Answered, LeaderCall, LeaderError};
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
-use node::leader_call::{Answered, LeaderCall, LeaderError};
-use node::partition::{Isolation, Partition};
-use node::peers::Call;
-use node::shard::Shard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 use tier::TierError;
 use tier::history::{Candidate, Fingerprint, Presence, Probe};
 use tier::key::LogId;
@@ -125,7 +125,8 @@ impl Candidate for Leaders<'_> {
 
     async fn probe(&self, log: LogId, offset: i64) -> Result<Option<Probe>, TierError> {
         loop {
-            match node::call_leader(self.shard, ProbeLog { log, offset }, Bytes::new()).await {
+            match daemon_node::call_leader(self.shard, ProbeLog { log, offset }, Bytes::new()).await
+            {
                 Ok((probe, _)) => return Ok(Some(probe)),
                 Err(LeaderError::Absent) => return Ok(None),
                 Err(_) if self.shard.clock().now() < self.deadline => task::sleep(POLL_TICK).await,

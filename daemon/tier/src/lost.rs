@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use node::losses::Cause;
-use node::partition::Partition;
-use node::shard::Shard;
-use storage::disk::Clock;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use storage_policy::losses::Cause;
+use storage_segments::disk::Clock;
 use tier::TierError;
 use tier::extent::Extent;
 use tier::footer::ObjectRef;
@@ -68,6 +68,6 @@ pub(crate) async fn record(
         return Err(unreadable.error());
     }
     partition.record_lost_objects(offsets);
-    node::losses::flush(shard).await;
+    daemon_node::losses::flush(shard).await;
     Ok(())
 }

@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::controller;
+use daemon_node::peers::{self, Call, CallError};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::TIER_DELETED_SPACE;
-use node::controller;
-use node::peers::{self, Call, CallError};
-use node::shard::Shard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tier::TierError;
 use tier::sweep::Sweep;
 

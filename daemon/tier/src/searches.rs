@@ -7,13 +7,13 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::TimeSearch;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::record_batch::TimestampedOffset;
-use node::partition::Partition;
-use node::shard::Shard;
-use node::shard::service::TimeSearch;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tier::key::LogId;
 use tier::{State, TierError};
 

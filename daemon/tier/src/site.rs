@@ -3,9 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{Command, TIER_BOUNDS_KEY, TIER_CLAIM_KEY, TIER_SPACE};
-use node::controller;
-use node::shard::Shard;
 use tier::TierError;
 use tier::branch::Naming;
 use tier::claim::Ownership;

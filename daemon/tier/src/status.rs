@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_node::shard::Shard;
+use daemon_outbound::bucket::Traffic;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use kafka_lite::order::StableSort;
-use node::shard::Shard;
-use outbound::bucket::Traffic;
-use runtime::metrics::{Collector, Family, Kind};
 use serde::Serialize;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tier::TierError;
 
 use crate::site::{self, ClaimState};
@@ -315,7 +315,11 @@ fn collect(shard: &Shard, collector: &mut Collector) {
         (&RECEIVED, traffic.received),
         (
             &LOST,
-            node::losses::shard_count(shard, node::losses::RecipientKind::Upload, ""),
+            daemon_node::losses::shard_count(
+                shard,
+                storage_policy::losses::RecipientKind::Upload,
+                "",
+            ),
         ),
         (&REMOTE, sum(|one| one.remote_bytes)),
         (&PENDING, sum(|one| one.pending_bytes)),

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::SharedLink;
+use daemon_outbound::bucket::{Client, Traffic};
+use daemon_runtime::io::helper_thread::Helper;
+use daemon_runtime::task;
 use kafka_lite::shared_rate::SharedRate;
-use node::shard::Shard;
-use node::shard::service::SharedLink;
-use outbound::bucket::{Client, Traffic};
-use runtime::io::helper_thread::Helper;
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tier::limits::OBJECT_BYTES_MIN;
 use tier::store::{Request, Response, Store, TierError};
 

@@ -6,13 +6,13 @@
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 
-use config::tier::TierConfig;
+use daemon_config::tier::TierConfig;
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::{TIER_BOUNDS_KEY, TIER_NAMES_KEY, TIER_NEXT_KEY};
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
 use serde::Serialize;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tier::TierError;
 use tier::branch::{Names, Naming, suggest_name};
 use tier::challenge::is_challenged;

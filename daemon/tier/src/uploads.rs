@@ -7,19 +7,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::deletion::check_interval;
+use daemon_node::deletion::eviction::evictable_end;
+use daemon_node::deletion::holds::keep_from;
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::shard::Shard;
+use daemon_node::site::exit::{self, Content};
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use kafka_lite::catalog::TIER_SPACE;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::topic_config::Tiering;
-use node::deletion::check_interval;
-use node::deletion::eviction::evictable_end;
-use node::deletion::holds::keep_from;
-use node::losses::{Cause, Recipient, RecipientKind};
-use node::partition::{Isolation, Partition, ReadSignal};
-use node::shard::Shard;
-use node::site::exit::{self, Content};
-use node::site::routes::Destination;
-use runtime::task;
-use storage::disk::Clock;
+use routes::Destination;
+use storage_policy::losses::{Cause, Recipient, RecipientKind};
+use storage_segments::disk::Clock;
 use tier::TierError;
 use tier::footer::{Aborted, ObjectRef};
 use tier::key::LogId;
@@ -454,7 +455,7 @@ impl Log for LocalLog<'_> {
         let config = partition.config();
         let is_deleting = config.cleanup_policy.is_delete;
         let stable_end = partition.readable_end(Isolation::ReadCommitted);
-        let (wall_ms, aged_end) = node::deletion::ages::expiry_bounds(shard, partition);
+        let (wall_ms, aged_end) = daemon_node::deletion::ages::expiry_bounds(shard, partition);
         Facts {
             state: partition.tier_state().unwrap_or_default(),
             local_start: partition.local_start_offset(),

@@ -8,11 +8,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon_node::controller;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{NewTopic, Topic};
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
-use node::controller;
-use node::partition::Partition;
-use node::shard::Shard;
 use transform::delivery::{Delivery, Stream};
 use transform::{Births, Output};
 

@@ -7,13 +7,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::{Isolation, Partition};
-use node::peers::Call;
-use node::shard::Shard;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use transform::StartOffset;
 use transform::progress::StoredCheckpoint;
 
@@ -117,7 +117,7 @@ pub(super) async fn ask(
         partition,
         request,
     };
-    let outcome = match node::call_leader(shard, call, payload).await {
+    let outcome = match daemon_node::call_leader(shard, call, payload).await {
         Ok((response, mut pieces)) => response.map(|one| (one, pieces.pop().unwrap_or_default())),
         Err(error) => Err(error.to_string()),
     };

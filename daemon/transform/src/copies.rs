@@ -5,9 +5,9 @@
 
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
-use node::shard::Shard;
-use runtime::task;
 use transform::redaction::Lineage;
 
 use super::limits::BACKOFF;

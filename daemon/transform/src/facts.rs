@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use health::forwarding::{Forwarding, Rejected, Rejecter};
-use node::shard::Shard;
 use transform::{Builtin, Place};
 
 use super::led_partitions;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use daemon_node::shard::Shard;
 use health::flows::{Cause, Flow, Kind, Tally};
-use node::shard::Shard;
-use storage::disk::Clock as _;
+use storage_segments::disk::Clock as _;
 use transform::{Builtin, Definition, Expected, Place, Processor};
 
 use super::limits::STORED_STATE_VERSION;

@@ -12,19 +12,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backpressure::memory_budget::Reservation;
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::readers::start::{is_new_transform, transform_start};
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::TIER_READ_TIMEOUT;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use futures_util::future::join_all;
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::DecompressLimits;
-use node::limits::TIER_READ_TIMEOUT;
-use node::losses::{Cause, Recipient};
-use node::partition::{Isolation, Partition, ReadSignal};
-use node::readers::start::{is_new_transform, transform_start};
-use node::readers::{Position, Reader, ReaderKind};
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::task;
-use storage::disk::Clock;
+use storage_policy::losses::{Cause, Recipient};
+use storage_policy::readers::{Position, Reader, ReaderKind};
+use storage_segments::disk::Clock;
 use transform::delivery::{Delivery, Source, Stream};
 use transform::progress::DEPLOYMENTS;
 use transform::state::{Checkpoint, StateKey};
@@ -89,7 +90,8 @@ pub(super) async fn read_pass(
     let read = partition.try_read_stable(offset..end, READ_BYTES).await;
     let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
     let pieces = pieces.ok_or("the input is being downloaded from the bucket")?;
-    let pieces = node::site::exit::release(shard, reader, (partition, offset..end), pieces).await?;
+    let pieces =
+        daemon_node::site::exit::release(shard, reader, (partition, offset..end), pieces).await?;
     let mut pass = Pass::new(pieces, offset..end, pass_options(shard));
     pass.set_partition(partition.index());
     Ok(pass)
@@ -132,7 +134,7 @@ impl Lane {
             own.running.lane_count.update(|count| count - 1);
             if own.running.is_retired.get() {
                 // As an orphan, it was loaded before its last checkpoint.
-                node::readers::reload(&own.shard);
+                daemon_node::readers::reload(&own.shard);
             }
             let service = own.shard.service::<TransformService>();
             service.lanes.borrow_mut().remove(&key);
@@ -427,7 +429,7 @@ impl Lane {
             _ if stored.next_offset < wanted_offset => Duration::ZERO,
             Some(interval) => interval,
             None if records < SPARSE_RECORDS => {
-                node::cadence::position_delay(&self.shard, CHECKPOINT_INTERVAL)
+                daemon_node::cadence::position_delay(&self.shard, CHECKPOINT_INTERVAL)
             }
             None => CHECKPOINT_INTERVAL,
         };

@@ -42,20 +42,22 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ::routes::TransformList;
 use bytes::Bytes;
-use config::transform::TransformConfig;
+use cluster::Leadership;
+use daemon_config::transform::TransformConfig;
+use daemon_node::ingest::{Incoming, TopicTransform};
+use daemon_node::partition::Partition;
+use daemon_node::readers::{self, PositionStore};
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::{Loading, MirrorRead, Preview, Reading, Service, Transforms};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
-use node::ingest::{Incoming, TopicTransform};
-use node::partition::{Leadership, Partition};
-use node::readers::{self, PositionStore, Reader, ReaderKind};
-use node::shard::Shard;
-use node::shard::service::{Loading, MirrorRead, Preview, Reading, Service, Transforms};
-use node::site::routes::TransformList;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::disk::Clock;
+use storage_policy::readers::{Reader, ReaderKind};
+use storage_segments::disk::Clock;
 use tracing::error;
 use transform::chain::combined_id;
 use transform::progress::{DEPLOYMENTS, IDS, PAUSED, Registry};
@@ -187,7 +189,7 @@ impl Service for TransformService {
         }
     }
 
-    fn handle_settings_changed(&self, _shard: &Rc<Shard>, _previous: &config::Config) {
+    fn handle_settings_changed(&self, _shard: &Rc<Shard>, _previous: &daemon_config::Config) {
         self.is_current.set(false);
         self.changed.notify();
     }
@@ -239,13 +241,17 @@ impl Transforms for TransformService {
 
     fn transform_list(
         &self,
-        settings: &config::Config,
+        settings: &daemon_config::Config,
         catalog: &CatalogSnapshot,
     ) -> TransformList {
         routes::list(settings, catalog)
     }
 
-    fn topic_transforms(&self, shard: &Shard, settings: &config::Config) -> Vec<TopicTransform> {
+    fn topic_transforms(
+        &self,
+        shard: &Shard,
+        settings: &daemon_config::Config,
+    ) -> Vec<TopicTransform> {
         redaction::topic_transforms(shard, settings)
     }
 
@@ -293,7 +299,7 @@ impl TransformService {
         let size = |running: &Running| memory::module_bytes(&settings, &running.deployment);
         let sizes = Vec::from_iter(all.iter().map(|it| (it.definition(), size(it))));
         let bytes = memory::needed_bytes(shard, &sizes);
-        shard.set_table_bytes(node::memory::Kind::Transforms, bytes);
+        shard.set_table_bytes(daemon_config::pool::Kind::Transforms, bytes);
     }
 
     /// Follows the catalog and the settings, if they have changed.
@@ -363,7 +369,8 @@ impl TransformService {
     /// Starts the lanes that are missing. A lane waits for its predecessor's last checkpoint.
     fn start_lanes(&self, shard: &Rc<Shard>) {
         // A restored deployment must not read before the restored redactions are in force too.
-        if node::site::pending_version(shard).is_some() && shard.process().site.is_awaiting_orders()
+        if daemon_node::site::pending_version(shard).is_some()
+            && shard.process().site.is_awaiting_orders()
         {
             return;
         }
@@ -393,9 +400,9 @@ impl TransformService {
 /// The version of the catalog at the last change of a transform, such that the shard has that
 /// change and all earlier ones. Applied settings come into force a moment after their commit.
 fn version_in_force(shard: &Shard, catalog: &CatalogSnapshot) -> u64 {
-    let declared = node::site::version_in_force(shard);
+    let declared = daemon_node::site::version_in_force(shard);
     let deployed = [DEPLOYMENTS, PAUSED].map(|space| catalog.entries_changed_at(space));
-    match node::site::pending_version(shard) {
+    match daemon_node::site::pending_version(shard) {
         Some(pending) => deployed
             .into_iter()
             .fold(declared, u64::max)
@@ -452,9 +459,9 @@ fn registry(declared: &[TransformConfig], catalog: &CatalogSnapshot) -> Registry
 /// Runs an asynchronous task on a shard and returns its result.
 fn run_on<T: Send + 'static>(
     shard: &Rc<Shard>,
-    target: node::shard::ShardId,
+    target: daemon_node_base::ShardId,
     task: impl AsyncFnOnce(Rc<Shard>) -> T + Send + 'static,
-) -> runtime::promise::Promise<T> {
+) -> daemon_runtime::promise::Promise<T> {
     shard.call_with(target, move |there, answer| {
         let there = Rc::clone(there);
         task::spawn(async move {

@@ -8,12 +8,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::transform::{check_mirror, start_once};
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
+use daemon_config::transform::{check_mirror, start_once};
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use serde::Deserialize;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::info;
 use transform::limits::CHUNK_BYTES;
 use transform::progress::{EntryChange, Registry};
@@ -168,7 +168,7 @@ fn moved(old: &Definition, new: &Definition) -> Option<String> {
 ///
 /// # Errors
 /// A declared transform conflicts with a deployed one, or something does not fit.
-pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String>, String> {
+pub fn check_settings(shard: &Shard, next: &daemon_config::Config) -> Result<Vec<String>, String> {
     let (current, catalog) = (shard.settings(), shard.catalog());
     let mut warnings = Vec::new();
     let proposed = registry(&next.transforms, &catalog);
@@ -245,7 +245,7 @@ fn added_warnings(
 ///
 /// # Errors
 /// A sentence that names the first partition without one.
-pub fn check_reach(shard: &Shard, next: &config::Config) -> Result<(), String> {
+pub fn check_reach(shard: &Shard, next: &daemon_config::Config) -> Result<(), String> {
     let (current, catalog) = (shard.settings(), shard.catalog());
     let added = next
         .transforms
@@ -261,7 +261,7 @@ pub fn check_reach(shard: &Shard, next: &config::Config) -> Result<(), String> {
         };
         for (index, partition) in topic.partitions.iter().enumerate() {
             let replicas = partition.replicas.iter();
-            let up = replicas.filter(|one| node::peers::is_up(shard, one.node_id));
+            let up = replicas.filter(|one| daemon_node::peers::is_up(shard, one.node_id));
             if 2 * up.count() <= partition.replicas.len() {
                 return Err(format!(
                     "no majority of the replicas of partition {input}-{index} is up, so records \
@@ -392,9 +392,9 @@ pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<Vec<String>, Refu
 /// The transform does not exist.
 pub fn find(shard: &Shard, name: &str) -> Result<Deployment, Refusal> {
     let found = deployments(&shard.settings().transforms, &shard.catalog()).remove(name);
-    let name = config::value::printable(name);
+    let name = health::text::printable(name);
     found.ok_or_else(|| {
-        let choices = config::hint::choices("transforms", names(shard));
+        let choices = daemon_config::hint::choices("transforms", names(shard));
         Refusal::NotFound(format!("there is no transform named {name}; {choices}"))
     })
 }

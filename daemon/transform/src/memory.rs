@@ -1,9 +1,9 @@
 //! What the transforms reserve from the node's pool.
 
-use config::Config;
-use config::transform::{check_memory, pool_of};
-use node::memory::prices::TRANSFORMED_PARTITION_BYTES;
-use node::shard::Shard;
+use daemon_config::Config;
+use daemon_config::pool::prices::TRANSFORMED_PARTITION_BYTES;
+use daemon_config::transform::{check_memory, pool_of};
+use daemon_node::shard::Shard;
 use transform::{Definition, Deployment, Module, Place};
 
 /// The size of a transform's module, whether that is deployed or declared in `settings`.

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use node::limit_events::Limit;
-use node::shard::Shard;
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_node::shard::Shard;
+use daemon_node_base::limit_events::Limit;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use transform::FailureKind;
 
 use super::running::Running;
@@ -119,7 +119,7 @@ pub(super) fn register(shard: &Rc<Shard>) {
             let number = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
             collector.number(&MEMORY_USED, &[], number(pool.used_bytes()));
             collector.number(&MEMORY_LIMIT, &[], number(pool.limit_bytes()));
-            let reserved_bytes = shard.table_bytes(node::memory::Kind::Transforms);
+            let reserved_bytes = shard.table_bytes(daemon_config::pool::Kind::Transforms);
             collector.number(&MEMORY_SHARE, &[], reserved_bytes);
         }
     });

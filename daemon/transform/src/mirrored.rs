@@ -9,12 +9,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use node::losses::{Cause, Recipient, RecipientKind};
-use node::partition::Partition;
-use node::shard::Shard;
-use node::shard::service::{MirrorRead, Reading};
-use node::site::exit;
-use storage::disk::Clock;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::{MirrorRead, Reading};
+use daemon_node::site::exit;
+use storage_policy::losses::{Cause, Recipient, RecipientKind};
+use storage_segments::disk::Clock;
 use transform::chain::combined_id;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;

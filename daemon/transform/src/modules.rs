@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
+use backpressure::memory_budget::MemoryBudget;
 use bytes::Bytes;
-use config::transform::{new_processor, pool_of, read_module};
-use node::shard::{Shard, ShardId};
-use runtime::io::helper_thread::Helper;
-use runtime::limits::SHARD_STACK_BYTES;
-use runtime::memory_budget::MemoryBudget;
+use daemon_config::transform::{new_processor, pool_of, read_module};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::io::helper_thread::Helper;
+use daemon_runtime::limits::SHARD_STACK_BYTES;
 use transform::state::StateKey;
 use transform::{Deployment, MemoryPool, Module, ModuleHash, Processor};
 

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use config::Config;
-use config::site::history::{History, Step};
-use config::site::parse_stored;
-use config::transform::{MODULE_NOT_STORED, TransformConfig, read_module, try_module};
+use daemon_config::Config;
+use daemon_config::site::history::{History, Step};
+use daemon_config::site::parse_stored;
+use daemon_config::transform::{MODULE_NOT_STORED, TransformConfig, read_module, try_module};
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
-use node::shard::Shard;
 use transform::ModuleHash;
 use transform::limits::{CHUNK_BYTES, MODULE_BYTES_MAX};
 use transform::state::StateKey;

@@ -5,14 +5,13 @@
 
 use std::rc::Rc;
 
+use daemon_node::readers::{self, PositionStore, StoreTask};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::TRANSFORMS_TOPIC;
 use kafka_lite::primitive::Uuid;
-use node::readers::{
-    self, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
-};
-use node::shard::Shard;
-use runtime::task;
-use storage::LogKey;
+use storage_policy::readers::{Position, Reader, ReaderKind, Selection, StoredPosition};
+use storage_segments::log_key::LogKey;
 use transform::Place;
 use transform::state::{Checkpoint, StateKey};
 
@@ -111,7 +110,7 @@ impl PositionStore for TransformService {
                 };
                 (key, name_of(stored.id), Position::at(stored.next_offset))
             });
-            Ok(readers::positions_in(&keys, all))
+            Ok(storage_policy::readers::positions_in(&keys, all))
         })
     }
 

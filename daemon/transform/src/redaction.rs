@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use config::Config;
-use node::ingest::TopicTransform;
-use node::shard::Shard;
+use daemon_config::Config;
+use daemon_node::ingest::TopicTransform;
+use daemon_node::shard::Shard;
 use transform::redaction::Lineage;
 use transform::{Builtin, Definition, Deployment, Place};
 

@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::Topic;
 use kafka_lite::record_batch::BatchError;
-use node::shard::Shard;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use transform::delivery::Delivery;
 use transform::limits::PASS_OUTPUT_BYTES;
 use transform::request::{Found, Scan, Selection};

@@ -1,10 +1,11 @@
 //! The transforms as the site's routes see them, and the check of a deployment or a deletion.
 
-use config::Config;
+use daemon_config::Config;
+use daemon_node::shard::Shard;
+use daemon_node::site::routes::check_transforms;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::StableSort;
-use node::shard::Shard;
-use node::site::routes::{TransformList, check_transforms};
+use routes::TransformList;
 use transform::{Definition, Deployment, Place};
 
 use super::{copies, deployments, module_hash};

@@ -4,11 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use node::losses::{self, Recipient, RecipientKind};
-use node::shard::Shard;
-use runtime::memory_budget::{MemoryBudget, Reservation};
-use runtime::task;
-use storage::disk::Clock;
+use backpressure::memory_budget::{MemoryBudget, Reservation};
+use daemon_node::losses;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use storage_policy::losses::{Recipient, RecipientKind};
+use storage_segments::disk::Clock;
 use tracing::warn;
 use transform::mirror_cache::MirrorCache;
 use transform::stateful::PartitionState;
@@ -245,7 +246,7 @@ impl Running {
             warn!(transform = self.name(), "{warning}");
         }
         if self.with_processor(Processor::take_field_change) == Some(true) {
-            node::health::FIELDS_CHANGED.notify_one();
+            daemon_node::health::FIELDS_CHANGED.notify_one();
         }
         let fault = match &result {
             Err(PassError::Unavailable(error)) => Some(error.to_string()),

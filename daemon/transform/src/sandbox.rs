@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use runtime::sandbox::{Invocation, Sandbox};
+use daemon_runtime::sandbox::{Invocation, Sandbox};
 use tracing::warn;
 use transform::{MemoryPool, Module};
 

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::primitive::Uuid;
-use node::peers::{self, Call};
-use node::readers::{Reader, ReaderKind};
-use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use storage_policy::readers::{Reader, ReaderKind};
 use transform::{Definition, Deployment, LogLine, ModuleHash, Occurrences, Place, Processor};
 
 use super::limits::{CALL_TIMEOUT, STATUS_PARTITIONS_MAX};

@@ -10,18 +10,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::{OnCorruption, StateRecord};
+use cluster::{Leadership, OnCorruption, StateLog, StateRecord};
+use daemon_node::controller;
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::shard::Shard;
+use daemon_node::state::{self, Acks};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::catalog::TRANSFORMS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record, RecordHeader};
-use node::controller;
-use node::partition::{Isolation, Leadership, Partition};
-use node::shard::Shard;
-use node::state::{self, Acks, StateLog};
-use runtime::notify::Notify;
-use runtime::task;
-use storage::Urgency;
-use storage::disk::Clock;
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
 use transform::progress::StoredCheckpoint;
 use transform::state::{Checkpoint, STATE_HEADER, State, StateKey};
 
@@ -174,7 +174,7 @@ impl Store {
         let key = self.key_when_loaded(key).await?;
         if matches!(key, StateKey::Chunk { .. }) {
             // This topic may use the disk's reserve, which is meant for positions.
-            if !node::health::has_space(&self.shard, value.len() as u64) {
+            if !daemon_node::health::has_space(&self.shard, value.len() as u64) {
                 return Err("the disk is full".to_owned());
             }
             if let Some(entry) = self.entries.borrow_mut().get_mut(&key) {

@@ -4,17 +4,17 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::MemoryBudget;
 use bytes::Bytes;
+use daemon_node::partition::Partition;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kafka_lite::primitive::Uuid;
-use node::partition::Partition;
-use node::peers::{self, Call};
-use node::shard::Shard;
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use transform::Place;
 use transform::takeover::{self, Report};
 

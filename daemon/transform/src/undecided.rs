@@ -9,8 +9,8 @@
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
 
+use daemon_node::partition::Partition;
 use kafka_lite::record_batch::BatchHeader;
-use node::partition::Partition;
 
 /// The last batch that a module has seen, if it belongs to a transaction.
 pub(super) struct Undecided {

@@ -8,14 +8,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon_node::append::append_in;
+use daemon_node::controller;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{NewTopic, Topic};
 use kafka_lite::primitive::Uuid;
-use node::append::append_in;
-use node::controller;
-use node::losses::Cause;
-use node::partition::Partition;
-use node::shard::Shard;
-use storage::Urgency;
+use storage_journal::flush::Urgency;
+use storage_policy::losses::Cause;
 use transform::Output;
 use transform::delivery::{Admission, Delivery, admit, is_about_records};
 

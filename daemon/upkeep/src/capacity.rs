@@ -7,12 +7,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use node::limits::{AUTO_DISK_LIMIT_PARTS, PEER_CAPACITY_TIME};
-use node::partition::Partition;
-use node::shard::Shard;
-use storage::DiskError;
-use storage::disk::Clock;
-use storage::disk_budget::DeviceSpace;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::{AUTO_DISK_LIMIT_PARTS, PEER_CAPACITY_TIME};
+use storage_segments::disk::{Clock, DiskError};
+use storage_segments::disk_budget::DeviceSpace;
 use tracing::warn;
 
 async fn device_space(shard: &Shard) -> Result<DeviceSpace, DiskError> {

@@ -4,30 +4,32 @@
 //!                   that a restart does not begin again. A log that a copy has replaced does begin
 //!                   again: the leader may have compacted less.
 //! Invariants        1. a round runs only under the replica's permit, and ends below its limit.
-//! Source            Kafka 4.3 `LogCleaner`; `storage::compaction`.
+//! Source            Kafka 4.3 `LogCleaner`; `storage_segments::compaction`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use node::cursors::{COMPACTED, Cursor, EXPIRY};
-use node::limits::{
+use daemon_node::cursors::{COMPACTED, Cursor, EXPIRY};
+use daemon_node::deletion::ages;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::{
     COMPACTION_BYTES_PER_SECOND, COMPACTION_CHECK_INTERVAL, COMPACTION_RETRY_PAUSE,
     COMPACTION_SHORT_SPACE_PARTS,
 };
-use node::partition::Partition;
-use node::readers::ReaderKind;
-use node::shard::Shard;
-use runtime::task;
-use storage::compaction::{
+use daemon_runtime::task;
+use storage::CompactionRequest;
+use storage_policy::readers::ReaderKind;
+use storage_segments::compaction::{
     CompactionFacts, CompactionFigures, CompactionPlan, CompactionRules, Pace, Reclaim,
     plan_reclaiming,
 };
-use storage::disk::Clock;
-use storage::{CompactionRequest, LogKey};
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 use tracing::{debug, info, warn};
 
-use super::{ages, holds, is_kept_whole, is_sound};
+use super::{holds, is_kept_whole, is_sound};
 
 /// Runs until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
@@ -135,7 +137,7 @@ impl Cleaner {
     fn plan(&self, partition: &Partition, end_offset: i64) -> Option<CompactionPlan> {
         // The centre may archive every change, and every replica must be able to rebuild the
         // batches that a leader has sent there.
-        let held = holds::compaction_end(&self.shard, partition);
+        let held = daemon_node::deletion::holds::compaction_end(&self.shard, partition);
         let end_offset = end_offset.min(held.unwrap_or(i64::MAX));
         let segments = partition.local_log().segments();
         if segments.closed.is_empty() {
@@ -158,7 +160,7 @@ impl Cleaner {
     async fn compact(&mut self, partition: &Partition) {
         let key = partition.local_log().key();
         for kind in [ReaderKind::Mirror, ReaderKind::Transform] {
-            node::readers::refresh(&self.shard, partition, kind).await;
+            daemon_node::readers::refresh(&self.shard, partition, kind).await;
         }
         let permit = partition.local_log().begin_compaction().await;
         let planned = permit.and_then(|permit| {

@@ -3,15 +3,15 @@
 //! It requests an eviction, as retention does. The one exception is `drop_oldest` while the bucket
 //! fails, when any record may be dropped.
 
-pub(super) use node::deletion::eviction::{evictable_end, is_stalling, request};
-use node::deletion::log_start_requests::wait_for_start;
-use node::limits::LOG_START_REQUEST_TIMEOUT;
-use node::partition::{Partition, remote_log};
-use node::shard::Shard;
-use storage::disk::Clock;
-use storage::room::Unmirrored;
+use daemon_node::deletion::eviction::{evictable_end, is_stalling};
+use daemon_node::deletion::log_start_requests::wait_for_start;
+use daemon_node::partition::{Partition, remote_log};
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::LOG_START_REQUEST_TIMEOUT;
+use storage_policy::room::Unmirrored;
+use storage_segments::disk::Clock;
 
-use super::{Bounds, holds, is_follower};
+use super::{Bounds, is_follower};
 
 fn is_failing(shard: &Shard, partition: &Partition) -> bool {
     partition.tier_state().is_some()
@@ -37,7 +37,7 @@ fn is_in_doubt(shard: &Shard, partition: &Partition) -> bool {
 pub(super) fn is_blocked(shard: &Shard, partition: &Partition) -> bool {
     !is_follower(partition)
         && is_failing(shard, partition)
-        && holds::when_full(shard, partition) == Unmirrored::Stays
+        && daemon_node::deletion::holds::when_full(shard, partition) == Unmirrored::Stays
 }
 
 /// Whether `storage.bytes.max` may take uploaded records that cannot be read back.

@@ -1,10 +1,9 @@
 //! The holds that only compaction and retention need: those on tombstones, and those of orphans.
 
-use node::deletion::holds::has_space;
-pub(super) use node::deletion::holds::{compaction_end, hold_from, local_hold_from, when_full};
-use node::partition::Partition;
-use node::readers::ReaderKind;
-use node::shard::Shard;
+use daemon_node::deletion::holds::{has_space, hold_from};
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use storage_policy::readers::ReaderKind;
 
 /// First offset whose tombstone must stay, or else a destination would keep the deleted key.
 pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i64> {
@@ -28,7 +27,7 @@ fn desired_rule_end(shard: &Shard, partition: &Partition) -> Option<i64> {
     if shard.catalog().topic(partition.topic())?.is_internal() {
         return None;
     }
-    node::site::routes::current(shard).desired_rule_end(partition.topic(), partition.index())
+    daemon_node::site::routes::current(shard).desired_rule_end(partition.topic(), partition.index())
 }
 
 /// Whether a tombstone may be all that hides a desired value of another partition.

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::{LOG_START_REQUEST_TIMEOUT, PEER_SHORTAGE_TIME};
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use node::limits::{LOG_START_REQUEST_TIMEOUT, PEER_SHORTAGE_TIME};
-use node::peers::{self, Call};
-use node::shard::Shard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::disk::Clock;
-use storage::room::Unmirrored;
+use storage_policy::room::Unmirrored;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use super::capacity::{self, Capacities};
 use super::eviction;
@@ -100,7 +100,7 @@ fn of_shard(shard: &Shard) -> Vec<(LogKey, LeaderHolds)> {
         let holds = LeaderHolds {
             firm: eviction::bounds(shard, partition).hold_from,
             yielding: partition.holds(shard).yielding_from(),
-            priority: match super::holds::when_full(shard, partition) {
+            priority: match daemon_node::deletion::holds::when_full(shard, partition) {
                 Unmirrored::Goes { priority } => Some(priority),
                 Unmirrored::Stays => None,
             },

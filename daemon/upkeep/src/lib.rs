@@ -27,13 +27,13 @@ mod storage_metrics;
 
 use std::rc::Rc;
 
-use node::deletion::{ages, is_follower, is_kept_whole, is_sound};
-use node::partition::Partition;
-use node::shard::Shard;
-use node::shard::service::Service;
-use runtime::task;
-use storage::SegmentFacts;
-use storage::retention::LogFacts;
+use daemon_node::deletion::{is_follower, is_kept_whole, is_sound};
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::Service;
+use daemon_runtime::task;
+use storage_segments::retention::LogFacts;
+use storage_segments::segment::SegmentFacts;
 
 use self::room::RoomOrders;
 
@@ -87,7 +87,7 @@ impl Bounds {
         Self {
             log_start_offset: partition.local_log().log_start_offset(),
             high_watermark: partition.high_watermark(),
-            hold_from: holds::local_hold_from(shard, partition),
+            hold_from: daemon_node::deletion::holds::local_hold_from(shard, partition),
         }
     }
 

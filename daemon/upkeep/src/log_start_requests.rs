@@ -9,17 +9,17 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_node::partition::Partition;
+use daemon_node::refusals::STORAGE_BYTES_MAX;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::ROOM_TOLD_INTERVAL;
 use kafka_lite::primitive::Uuid;
-use node::limits::ROOM_TOLD_INTERVAL;
-use node::partition::Partition;
-use node::refusals::STORAGE_BYTES_MAX;
-use node::shard::Shard;
 use storage::ChangeError;
-use storage::disk::Clock;
-use storage::room::Unmirrored;
+use storage_policy::room::Unmirrored;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
-use super::{eviction, holds, is_kept_whole, is_sound};
+use super::{eviction, is_kept_whole, is_sound};
 
 /// Serves the requests of followers until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
@@ -66,15 +66,20 @@ async fn grant(
     if !may_delete || !partition.is_ready() || !is_sound(partition) {
         return Ok(());
     }
-    let drops_held = passes_holds && holds::when_full(shard, partition) != Unmirrored::Stays;
+    let drops_held = passes_holds
+        && daemon_node::deletion::holds::when_full(shard, partition) != Unmirrored::Stays;
     if !drops_held {
-        offset = offset.min(holds::local_hold_from(shard, partition).unwrap_or(i64::MAX));
+        offset = offset.min(
+            daemon_node::deletion::holds::local_hold_from(shard, partition).unwrap_or(i64::MAX),
+        );
     }
     if partition.tier_state().is_some() && !eviction::may_drop(shard, partition) {
-        let end = offset.min(eviction::evictable_end(shard, partition));
+        let end = offset.min(daemon_node::deletion::eviction::evictable_end(
+            shard, partition,
+        ));
         // What is uploaded is read back first. A later request takes the rest.
         if !drops_held || end > partition.local_log().log_start_offset() {
-            return eviction::request(shard, partition, end).await;
+            return daemon_node::deletion::eviction::request(shard, partition, end).await;
         }
     }
     partition.set_log_start_offset(offset).await?;

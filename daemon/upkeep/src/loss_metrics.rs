@@ -1,7 +1,7 @@
 //! What the logs of a shard have lost to damage, in `/metrics`.
 
-use node::shard_state::StorageView;
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_node::shard_state::StorageView;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 
 pub(crate) fn collect(engine: StorageView<'_>, collector: &mut Collector) {
     let losses = engine.losses();

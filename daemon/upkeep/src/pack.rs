@@ -7,17 +7,19 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use config::PackMode;
+use daemon_config::PackMode;
+use daemon_node::partition::Partition;
+use daemon_node::refusals::PACKING;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::{PACK_ACTIVE_BYTES_MIN, PACK_PAUSE, ROOM_RETRY_PAUSE};
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use kafka_lite::order::StableSort;
-use node::limits::{PACK_ACTIVE_BYTES_MIN, PACK_PAUSE, ROOM_RETRY_PAUSE};
-use node::partition::Partition;
-use node::refusals::PACKING;
-use node::shard::Shard;
-use runtime::metrics::{Collector, Family, Kind};
-use storage::disk_budget::DiskBudget;
-use storage::packing::{self, PackerState, WaitEnd};
-use storage::segment::ClosedSegment;
-use storage::{ChangeError, DiskError, PackOutcome};
+use storage::{ChangeError, PackOutcome};
+use storage_policy::packing;
+use storage_policy::packing::{PackerState, WaitEnd};
+use storage_segments::disk::DiskError;
+use storage_segments::disk_budget::DiskBudget;
+use storage_segments::segment::ClosedSegment;
 use tracing::{debug, info};
 
 use super::{is_kept_whole, is_sound};

@@ -8,34 +8,35 @@
 //!                      full disk costs only what a mirror has sent; then appends are refused.
 //!                   2. as with Kafka, a record older than the retention lives until the next
 //!                      check: a client that writes old timestamps reads back what it wrote.
-//! Source            Kafka 4.3 `LogManager.cleanupLogs`; `storage::retention`.
+//! Source            Kafka 4.3 `LogManager.cleanupLogs`; `storage_segments::retention`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use node::controller::CONTROLLER_SHARD;
-use node::deletion::check_interval;
-use node::limits::{
+use daemon_node::controller::CONTROLLER_SHARD;
+use daemon_node::deletion::{ages, check_interval};
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::site::routes;
+use daemon_node_base::limits::{
     FIRST_BATCH_BYTES, HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL,
     RETENTION_FIRST_CHECK_DELAY, SETTLE_AFTER,
 };
-use node::losses::Cause;
-use node::partition::Partition;
-use node::shard::Shard;
-use node::site::routes;
-use runtime::task;
-use storage::disk::Clock;
-use storage::retention::{
+use daemon_runtime::task;
+use storage::ChangeError;
+use storage_policy::losses::Cause;
+use storage_segments::disk::{Clock, DiskError};
+use storage_segments::log_key::LogKey;
+use storage_segments::retention::{
     LogFacts, RetentionRules, RollRules, WallClock, is_retained, is_roll_due, plan_retention,
     segment_age_ms,
 };
-use storage::segment::{ClosedSegment, FileKind, file_path};
-use storage::{ChangeError, DiskError, LogKey, SegmentFacts};
+use storage_segments::segment::{ClosedSegment, FileKind, SegmentFacts, file_path};
 use tracing::{error, info, warn};
 
 use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts};
-use super::{ages, capacity, holds};
+use super::{capacity, holds};
 
 /// Runs until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
@@ -159,10 +160,12 @@ impl Keeper {
             // A replica does not see the appends that wait for space in front of it.
             let usable_bytes = self.shard.storage().disk_budget().device_bytes();
             if self.shard.is_clustered() && usable_bytes < FIRST_BATCH_BYTES {
-                task::spawn(node::repair::give_up_leaderships(Rc::clone(&self.shard)));
+                task::spawn(daemon_node::repair::give_up_leaderships(Rc::clone(
+                    &self.shard,
+                )));
             }
             self.end_if_replaced().await;
-            node::clock::save_if_due(&self.shard).await;
+            daemon_node::clock::save_if_due(&self.shard).await;
         }
     }
 
@@ -181,7 +184,7 @@ impl Keeper {
         if has_grown {
             (memo.end_offset, memo.changed_at, memo.is_settled) = (end_offset, now, false);
         }
-        node::readers::sample(&self.shard, partition, has_grown);
+        daemon_node::readers::sample(&self.shard, partition, has_grown);
         let is_idle = now.saturating_sub(memo.changed_at) >= SETTLE_AFTER;
         if is_idle && !memo.is_settled {
             memo.is_settled = true;
@@ -360,7 +363,7 @@ impl Keeper {
         }
         start = start.max(state.log_start);
         if start > facts.log_start_offset {
-            super::eviction::request(&self.shard, partition, start).await?;
+            daemon_node::deletion::eviction::request(&self.shard, partition, start).await?;
         }
         // Closing a segment is what makes the uploader commit it.
         facts.hold_from = None;

@@ -2,7 +2,7 @@
 //!
 //! What it is        one shard plans for all, since the budget is that of the data directory; the
 //!                   others place their orders there, and remove what the plan names of theirs.
-//! What it is not    the choice of what goes: that is `storage::room`.
+//! What it is not    the choice of what goes: that is `storage_policy::room`.
 //! Invariants        1. without `storage.bytes.max`, only records go that a mirror has sent.
 //!                   2. when nothing could go it is tried again after a pause, since what is
 //!                   written now may go then. 3. a follower asks its leader to move the log start;
@@ -13,31 +13,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use node::controller::CONTROLLER_SHARD;
-use node::deletion::log_start_requests::wait_for_start;
-use node::limits::{
+use daemon_node::controller::CONTROLLER_SHARD;
+use daemon_node::deletion::log_start_requests::wait_for_start;
+use daemon_node::partition::Partition;
+use daemon_node::refusals::STORAGE_BYTES_MAX;
+use daemon_node::shard::{CallAnswer, Shard};
+use daemon_node_base::ShardId;
+use daemon_node_base::limits::{
     DEVICE_PLAN_PAUSE, HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE,
     ROOM_TOLD_INTERVAL,
 };
-use node::partition::Partition;
-use node::refusals::STORAGE_BYTES_MAX;
-use node::shard::{CallAnswer, Shard, ShardId};
-use runtime::notify::Notify;
-use runtime::task;
-use storage::cache::LogSlot;
-use storage::disk::Clock;
-use storage::disk_budget::RoomWanted;
-use storage::room::{
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use storage::ChangeError;
+use storage_policy::room::{
     BudgetLog, BudgetPlan, DeviceBackoff, Space, Unmirrored, is_permanent, plan_room,
 };
-use storage::{ChangeError, LogKey, SegmentFacts};
+use storage_segments::cache::LogSlot;
+use storage_segments::disk::Clock;
+use storage_segments::disk_budget::RoomWanted;
+use storage_segments::log_key::LogKey;
+use storage_segments::segment::SegmentFacts;
 use tracing::{info, warn};
 
 use super::capacity::{self, Capacities};
 use super::leader_holds::{self, LeaderHolds};
-use super::{
-    Bounds, eviction, holds, is_follower, is_kept_whole, is_sound, log_facts, pack, room_orders,
-};
+use super::{Bounds, eviction, is_follower, is_kept_whole, is_sound, log_facts, pack, room_orders};
 
 /// Plans in a row: what is closed by one goes with the next.
 const PLANS_MAX: usize = 3;
@@ -471,7 +472,7 @@ impl RoomMaker {
 fn candidates(shard: &Rc<Shard>, wanted: RoomWanted, larger: &[i32]) -> Vec<Candidate> {
     (shard.state().shortage)
         .has_refusals
-        .set(wanted.refused_bytes_max > 0 || eviction::is_stalling(shard));
+        .set(wanted.refused_bytes_max > 0 || daemon_node::deletion::eviction::is_stalling(shard));
     let partitions = shard.state().partitions().all();
     let candidate = |partition: &Rc<Partition>| Candidate {
         shard: shard.id(),
@@ -479,7 +480,12 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted, larger: &[i32]) -> Vec<Cand
         followed: is_follower(partition).then(|| partition.local_log().key()),
         leader_holds: None,
         spares_held: capacity::can_commit(partition, larger),
-        segments: super::ages::aged(shard, partition, partition.local_log().segments()).0,
+        segments: daemon_node::deletion::ages::aged(
+            shard,
+            partition,
+            partition.local_log().segments(),
+        )
+        .0,
         bounds: eviction::bounds(shard, partition),
         delete: partition.config().cleanup_policy.is_delete
             && !is_kept_whole(partition)
@@ -490,7 +496,7 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted, larger: &[i32]) -> Vec<Cand
         is_mirrored_unchanged: shard.config().storage_bytes_max.is_none()
             && partition.is_mirrored_unchanged(shard),
         has_queued_appends: partition.has_queued_appends(),
-        unmirrored: holds::when_full(shard, partition),
+        unmirrored: daemon_node::deletion::holds::when_full(shard, partition),
         yielding_from: partition.holds(shard).yielding_from(),
     };
     partitions.iter().map(candidate).collect()
@@ -544,7 +550,7 @@ async fn remove(
     gone: &mut Gone,
 ) -> Result<(), ChangeError> {
     if let Some(start) = removal.log_start_offset {
-        let hold_from = holds::hold_from(shard, partition);
+        let hold_from = daemon_node::deletion::holds::hold_from(shard, partition);
         // What is in the bucket is not lost.
         let uploaded = partition.tier_state().map_or(0, |state| state.end_offset());
         let before = partition.local_log().log_start_offset().max(uploaded);

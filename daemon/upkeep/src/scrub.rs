@@ -9,14 +9,16 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use node::limits::{SCRUB_FIRST_PAUSE, SCRUB_PAUSE_MAX, SCRUB_PAUSE_MIN, SCRUB_STEP_BYTES};
-use node::partition::Partition;
-use node::repair::examine;
-use node::shard::Shard;
-use runtime::task;
-use storage::OnCorruption;
-use storage::disk::Clock;
-use storage::scrub_order::round_from;
+use daemon_node::partition::Partition;
+use daemon_node::repair::examine;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::{
+    SCRUB_FIRST_PAUSE, SCRUB_PAUSE_MAX, SCRUB_PAUSE_MIN, SCRUB_STEP_BYTES,
+};
+use daemon_runtime::task;
+use storage_journal::options::OnCorruption;
+use storage_policy::scrub_order::round_from;
+use storage_segments::disk::Clock;
 use tracing::{info, warn};
 
 use super::is_sound;
@@ -40,7 +42,7 @@ pub(super) async fn run(shard: Rc<Shard>, interval: Duration) {
         let continues = scrub.shard.config().storage_on_corruption == OnCorruption::Continue;
         if (scrub.shard.is_clustered() || continues) && now >= journal_due {
             journal_due = now.saturating_add(interval / 2);
-            node::repair::scrub_journal(&scrub.shard).await;
+            daemon_node::repair::scrub_journal(&scrub.shard).await;
         }
         scrub.pass().await;
         scrub.pause().await;
@@ -111,7 +113,7 @@ impl Scrub {
             let mut step = examine(&self.shard, partition, offsets.start).await;
             if step.is_err() && !partition.is_deleted() && partition.local_log().steps_over_damage()
             {
-                task::sleep(storage::limits::LARGE_UNREADABLE_WAIT).await;
+                task::sleep(storage_segments::limits::LARGE_UNREADABLE_WAIT).await;
                 step = examine(&self.shard, partition, offsets.start).await;
             }
             let Some(step) = step.ok()? else {

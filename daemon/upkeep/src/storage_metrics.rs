@@ -4,9 +4,9 @@
 
 use std::rc::Rc;
 
-use node::shard::Shard;
-use node::shard_state::StorageView;
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_node::shard::Shard;
+use daemon_node::shard_state::StorageView;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 
 /// Shows the engine of this shard from now on.
 pub(crate) fn register(shard: &Rc<Shard>) {

@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mirror::Marks;
-use mirror::Now;
-use mirror::SourceKey;
 use mirror::{Outcome, Outcomes};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::progress::Marks;
 use serde::{Deserialize, Serialize};
 
 use super::Chunk;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mirror::Now;
-use mirror::limits::LARGE_BATCH_BYTES;
+use mirror_policy::limits::LARGE_BATCH_BYTES;
+use mirror_policy::time::Now;
 
 use super::Message;
 use super::deferred::{ANY_TOPIC, TopicKey};

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mirror::{Now, SourceKey};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 
 use super::deferred::DESIRED_VALUES;
 use super::{Entry, Forwarder, State};

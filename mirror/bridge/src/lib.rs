@@ -39,8 +39,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mirror::Now;
-use mirror::SourceKey;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 use mqtt_mapping::forward::Selection;
 
 use self::cursors::Cursors;
@@ -77,7 +77,7 @@ impl Default for ForwardOptions {
             rate_messages_per_second: None,
             rate_bytes_per_second: None,
             in_flight_max: 100,
-            keep: mirror::limits::KEEP_DEFAULT,
+            keep: mirror_policy::limits::KEEP_DEFAULT,
         }
     }
 }

@@ -9,7 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mirror::{Now, SourceKey};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 
 use super::{Entry, Forwarder, State};
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::wall_clock::{Arrival, CLOCK_SET_MS, ClockStatus, ClockTag, Correction};
-use mirror::{CorrectedArrival, Now};
+use mirror::CorrectedArrival;
+use mirror_policy::time::Now;
 use mqtt_mapping::forward::Selection;
 use mqtt_wire::message::MessageProperties;
 

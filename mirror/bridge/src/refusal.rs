@@ -15,8 +15,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mirror::Now;
-use mirror::limits::LARGE_BATCH_BYTES;
+use mirror_policy::limits::LARGE_BATCH_BYTES;
+use mirror_policy::time::Now;
 
 use super::deferred::ANY_TOPIC;
 use super::denials::Turn;

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mirror::{Now, SourceKey};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 
 use super::deferred::TopicKey;
 use super::{Entry, Forwarder, LogBounds, State, StoredCursor};

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use mirror::Now;
-use mirror::SourceKey;
-use mirror::{Marks, ProgressError};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Marks, ProgressError};
 
 use super::LogBounds;
 use super::deferred::Deferred;

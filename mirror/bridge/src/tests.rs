@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kafka_lite::primitive::Uuid;
 use kafka_lite::random::Random;
-use mirror::Now;
-use mirror::SourceKey;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 use mqtt_mapping::forward::Selection;
 
 use super::{Chunk, ForwardOptions, Forwarder, LogBounds, Message, Publish, StoredCursor};

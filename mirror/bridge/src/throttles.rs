@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mirror::{Now, SourceKey};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 
 use super::deferred::TopicKey;
 use super::refusal::Refusal;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use kafka_lite::wall_clock::{ClockStatus, EvidenceWait};
-use mirror::{Interruptions, Now};
+use mirror_policy::interruptions::Interruptions;
+use mirror_policy::time::Now;
 
 use crate::Forwarder;
 

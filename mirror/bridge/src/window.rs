@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use mirror::Now;
-use mirror::limits::{ANSWER_TIMEOUT, SILENCE_TIMEOUT};
-use mirror::pace::{Pace, Passage};
-use mirror::rate::Rate;
+use mirror_policy::limits::{ANSWER_TIMEOUT, SILENCE_TIMEOUT};
+use mirror_policy::pace::{Pace, Passage};
+use mirror_policy::rate::Rate;
+use mirror_policy::time::Now;
 
 use super::deferred::TopicKey;
 use super::refusal::{Next, Refusal};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::Address;
+use mirror_policy::brokers::Address;
 
 /// What the index knows of one value.
 #[derive(Clone, Copy, Debug, Default)]

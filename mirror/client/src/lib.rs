@@ -17,6 +17,5 @@ mod requests;
 
 pub use link::{Answer, Link, Login, RequestKind, SendFault, creation, metadata};
 pub use link_state::LinkState;
-pub use mirror_policy::brokers::{Address, KnownBrokers};
 pub use output::{CloseCause, ConnectionId, LinkOutput};
 pub use requests::{configs_request, is_elsewhere};

@@ -18,6 +18,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::header::decode_response_header;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::random::Random;
+use mirror_policy::brokers::Address;
 use mirror_policy::fault::FailedStep;
 use mirror_policy::limits::{
     COMMAND_RECONNECT_PAUSE, CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE,
@@ -27,7 +28,7 @@ use mirror_policy::limits::{
 use mirror_policy::time::Now;
 use mirror_policy::warnings::{Kind, Warnings};
 
-use crate::{Address, CloseCause, ConnectionId, LinkOutput};
+use crate::{CloseCause, ConnectionId, LinkOutput};
 
 mod abandon;
 mod authentication;

@@ -9,12 +9,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use mirror_policy::cleanup::CleanupPolicy;
 use mirror_policy::limits::FETCH_WAIT;
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 
 use super::inlet::Inlet;
-use super::{CleanupPolicy, Downlink, DownlinkOutput};
+use super::{Downlink, DownlinkOutput};
 
 /// Offsets below the centre's end for which fetches have returned nothing.
 #[derive(Debug)]

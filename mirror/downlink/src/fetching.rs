@@ -8,8 +8,9 @@
 use std::time::Duration;
 
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest};
+use mirror_client::ConnectionId;
 use mirror_client::metadata::Metadata;
-use mirror_client::{Address, ConnectionId};
+use mirror_policy::brokers::Address;
 use mirror_policy::limits::{
     DOWNLINK_FETCH_BYTES, FETCH_SESSION_PARTITIONS_MIN, FETCH_WAIT, VERIFY_FETCH_BYTES,
 };

@@ -54,8 +54,9 @@ mod status;
 mod waiting;
 mod waking;
 
+use mirror_policy::cleanup::CleanupPolicy;
+
 use inlet::Inlet;
-pub use mirror_policy::cleanup::{CleanupPolicy, Compaction};
 pub use options::{DownlinkOptions, DownlinkTopics, Start};
 pub use parts::split_batch;
 pub use records::{Conversion, Converted};

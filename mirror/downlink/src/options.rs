@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use mirror_client::{Address, Login};
+use mirror_client::Login;
+use mirror_policy::brokers::Address;
 use mirror_policy::limits;
 use mirror_policy::topic_names::{TargetName, TopicPatterns};
 use mirror_state::SiteSpelling;

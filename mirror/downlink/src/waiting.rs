@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use mirror_client::Address;
+use mirror_policy::brokers::Address;
 use mirror_policy::fault::{Fault, UNCONFIRMED_LEADER};
 use mirror_policy::limits::{ELECTION_TIME, OPEN_TRANSACTION_TIME, RESPONSE_BYTES_MAX};
 use mirror_policy::time::Now;

@@ -1,7 +1,7 @@
 //! Which partitions an input drives, and the stop.
 
-use mirror_client::KnownBrokers;
 use mirror_client::indexed::{Queues, Summary};
+use mirror_policy::brokers::KnownBrokers;
 use mirror_policy::limits::DOWNLINK_APPENDS_MAX;
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;

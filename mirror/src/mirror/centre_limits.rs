@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use mirror_client::ConnectionId;
 use mirror_client::fetched::throttle_time;
-use mirror_client::{Address, ConnectionId};
+use mirror_policy::brokers::Address;
 use mirror_policy::pace::Passage;
 use mirror_policy::quota::{Exchange, Quota};
 use mirror_policy::size_limit::SizeLimit;

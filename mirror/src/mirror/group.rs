@@ -14,9 +14,10 @@ use std::time::Duration;
 use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use mirror_client::{Address, SendFault};
+use mirror_client::SendFault;
 use mirror_downlink::repeats::Position;
 use mirror_downlink::repeats::StoredPosition;
+use mirror_policy::brokers::Address;
 use mirror_policy::time::Now;
 
 use self::requests::Offset;

@@ -1,6 +1,6 @@
-//! Where this node finds the centre, and whether it reaches it: the inputs of [`crate::handover`].
+//! Where this node finds the centre, and whether it reaches it: the inputs of [`mirror_policy::handover`].
 
-use mirror_client::KnownBrokers;
+use mirror_policy::brokers::KnownBrokers;
 use mirror_policy::time::Now;
 
 use super::Mirror;

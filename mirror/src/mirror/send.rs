@@ -13,7 +13,8 @@ use bytes::Bytes;
 use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
-use mirror_client::{Address, ConnectionId, RequestKind, SendFault};
+use mirror_client::{ConnectionId, RequestKind, SendFault};
+use mirror_policy::brokers::Address;
 use mirror_policy::limits::{
     LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX, REQUEST_LANES_MAX,
 };

@@ -2,11 +2,11 @@
 //!
 //! A stop may be cut short at any point: the successor recovers as after a crash.
 
+use mirror_client::LinkState;
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 
 use super::{Mirror, lanes_of};
-use crate::LinkState;
 use crate::lane::Lane;
 
 impl Mirror {

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use mirror::SourceKey;
-use mirror::downlink::Start;
+use mirror_downlink::Start;
+use mirror_state::SourceKey;
 
 use crate::{Random, World};
 

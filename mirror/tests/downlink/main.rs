@@ -33,12 +33,19 @@ use centre::Centre;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, patch_base_offset_and_leader_epoch};
-use mirror::downlink::{CleanupPolicy, InletStart, LocalRead, Start, split_batch};
-use mirror::limits::{METADATA_AGE_DEFAULT, OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
-use mirror::{
-    Address, ConnectionId, Cursor, Downlink, DownlinkOptions, DownlinkOutput, DownlinkTopics,
-    Found, LinkOutput, Now, ProgressTable, Site, SourceKey, StateKey, TargetName,
+use mirror_client::{ConnectionId, LinkOutput};
+use mirror_downlink::{
+    Downlink, DownlinkOptions, DownlinkOutput, DownlinkTopics, InletStart, LocalRead, Start,
+    split_batch,
 };
+use mirror_policy::brokers::Address;
+use mirror_policy::cleanup::CleanupPolicy;
+use mirror_policy::limits::{METADATA_AGE_DEFAULT, OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
+use mirror_policy::time::Now;
+use mirror_policy::topic_names::TargetName;
+use mirror_state::SourceKey;
+use mirror_state::origin::Site;
+use mirror_state::progress::{Cursor, Found, ProgressTable, StateKey};
 
 pub(crate) const TOPIC: &str = "commands";
 pub(crate) const SITE: &str = "gateway";
@@ -64,7 +71,7 @@ enum Task {
     Created(String, i32),
     Read(SourceKey, i64),
     Compare(SourceKey),
-    Convert(SourceKey, Box<mirror::downlink::Conversion>),
+    Convert(SourceKey, Box<mirror_downlink::Conversion>),
     Append(SourceKey, Bytes),
     Write(SourceKey, Vec<u8>, Vec<u8>),
     Find(Vec<u8>, Found),
@@ -412,7 +419,7 @@ impl World {
         self.tasks
             .retain(|task| !matches!(task, Task::Answer(other, _) if *other == id));
         self.polls.remove(&id);
-        let cause = mirror::CloseCause::Other;
+        let cause = mirror_client::CloseCause::Other;
         self.input(|downlink, now| downlink.handle_closed(now, id, cause, "closed"));
     }
 
@@ -437,7 +444,7 @@ impl World {
             let records = view.records(&DecompressLimits::default(), &mut scratch);
             for record in records.expect("records") {
                 let record = record.expect("a record");
-                let Some(origin) = mirror::origin::origins(record.headers).last() else {
+                let Some(origin) = mirror_state::origin::origins(record.headers).last() else {
                     // Somebody here wrote it.
                     continue;
                 };
@@ -501,8 +508,8 @@ impl World {
 fn downlink(start: Start, metadata_age: Duration, seed: u64) -> Downlink {
     // A restart may change the form, and must find its cursor in the other one.
     let format = match seed % 2 {
-        0 => mirror::HeaderFormat::Binary,
-        _ => mirror::HeaderFormat::Text,
+        0 => mirror_state::origin::HeaderFormat::Binary,
+        _ => mirror_state::origin::HeaderFormat::Text,
     };
     let site = Site::new(SITE, [0; 8]).expect("a site");
     let site = site.with_header_format(format);

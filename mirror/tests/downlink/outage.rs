@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use mirror::{CloseCause, Downlink};
+use mirror_client::CloseCause;
+use mirror_downlink::Downlink;
 
 use crate::{Random, Task, World};
 

@@ -1,6 +1,6 @@
 //! A batch at the centre that exceeds the largest response.
 
-use mirror::limits::RESPONSE_BYTES_MAX;
+use mirror_policy::limits::RESPONSE_BYTES_MAX;
 
 use crate::{Random, World};
 

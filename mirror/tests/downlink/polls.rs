@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mirror::Downlink;
+use mirror_downlink::Downlink;
 
 use crate::{Task, World};
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 
-use mirror::planted::{Bug, plant};
+use mirror_policy::planted::{Bug, plant};
 
 use crate::{Random, World};
 

@@ -1,7 +1,8 @@
 //! What waits at the centre comes over a link of 10 kbit/s, also when it is cut every other minute:
 //! an answer arrives in pieces, and not always whole.
 
-use mirror::{ConnectionId, Downlink};
+use mirror_client::ConnectionId;
+use mirror_downlink::Downlink;
 
 use crate::{Random, Task, World};
 

@@ -1,7 +1,6 @@
 //! What a partition reports while it waits for the centre, and that the others continue.
 
-use mirror::Downlink;
-use mirror::downlink::InletStatus;
+use mirror_downlink::{Downlink, InletStatus};
 
 use crate::{Random, World};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::api::ApiKey;
-use mirror::LinkState;
+use mirror_client::LinkState;
 
 use crate::centre::Centre;
 use crate::random::Random;

@@ -25,7 +25,7 @@ use kafka_lite::producer::{ProducerCheck, ProducerTable, ProducerTableOptions};
 use kafka_lite::record_batch::{
     BatchView, Compression, DecompressLimits, patch_base_offset_and_leader_epoch,
 };
-use mirror::Origin;
+use mirror_state::origin::Origin;
 
 use super::random::Random;
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use mirror::{Options, PartitionMapping, Site, TargetName};
+use mirror::{Options, PartitionMapping};
+use mirror_policy::topic_names::TargetName;
+use mirror_state::origin::Site;
 
 use crate::centre::{Centre, Faults};
 use crate::random::Random;
@@ -97,7 +99,7 @@ fn a_renamed_site_recognises_its_batches() {
 #[test]
 fn batches_are_recognised_across_changes_of_the_codec_and_the_headers() {
     use kafka_lite::record_batch::Compression::{Gzip, Zstd};
-    use mirror::HeaderFormat::{Binary, Text};
+    use mirror_state::origin::HeaderFormat::{Binary, Text};
     for seed in seeds(0..12) {
         let world = storm(seed, |options, turn| {
             let (format, codec) = [(Binary, Zstd), (Text, Gzip)][turn % 2];

@@ -1,6 +1,7 @@
 //! The search for another copy of the data directory finds a restored image, and never the gateway.
 
-use mirror::{Options, PartitionMapping, TargetName};
+use mirror::{Options, PartitionMapping};
+use mirror_policy::topic_names::TargetName;
 
 use crate::random::Random;
 use crate::seeds;

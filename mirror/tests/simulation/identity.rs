@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mirror::Address;
+use mirror_policy::brokers::Address;
 
 use crate::centre::Centre;
 use crate::random::Random;

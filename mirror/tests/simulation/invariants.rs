@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use mirror::planted::{Bug, plant};
+use mirror_policy::planted::{Bug, plant};
 
 use crate::centre::Faults;
 use crate::world::{Weather, World};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mirror::LinkState;
+use mirror_client::LinkState;
 
 use crate::world::{TOPIC, Weather, World};
 
@@ -145,7 +145,10 @@ fn the_bytes_of_a_month_are_never_exceeded_and_a_closed_link_is_silent() {
     world.run_until(60_000);
     let used = world.mirror.status();
     assert_eq!(used.link, LinkState::Waiting);
-    assert_eq!(used.limits_reached[&mirror::Limit::Month], 1);
+    assert_eq!(
+        used.limits_reached[&mirror_policy::warnings::Limit::Month],
+        1
+    );
     assert!(world.has_warned("mirror.month.bytes.max reached"));
     let range = (MONTH_BYTES >> 5) * 31..=MONTH_BYTES;
     assert!(range.contains(&used.month_bytes), "{}", used.month_bytes);

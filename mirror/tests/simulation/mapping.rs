@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use mirror::{Options, PartitionMapping, StateKey};
+use mirror::{Options, PartitionMapping};
+use mirror_state::progress::StateKey;
 
 use crate::centre::Faults;
 use crate::world::{TOPIC, Weather, World};

@@ -1,7 +1,7 @@
 //! Records that came here from another cluster: no loop, and no end on a long way.
 
 use kafka_lite::record_batch::BatchProducer;
-use mirror::incarnation_of;
+use mirror_state::origin::incarnation_of;
 
 use crate::world::{TOPIC, Weather, World};
 

@@ -10,8 +10,8 @@ use std::panic::catch_unwind;
 
 use kafka_lite::api::ApiKey;
 use mirror::PartitionMapping;
-use mirror::planted::{Bug, plant};
-use mirror::topic_names::TopicPatterns;
+use mirror_policy::planted::{Bug, plant};
+use mirror_policy::topic_names::TopicPatterns;
 
 use crate::centre::Faults;
 use crate::random::Random;

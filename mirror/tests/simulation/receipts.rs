@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::panic::catch_unwind;
 
 use kafka_lite::api::ApiKey;
-use mirror::planted::{Bug, plant};
-use mirror::{PartitionMapping, Resend, StateKey};
+use mirror::{PartitionMapping, Resend};
+use mirror_policy::planted::{Bug, plant};
+use mirror_state::progress::StateKey;
 
 use crate::centre::Faults;
 use crate::random::Random;

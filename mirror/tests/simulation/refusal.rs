@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Compression;
-use mirror::Limit;
+use mirror_policy::warnings::Limit;
 
 use crate::centre::link_errors;
 use crate::world::{TOPIC, Weather, World};

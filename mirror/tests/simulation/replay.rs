@@ -2,8 +2,9 @@
 
 use std::panic::catch_unwind;
 
-use mirror::planted::{Bug, plant};
-use mirror::{PartitionMapping, Resend, StateKey};
+use mirror::{PartitionMapping, Resend};
+use mirror_policy::planted::{Bug, plant};
+use mirror_state::progress::StateKey;
 
 use crate::centre::Faults;
 use crate::world::{TOPIC, Weather, World};

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use mirror::{PartitionMapping, Resend, TopicSettings};
+use mirror::{PartitionMapping, Resend};
+use mirror_client::creation::TopicSettings;
 
 use crate::centre::Faults;
 use crate::world::{TOPIC, Weather, World};

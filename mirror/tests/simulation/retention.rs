@@ -1,7 +1,8 @@
 //! What retention takes before it is mirrored is announced as a gap, and what is kept from it.
 
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
-use mirror::{PartitionMapping, Progress, StateKey};
+use mirror::PartitionMapping;
+use mirror_state::progress::{Progress, StateKey};
 
 use crate::world::{Weather, World};
 

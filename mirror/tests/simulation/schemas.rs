@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 
 use mirror::PartitionMapping;
-use mirror::planted::{Bug, plant};
-use mirror::schemas::SchemaOptions;
+use mirror_policy::planted::{Bug, plant};
+use mirror_state::schemas::SchemaOptions;
 
 use crate::centre::Faults;
 use crate::world::{TOPIC, Weather, World};

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::api::ApiKey;
-use mirror::{PartitionMapping, TopicSettings};
+use mirror::PartitionMapping;
+use mirror_client::creation::TopicSettings;
 
 use crate::centre::{Faults, Seen};
 use crate::world::{TOPIC, Weather, World};

@@ -1,9 +1,11 @@
 //! A target that removes records in another way than its source is reported, at a bounded cost.
 
 use kafka_lite::api::ApiKey;
-use mirror::cleanup::Difference::{CopyCompacts, CopyExpires};
-use mirror::limits::TARGET_CHECK_MONTH_BYTES;
-use mirror::{TargetName, TargetProblem, TopicSettings};
+use mirror::TargetProblem;
+use mirror_client::creation::TopicSettings;
+use mirror_policy::cleanup::Difference::{CopyCompacts, CopyExpires};
+use mirror_policy::limits::TARGET_CHECK_MONTH_BYTES;
+use mirror_policy::topic_names::TargetName;
 
 use crate::world::{TOPIC, Weather, World};
 

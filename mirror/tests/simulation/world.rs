@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
-use mirror::{
-    ConnectionId, LaneKey, LinkOutput, Marks, Mirror, Now, Options, Output, Progress, Site,
-    SourceKey, SourceStart, StateKeeper, StateKey, Usage,
-};
+use mirror::{Mirror, Options, Output, SourceStart};
+use mirror_client::{ConnectionId, LinkOutput};
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::origin::Site;
+use mirror_state::progress::{LaneKey, Marks, Progress, StateKeeper, StateKey, Usage};
 
 use crate::centre::Centre;
 use crate::random::Random;
@@ -119,7 +121,7 @@ pub(crate) struct World {
     pub(crate) centre: Centre,
     pub(crate) cluster: cluster::Cluster,
     /// What the mirror has stored of the centre's brokers.
-    known_brokers: mirror::KnownBrokers,
+    known_brokers: mirror_policy::brokers::KnownBrokers,
     pub(crate) registries: registry::Registries,
     /// Other clusters, by the host that leads to them.
     pub(crate) strangers: BTreeMap<String, Centre>,
@@ -169,7 +171,7 @@ pub(crate) struct World {
 }
 
 fn default_options() -> Options {
-    let address = mirror::Address {
+    let address = mirror_policy::brokers::Address {
         host: "centre".to_owned(),
         port: 9092,
     };
@@ -206,7 +208,7 @@ impl World {
             weather,
             centre: Centre::new(Random::new(seed, 1), partitions),
             cluster: cluster::Cluster::new(),
-            known_brokers: mirror::KnownBrokers::default(),
+            known_brokers: mirror_policy::brokers::KnownBrokers::default(),
             registries: registry::Registries::default(),
             strangers: BTreeMap::new(),
             hosts: BTreeMap::new(),
@@ -325,12 +327,15 @@ impl World {
                         marks.insert(lane.lane, Marks::decode(value).expect("marks"));
                     }
                     Ok(StateKey::Replay(_, lane)) if lane.source == Self::key(partition) => {
-                        replays.insert(lane.lane, mirror::Replay::decode(value).expect("a replay"));
+                        replays.insert(
+                            lane.lane,
+                            mirror_state::progress::Replay::decode(value).expect("a replay"),
+                        );
                     }
                     Ok(StateKey::Receipts(_, lane)) if lane.source == Self::key(partition) => {
                         receipts.insert(
                             lane.lane,
-                            mirror::Receipts::decode(value).expect("receipts"),
+                            mirror_state::progress::Receipts::decode(value).expect("receipts"),
                         );
                     }
                     _ => {}
@@ -534,8 +539,8 @@ impl World {
     /// A response reaches the mirror, which reads only the head of one that is too large.
     fn deliver(&mut self, connection: ConnectionId, frame: Vec<u8>) {
         let now = self.now();
-        if frame.len() > mirror::limits::RESPONSE_BYTES_MAX {
-            let head = &frame[..mirror::limits::OVERSIZED_HEAD_BYTES];
+        if frame.len() > mirror_policy::limits::RESPONSE_BYTES_MAX {
+            let head = &frame[..mirror_policy::limits::OVERSIZED_HEAD_BYTES];
             return self.mirror.handle_oversized(&now, connection, head);
         }
         self.mirror.handle_frame(&now, connection, frame);
@@ -571,14 +576,18 @@ impl World {
                         self.mirror.discard_waiting_batches(&now);
                     }
                 } else {
-                    let cause = mirror::CloseCause::Other;
+                    let cause = mirror_client::CloseCause::Other;
                     self.mirror
                         .handle_closed(&now, connection, cause, "refused");
                 }
             }
             Event::Lost { life, connection } if life == present => {
-                self.mirror
-                    .handle_closed(&now, connection, mirror::CloseCause::Other, "cut");
+                self.mirror.handle_closed(
+                    &now,
+                    connection,
+                    mirror_client::CloseCause::Other,
+                    "cut",
+                );
             }
             Event::Written {
                 life,

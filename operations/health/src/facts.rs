@@ -106,7 +106,7 @@ pub struct ShardFacts {
     /// What corrupt files have cost.
     pub damage: Damage,
     /// The list of losses; only on shard 0.
-    pub losses: Vec<storage::losses::Row>,
+    pub losses: Vec<storage_policy::losses::Row>,
     /// Requests are throttled for lack of memory.
     pub is_memory_tight: bool,
     /// The node's pool of memory; only on shard 0.
@@ -135,7 +135,7 @@ pub struct ShardFacts {
     /// topic. They count only after [`Facts::confirm_moves`].
     pub moves: Vec<(crate::Finding, String, String)>,
     /// The readers of the partitions that it leads.
-    pub readers: storage::readers::Report,
+    pub readers: storage_policy::readers::Report,
     /// Listeners for clients that it lacks, each with a node that has it; only on shard 0.
     pub missing_listeners: Vec<(String, i32)>,
     /// Open Kafka connections.

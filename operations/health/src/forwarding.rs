@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use storage::readers::{Reader, ReaderKind};
+use storage_policy::readers::{Reader, ReaderKind};
 
 use crate::limits::LAG_WARNING_SECONDS;
 use crate::text::count;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use storage::losses::{Cause, Certainty, RecipientKind, Row};
+use storage_policy::losses::{Cause, Certainty, RecipientKind, Row};
 
 use crate::text::count;
 use crate::{Facts, Finding};
@@ -97,8 +97,8 @@ fn rejection_advice(last: &Row) -> String {
 
 #[cfg(test)]
 mod tests {
-    use storage::LogKey;
-    use storage::losses::{Cause, Ledger, Loss, LostFrom, Recipient, RecipientKind, Report};
+    use storage_policy::losses::{Cause, Ledger, Loss, LostFrom, Recipient, RecipientKind, Report};
+    use storage_segments::log_key::LogKey;
 
     #[test]
     fn rejected_records_are_explained_by_their_redaction() {

@@ -1,6 +1,6 @@
 //! The check of a node's memory: what uses the pool, and what does not fit into it.
 
-use storage::readers::{Reader, ReaderKind};
+use storage_policy::readers::{Reader, ReaderKind};
 
 use crate::text::{count, size};
 use crate::{Facts, Finding};

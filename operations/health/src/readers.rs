@@ -1,6 +1,6 @@
 //! Readers whose settings are gone, and positions that cannot be loaded.
 
-use storage::readers::{ReaderKind, Report, Summary};
+use storage_policy::readers::{ReaderKind, Report, Summary};
 
 use crate::text::count;
 use crate::{Facts, Finding};

@@ -8,7 +8,7 @@ use health::memory::{Pool, User};
 use health::watch::Watch;
 use health::{Facts, Finding, Process, ShardFacts, SiteFacts, Status, examine};
 use serde_json::{from_value, json};
-use storage::readers::{Reader, ReaderKind};
+use storage_policy::readers::{Reader, ReaderKind};
 
 type Change = fn(&mut Facts, &mut ShardFacts, &mut SiteFacts);
 

@@ -41,8 +41,6 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-pub use transform::Redaction;
-
 pub use self::baseline::{Baseline, SPACE};
 pub use self::check::{Review, Routes, Warning};
 pub use self::describe::Route;

@@ -38,7 +38,6 @@ pub mod takeover;
 pub use builtin::{Births, Builtin, Expected, Occurrences, Redaction, Redactor};
 pub use definition::{ALL_TOPICS, Definition, Deployment, Place, StartOffset, check_name};
 pub use failure::{Failure, FailureKind, Unavailable};
-pub use json_fields::presence::Summary;
 pub use log::{Log, LogLine};
 pub use memory::MemoryPool;
 pub use module::{Module, ModuleError, ModuleHash};

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Summary;
+use json_fields::presence::Summary;
+
 use crate::builtin::{Births, Expected, Native, Occurrences};
 use crate::definition::Definition;
 use crate::failure::{Failure, FailureKind, Unavailable};

@@ -8,10 +8,11 @@
 use std::ops::Range;
 
 use kafka_lite::order::StableSort;
+use mqtt_mapping::partition::PartitionName;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{SESSION_GAP_RECORDS_MIN, SESSION_GAPS_MAX};
-use crate::session::{Cursor, PartitionName};
+use crate::session::Cursor;
 
 /// Records that the session has acknowledged, or that none of its filters matches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

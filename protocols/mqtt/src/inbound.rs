@@ -13,10 +13,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use mqtt_wire::message::Qos;
+use mqtt_wire::reason::ReasonCode;
+
 use crate::lazy::{Empty, Lazy};
 use crate::limits::{ACKNOWLEDGED_IDS_KEPT, RECEIVED_IDS_MAX};
-use crate::message::Qos;
-use crate::reason::ReasonCode;
 
 /// Names one publish that waits for its commit; unique on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -334,10 +335,11 @@ impl Inbound {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::message::Qos;
+    use mqtt_wire::reason::ReasonCode;
+
     use super::{Admission, Finished, Inbound, PublishToken};
     use crate::limits::{ACKNOWLEDGED_IDS_KEPT, RECEIVED_IDS_MAX};
-    use crate::message::Qos;
-    use crate::reason::ReasonCode;
 
     const Q1: Qos = Qos::AtLeastOnce;
     const Q2: Qos = Qos::ExactlyOnce;

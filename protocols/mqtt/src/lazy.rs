@@ -115,8 +115,9 @@ impl<K: Ord, V> SmallMap<K, V> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use mqtt_wire::testing::Random;
+
     use super::SmallMap;
-    use crate::simulation::Random;
 
     #[test]
     fn a_small_map_behaves_like_a_tree() {

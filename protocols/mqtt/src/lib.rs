@@ -66,10 +66,3 @@ pub mod subscriptions;
 pub mod sys;
 pub mod will;
 pub mod window_size;
-
-pub use mqtt_activity as activity;
-pub use mqtt_mapping::{commands, forward, history, mapping, packed, record, renaming};
-pub use mqtt_wire::{
-    encode, filter, filter_set, framing, keep_alive, message, packet, reason, tls_records, view,
-    websocket,
-};

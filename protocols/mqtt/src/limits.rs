@@ -1,10 +1,6 @@
 //! Every bound of MQTT: unit, reason, and what happens when it is reached.
 
-pub use mqtt_mapping::limits::{RULE_HEADERS_MAX, RULES_MAX};
-pub use mqtt_wire::limits::{
-    FILTERS_PER_PACKET_MAX, PASSWORD_ITERATIONS_MAX, PROPERTY_BYTES_MAX, TOPIC_BYTES_MAX,
-    TOPIC_LEVELS_MAX, USER_PROPERTIES_MAX, WEBSOCKET_HANDSHAKE_BYTES_MAX,
-};
+use mqtt_wire::limits::PASSWORD_ITERATIONS_MAX;
 
 /// Bytes of a packet before the session is open: a CONNECT with its will. It fits what a connection
 /// reads ahead, so a client reserves no memory before its login. More: the connection closes.

@@ -11,11 +11,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::message::Qos;
 
 use crate::lazy::{Empty, Lazy};
 use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3};
-use crate::message::Qos;
-use crate::session::{Cursor, ExactDeliveries, InFlight, PartitionName, SendWindow, Session};
+use crate::session::{Cursor, ExactDeliveries, InFlight, SendWindow, Session};
 use crate::window_size::reserve_slot;
 
 /// How many messages a client takes before it has completed any.
@@ -400,10 +401,12 @@ impl Outbound {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_mapping::partition::PartitionName;
+    use mqtt_wire::message::Qos;
+
     use super::{Outbound, ReceiveLimits};
     use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3};
-    use crate::message::Qos;
-    use crate::session::{InFlight, PartitionName, Session};
+    use crate::session::{InFlight, Session};
 
     const NAME: PartitionName = PartitionName {
         topic_id: [1; 16],

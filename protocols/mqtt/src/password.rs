@@ -16,14 +16,13 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use mqtt_wire::limits::PASSWORD_ITERATIONS_MAX;
 use pbkdf2::pbkdf2_hmac;
 use pbkdf2::sha2::{Digest as _, Sha256, Sha512};
 use subtle::ConstantTimeEq as _;
 use thiserror::Error;
 
-use crate::limits::{
-    PASSWORD_ITERATIONS_DEFAULT, PASSWORD_ITERATIONS_MAX, PASSWORDS_MAX, USER_NAME_BYTES_MAX,
-};
+use crate::limits::{PASSWORD_ITERATIONS_DEFAULT, PASSWORDS_MAX, USER_NAME_BYTES_MAX};
 
 /// Bytes of a SHA-512 hash.
 const HASH_BYTES: usize = 64;

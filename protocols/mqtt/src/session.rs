@@ -7,14 +7,14 @@
 use kafka_lite::record_batch::{BatchBuilder, BuildError};
 use kafka_lite::serialize::append_postcard;
 use kafka_lite::wall_clock::ExpiryClock;
-pub use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter::is_shared;
+use mqtt_wire::message::Qos;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use crate::filter::is_shared;
 use crate::limits::SEND_WINDOW_OWN;
-use crate::message::Qos;
 
 /// First byte of every value.
 const VERSION: u8 = 1;
@@ -524,9 +524,11 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Sessi
 
 #[cfg(test)]
 mod tests {
+    use mqtt_mapping::partition::PartitionName;
+
     use super::{
-        Begin, Cursor, ExactDeliveries, Group, InFlight, Intent, PartitionName, SendWindow,
-        Session, SessionFormatError, SessionKey, Subscription, subscriptions_before,
+        Begin, Cursor, ExactDeliveries, Group, InFlight, Intent, SendWindow, Session,
+        SessionFormatError, SessionKey, Subscription, subscriptions_before,
     };
 
     const NAME: PartitionName = PartitionName {

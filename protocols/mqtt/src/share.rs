@@ -14,8 +14,9 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
+use mqtt_mapping::partition::PartitionName;
 
-use crate::session::{Cursor, PartitionName};
+use crate::session::Cursor;
 
 /// A group; `M` names a member.
 #[derive(Clone, Debug)]
@@ -271,8 +272,10 @@ impl<M> Progress<M> {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_mapping::partition::PartitionName;
+
     use super::ShareGroup;
-    use crate::session::{Cursor, PartitionName};
+    use crate::session::Cursor;
 
     const A: PartitionName = PartitionName {
         topic_id: [1; 16],

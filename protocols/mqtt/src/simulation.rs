@@ -1,10 +1,8 @@
 //! What the model tests share: a seeded random source, and names for partitions and messages.
 
-pub(crate) use mqtt_wire::testing::{Random, offset, random_filter, random_topic};
-
-use crate::message::{Message, Qos};
-use crate::record::StoredMessage;
-use crate::session::PartitionName;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::message::{Message, Qos};
 
 pub(crate) fn partition(index: usize) -> PartitionName {
     PartitionName {
@@ -16,7 +14,7 @@ pub(crate) fn partition(index: usize) -> PartitionName {
 /// A retained message that was published at time 0.
 pub(crate) fn retained_message(topic: &str, payload: &str) -> StoredMessage {
     StoredMessage {
-        provenance: crate::record::Provenance::Local,
+        provenance: mqtt_mapping::record::Provenance::Local,
         message: Message {
             topic: topic.into(),
             payload: payload.to_owned().into(),

@@ -8,14 +8,15 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter::{matches, overlap};
+use mqtt_wire::filter_index::FilterIndex;
+use mqtt_wire::message::Qos;
 use smallvec::SmallVec;
 
-use crate::filter::{matches, overlap};
 use crate::limits::{BEGINS_MAX, REPLACED_FILTERS_MAX, UNINDEXED_SUBSCRIPTIONS_MAX};
 use crate::live::CutId;
-use crate::message::Qos;
-use crate::routing::FilterIndex;
-use crate::session::{Begin, PartitionName, Session, Subscription, subscriptions_before};
+use crate::session::{Begin, Session, Subscription, subscriptions_before};
 use crate::store::Kept;
 use crate::sys::is_in_tree;
 
@@ -383,9 +384,11 @@ impl Subscriptions {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::testing::{Random, random_filter, random_topic};
+
     use super::{Match, Subscription, Subscriptions, UNINDEXED_SUBSCRIPTIONS_MAX, matches};
     use crate::session::{Cursor, Session};
-    use crate::simulation::{Random, partition, random_filter, random_topic};
+    use crate::simulation::partition;
     use crate::store::{Kept, SessionStore};
 
     /// The identifier and Retain As Published of each copy, and the QoS of the last one.

@@ -1,6 +1,6 @@
 //! The `$SYS` tree: broker statistics under the topic names that Mosquitto uses.
 
-use crate::filter::{is_disallowed, matches};
+use mqtt_wire::filter::{is_disallowed, matches};
 
 /// Whether clients may not publish to a topic. As with Mosquitto, a broker that bridges to this one
 /// may report the state of its connection.

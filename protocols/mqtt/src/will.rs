@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::Record;
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::message::{Message, MessageProperties, Qos};
 use serde::{Deserialize, Serialize};
 
-use crate::message::{Message, MessageProperties, Qos};
-use crate::record::StoredMessage;
 use crate::session::{SessionFormatError, decode, encode};
 
 /// A will that does not depend on its connection.
@@ -170,8 +170,9 @@ impl LastWill {
 
 #[cfg(test)]
 mod tests {
+    use mqtt_wire::message::{Message, MessageProperties, Qos};
+
     use super::{LastWill, LoginKind, Transformed, WillUser};
-    use crate::message::{Message, MessageProperties, Qos};
     use crate::session::SessionKey;
 
     #[test]

@@ -4,10 +4,9 @@
 
 use bytes::{Bytes, BytesMut};
 use kafka_lite::record_batch::{BatchError, BatchView, DecompressLimits, Record};
-use storage::DiskError;
-use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{Disk, OpenMode, Resize};
-use storage::error::Corrupt;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OpenMode, Resize};
+use storage_segments::error::Corrupt;
 
 /// Bytes that are read at a time.
 const READ_BYTES: u32 = 64 << 10;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::BatchProducer;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 /// A refusal counts for this long. Every retry renews it.
 const KEPT: Duration = Duration::from_secs(600);

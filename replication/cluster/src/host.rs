@@ -6,8 +6,10 @@ use std::time::Duration;
 use kafka_lite::catalog::Topic;
 use kafka_lite::producer::ProducerFault;
 use replication::NodeId;
-use storage::disk::{Clock, Disk};
-use storage::{AppendError, Holding, LogConfig};
+use storage::AppendError;
+use storage_journal::options::LogConfig;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::segment::Holding;
 
 use crate::replica::{BatchRequest, NoResponse};
 

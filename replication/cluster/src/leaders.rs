@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use replication::limits::VOTERS_MAX;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 /// The replicas that are in sync, the leader included. During a change there are two voter sets.
 pub type InSync = heapless::Vec<i32, { 2 * VOTERS_MAX }>;
@@ -112,7 +112,7 @@ impl LeaderTable {
 
 #[cfg(test)]
 mod tests {
-    use storage::LogKey;
+    use storage_segments::log_key::LogKey;
 
     use super::{Announcement, Claim, InSync, LeaderTable, Source};
 

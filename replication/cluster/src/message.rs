@@ -9,7 +9,10 @@ use replication::{
     AppendRequest, EntryId, InstallRequest, LogIndex, Message, NodeId, Term, VoterSet,
 };
 use serde::{Deserialize, Deserializer, Serialize};
-use storage::{LogKey, NodeSet, SideKind, Urgency};
+use storage::NodeSet;
+use storage_journal::flush::Urgency;
+use storage_journal::side_table::SideKind;
+use storage_segments::log_key::LogKey;
 
 /// A message and its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]

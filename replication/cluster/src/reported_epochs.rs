@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 /// The keys of the cursors begin with this.
 pub const CURSOR_PREFIX: &[u8] = b"epochs/";
@@ -126,7 +126,7 @@ impl ReportedEpochs {
 
 #[cfg(test)]
 mod tests {
-    use storage::LogKey;
+    use storage_segments::log_key::LogKey;
 
     use super::ReportedEpochs;
 

@@ -8,16 +8,16 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OpenMode, Operation};
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+use storage_segments::log_key::LogKey;
+use storage_segments::segment::{ClosedSegment, remove_if_there};
 
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError, OpenMode, Operation};
-use crate::error::Corrupt;
 use crate::journal::format::Reader;
-use crate::limits;
-use crate::log_key::LogKey;
 use crate::options::Options;
 use crate::second_copy::FilePair;
-use crate::segment::{ClosedSegment, remove_if_there};
 use crate::side_table::SideTable;
 
 const MAGIC: [u8; 8] = *b"SLCHKPT1";

@@ -19,10 +19,3 @@ pub mod journal;
 pub mod options;
 pub mod second_copy;
 pub mod side_table;
-
-#[cfg(test)]
-use storage_segments::testing;
-use storage_segments::{
-    aligned_buffer, disk, disk_pacer, error, flipped_bit, limits, log_key, lost, notify, segment,
-    unfinished,
-};

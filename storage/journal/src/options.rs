@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use kafka_lite::producer::ProducerTableOptions;
-
-use crate::limits;
-use crate::segment::StoreOptions;
+use storage_segments::limits;
+use storage_segments::segment::StoreOptions;
 
 /// When the journal starts a commit: `storage.commit.interval.ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

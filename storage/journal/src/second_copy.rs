@@ -5,15 +5,16 @@
 //!                   writes. So a rollback to an earlier release leaves no stale copy.
 //! Layout            docs/formats/checkpoint.md "The second copy".
 
-use crate::aligned_buffer::AlignedBuffer;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OVERWRITE_MODE, Resize, overwrite};
+use storage_segments::error::Corrupt;
+use storage_segments::segment::remove_if_there;
+
 use crate::checkpoint::{
     CheckpointError, Framed, decode_file, encode_file, read_framed, read_whole, temporary_path,
     write_framed, write_new,
 };
-use crate::disk::{Disk, DiskError, OVERWRITE_MODE, Resize, overwrite};
-use crate::error::Corrupt;
 use crate::options::{OnCorruption, Options};
-use crate::segment::remove_if_there;
 
 /// A framed file that is stored twice, unless corruption is to halt the engine.
 pub struct FilePair<'a, D: Disk> {
@@ -143,7 +144,7 @@ impl Restore {
         if self.damage.is_some()
             && let Ok(Some(bytes)) = read_whole(disk, &self.path).await
         {
-            crate::lost::keep_aside(disk, &self.path, 0, &bytes).await;
+            storage_segments::lost::keep_aside(disk, &self.path, 0, &bytes).await;
         }
         let mut buffer = AlignedBuffer::with_capacity(self.bytes.len());
         buffer.extend_from_slice(&self.bytes);

@@ -14,8 +14,5 @@ pub mod readers;
 pub mod room;
 pub mod scrub_order;
 
-use storage_segments::log_key::{self, LogKey};
-use storage_segments::segment::{self, SegmentFacts};
-use storage_segments::{cache, disk_budget, limits, retention};
-#[cfg(test)]
-use storage_segments::{planted, testing};
+use storage_segments::log_key::LogKey;
+use storage_segments::segment::SegmentFacts;

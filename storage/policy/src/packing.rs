@@ -10,9 +10,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use storage_segments::disk::Clock;
+use storage_segments::disk_budget::DiskBudget;
 use storage_segments::notify::Changes;
-
-use crate::disk_budget::DiskBudget;
 
 /// Why a wait for a packer has ended. The result for several shards is the greatest of theirs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -20,12 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::topic_config::TopicConfig;
+use storage_segments::cache::LogSlot;
+use storage_segments::disk_budget::RoomWanted;
+use storage_segments::retention::{LogFacts, count_deletable, log_start_after};
+use storage_segments::segment::ClosedSegment;
 
 pub use self::space::{DeviceBackoff, Space};
-use crate::cache::LogSlot;
-use crate::disk_budget::RoomWanted;
-use crate::retention::{LogFacts, count_deletable, log_start_after};
-use crate::segment::ClosedSegment;
 
 /// The spared logs together take at most one of so many parts of the limit.
 const SPARED_PARTS: u64 = 32;

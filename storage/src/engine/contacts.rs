@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use kafka_lite::serialize::to_postcard;
 use serde::{Deserialize, Serialize};
+use storage_segments::disk::{Clock, Disk};
 
-use crate::disk::{Clock, Disk};
 use crate::engine::{Engine, EngineState};
 
 const CURSOR: &[u8] = b"contacts";

@@ -16,11 +16,12 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::disk::{Clock, Disk};
+use storage_journal::options::LogConfig;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits;
+use storage_segments::notify::Changes;
+
 use crate::engine::EngineState;
-use crate::limits;
-use crate::notify::Changes;
-use crate::options::LogConfig;
 
 /// What waits for the worker.
 #[derive(Debug, Default)]

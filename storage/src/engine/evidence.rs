@@ -3,14 +3,15 @@
 //! What it is not    a reaction: `recovery.rs` refuses the start, or reports the loss.
 //! Source            docs/formats/journal-head.md
 
-use crate::checkpoint::checkpoint_path;
+use storage_journal::checkpoint::checkpoint_path;
+use storage_journal::journal::head::{CheckpointId, Head};
+use storage_journal::journal::ring_path;
+use storage_journal::journal::scan::{ReplayStart, ScannedRing};
+use storage_journal::options::Options;
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+
 use crate::engine::replay::Replay;
-use crate::error::Corrupt;
-use crate::journal::head::{CheckpointId, Head};
-use crate::journal::ring_path;
-use crate::journal::scan::{ReplayStart, ScannedRing};
-use crate::limits;
-use crate::options::Options;
 
 /// The commits that the ring has lost, or may have lost together with a part of a file.
 pub(super) fn lost_commits<F>(

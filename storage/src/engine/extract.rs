@@ -4,14 +4,15 @@
 //! Invariant         the journals and the existing segments stay unchanged.
 //! Layout            docs/formats/data-directory.md
 
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError, OpenMode};
+use storage_journal::options::{OnCorruption, Options};
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OpenMode};
+use storage_segments::segment::{FileKind, file_path};
+
 use crate::engine::redistribute::JOURNALS;
 use crate::engine::replay::{Candidate, ReplayedLog};
 use crate::engine::salvage::replay_survivors;
 use crate::errors::OpenError;
-use crate::options::{OnCorruption, Options};
-use crate::segment::{FileKind, file_path};
 
 /// No log reaches this generation, so the files get a directory of their own.
 const GENERATION: u32 = u32::MAX;

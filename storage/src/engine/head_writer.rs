@@ -10,18 +10,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::serialize::append_postcard;
-
-use crate::aligned_buffer::AlignedBuffer;
-use crate::checkpoint::Checkpoint;
-use crate::disk::{Clock, Disk, DiskError, OVERWRITE_MODE, OpenMode, Operation, Resize, overwrite};
-use crate::engine::{Engine, EngineState};
-use crate::journal::head::{
+use storage_journal::checkpoint::Checkpoint;
+use storage_journal::journal::head::{
     CheckpointId, Head, LogEnd, LogSummary, Summary, head_copy_path, head_path,
 };
-use crate::limits;
-use crate::notify::{Changes, Gate, unless};
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{
+    Clock, Disk, DiskError, OVERWRITE_MODE, OpenMode, Operation, Resize, overwrite,
+};
+use storage_segments::limits;
+use storage_segments::notify::{Changes, Gate, unless};
+use storage_segments::segment::remove_if_there;
+
+use crate::engine::{Engine, EngineState};
 use crate::partition::state::Log;
-use crate::segment::remove_if_there;
 
 const HEAD_MODE: OpenMode = OpenMode {
     create: true,

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::disk::Disk;
-use crate::error::Corrupt;
-use crate::segment::{
+use storage_segments::disk::Disk;
+use storage_segments::error::Corrupt;
+use storage_segments::segment::{
     ClosedSegment, FileKind, PACKED_HEADER_BYTES, SegmentError, SegmentStore, file_path,
     parse_file_name,
 };

@@ -1,6 +1,6 @@
 //! The shard's record of damage: the offsets that each log has lost, and the files it has restored.
 //!
-//! A new loss also waits in a cursor of its own until the site's [list](crate::losses) has it.
+//! A new loss also waits in a cursor of its own until the site's [list](storage_policy::losses) has it.
 //!
 //! Layout            cursors of the shard; docs/formats/lost-offsets.md
 
@@ -9,13 +9,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::serialize::append_postcard;
+use storage_policy::losses::{Cause, Certainty, Loss, LostFrom, Recipient};
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::error::Corrupt;
+use storage_segments::log_key::LogKey;
 
-use crate::disk::{Clock, Disk};
 use crate::engine::{Engine, EngineState};
-use crate::error::Corrupt;
-use crate::log_key::LogKey;
 use crate::loss_list::LossList;
-use crate::losses::{Cause, Certainty, Loss, LostFrom, Recipient};
 use crate::partition::PartitionLog;
 use crate::partition::state::Log;
 

@@ -43,23 +43,23 @@ pub use losses::LogLosses;
 pub use redistribute::prepare_shards;
 pub(crate) use state::EngineState;
 pub use stats::EngineStats;
+use storage_journal::journal::Release;
+use storage_journal::journal::format::JournalEntry;
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::disk_budget::DiskBudget;
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+use storage_segments::log_key::LogKey;
+use storage_segments::shared_disk::{OtherShards, SharedDisk};
 pub use suspicion::{Exposure, Suspicion};
 pub(crate) use write_back::log_checkpoint;
 
-use crate::disk::{Clock, Disk, DiskError};
-use crate::disk_budget::DiskBudget;
-use crate::error::Corrupt;
 use crate::errors::OpenError;
 use crate::events::LogEvents;
-use crate::journal::Release;
-use crate::journal::format::JournalEntry;
-use crate::limits;
-use crate::log_key::LogKey;
-use crate::options::{LogConfig, Options};
 use crate::partition::PartitionLog;
 use crate::partition::state::{Log, LogState};
-use crate::shared_disk::{OtherShards, SharedDisk};
-use crate::side_table::SideTable;
 
 /// A future that the owner of the engine runs until it ends.
 pub type Worker = Pin<Box<dyn Future<Output = ()>>>;

@@ -9,25 +9,25 @@ use std::rc::Rc;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::producer::SnapshotError;
 use kafka_lite::record_batch::{BatchHeader, ControlRecord};
+use storage_journal::checkpoint::{LogCheckpoint, checkpoint_path};
+use storage_journal::journal::format::JournalEntry;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+use storage_segments::notify::run_all;
+use storage_segments::segment::SegmentError;
 
-use crate::checkpoint::{LogCheckpoint, checkpoint_path};
-use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::recovery::Recovered;
 use crate::engine::replay::{Candidate, Replay, ReplayedLog};
 use crate::engine::suspicion::Loss;
 use crate::engine::tails::{FoundSegments, recover_segments};
 use crate::engine::{EngineState, RecoveredLog, Suspicion};
-use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
-use crate::journal::format::JournalEntry;
-use crate::limits;
-use crate::notify::run_all;
 use crate::partition::UNREACHABLE_MARK;
 use crate::partition::append_buffer::counted_bytes;
 use crate::partition::change::remove_log_files;
 use crate::partition::producers::ProducerReplay;
 use crate::partition::state::{Log, LogState};
-use crate::segment::SegmentError;
 
 pub(super) async fn build_logs<D: Disk, C: Clock>(
     engine: Rc<EngineState<D, C>>,

@@ -9,8 +9,21 @@
 
 use std::rc::Rc;
 
-use crate::checkpoint::{Checkpoint, checkpoint_path};
-use crate::disk::{Clock, Disk, DiskError, Shortage};
+use storage_journal::checkpoint::{Checkpoint, checkpoint_path};
+use storage_journal::journal::format::FoundCommit;
+use storage_journal::journal::head::{CheckpointId, FoundHead, Head, head_path};
+use storage_journal::journal::ring::{Ring, RingShape};
+use storage_journal::journal::scan::{ReplayStart, ScanError, ScannedRing, scan_ring};
+use storage_journal::journal::{
+    Journal, JournalShape, JournalStart, commit_capacity, create_ring_file, renew_ring_file,
+    ring_path, zero_piece,
+};
+use storage_journal::options::Options;
+use storage_journal::second_copy::Restore;
+use storage_segments::disk::{Clock, Disk, DiskError, Shortage};
+use storage_segments::error::Corrupt;
+use storage_segments::segment::remove_if_there;
+
 use crate::engine::recovered_logs::build_logs;
 use crate::engine::redistribute::restore_layout;
 use crate::engine::replay::Replay;
@@ -19,21 +32,9 @@ use crate::engine::salvage::{
 };
 use crate::engine::suspicion::Loss;
 use crate::engine::{EngineState, RecoveredLog, Suspicion, evidence};
-use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
 use crate::events::LogEvents;
-use crate::journal::format::FoundCommit;
-use crate::journal::head::{CheckpointId, FoundHead, Head, head_path};
-use crate::journal::ring::{Ring, RingShape};
-use crate::journal::scan::{ReplayStart, ScanError, ScannedRing, scan_ring};
-use crate::journal::{
-    Journal, JournalShape, JournalStart, commit_capacity, create_ring_file, renew_ring_file,
-    ring_path, zero_piece,
-};
-use crate::options::Options;
 use crate::partition::state::Log;
-use crate::second_copy::Restore;
-use crate::segment::remove_if_there;
 
 /// The cursor of a journal that was created on flash, by a release that reads compressed commits.
 const COMPRESSION_CURSOR: &[u8] = b"journal/compressed";

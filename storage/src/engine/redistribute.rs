@@ -20,20 +20,22 @@ use std::time::Duration;
 
 use kafka_lite::order::CollectByInsert;
 use serde::{Deserialize, Serialize};
+use storage_journal::checkpoint::{
+    Checkpoint, CheckpointError, Framed, checkpoint_path, temporary_path,
+};
+use storage_journal::journal::head::{head_copy_path, head_path};
+use storage_journal::journal::ring_path;
+use storage_journal::journal::scan::ring_index;
+use storage_journal::options::{OnCorruption, Options};
+use storage_journal::second_copy::FilePair;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::error::Corrupt;
+use storage_segments::log_key::LOGS_DIRECTORY;
+use storage_segments::segment::{FileKind, parse_file_name};
 
-use crate::checkpoint::{Checkpoint, CheckpointError, Framed, checkpoint_path, temporary_path};
-use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::{Engine, Worker, suspicion};
-use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
 use crate::events::LogEvents;
-use crate::journal::head::{head_copy_path, head_path};
-use crate::journal::ring_path;
-use crate::journal::scan::ring_index;
-use crate::log_key::LOGS_DIRECTORY;
-use crate::options::{OnCorruption, Options};
-use crate::second_copy::FilePair;
-use crate::segment::{FileKind, parse_file_name};
 
 /// Where the journals of all shards are.
 pub(super) const JOURNALS: &str = "journal";

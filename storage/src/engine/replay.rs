@@ -13,15 +13,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::BatchHeader;
+use storage_journal::checkpoint::{Checkpoint, Halted, LogCheckpoint, ReplicaState};
+use storage_journal::journal::format::{CommitHeader, FoundCommit, JournalEntry, decode_entry};
+use storage_journal::side_table::{SideEntry, SideTable};
+use storage_segments::compaction::SwitchRecord;
+use storage_segments::error::Corrupt;
+use storage_segments::log_key::LogKey;
 
 use self::gaps::NameSource;
-use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint, ReplicaState};
-use crate::compaction::SwitchRecord;
-use crate::error::Corrupt;
-use crate::journal::format::{CommitHeader, FoundCommit, JournalEntry, decode_entry};
-use crate::log_key::LogKey;
 use crate::partition::append_buffer::{BufferedBatch, SharedBlock};
-use crate::side_table::{SideEntry, SideTable};
 
 /// A batch of the journal that may belong to the end of a log.
 #[derive(Clone, Debug)]

@@ -11,22 +11,23 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::checkpoint::Checkpoint;
-use crate::disk::{Clock, Disk};
+use storage_journal::checkpoint::Checkpoint;
+use storage_journal::journal::head::{CheckpointId, Head, Summary};
+use storage_journal::journal::ring::{ReplayPoint, Ring};
+use storage_journal::journal::scan::ReplayStart;
+use storage_journal::journal::survivors::{Chain, DamagedRing, Location, Survivor, chain};
+use storage_journal::journal::{Journal, JournalStart, create_ring_file, ring_path};
+use storage_journal::options::Options;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+
 use crate::engine::recovered_logs::build_logs;
 use crate::engine::recovery::{ReadJournal, Stored, journal_shapes, replay_start};
 use crate::engine::redistribute::Deaf;
 use crate::engine::replay::Replay;
 use crate::engine::{EngineState, evidence};
-use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
-use crate::journal::head::{CheckpointId, Head, Summary};
-use crate::journal::ring::{ReplayPoint, Ring};
-use crate::journal::scan::ReplayStart;
-use crate::journal::survivors::{Chain, DamagedRing, Location, Survivor, chain};
-use crate::journal::{Journal, JournalStart, create_ring_file, ring_path};
-use crate::limits;
-use crate::options::Options;
 use crate::partition::state::Log;
 
 /// The number of the file that a salvage reserves for the next ring. Scans ignore its five digits.

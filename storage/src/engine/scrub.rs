@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
-use crate::checkpoint::{Checkpoint, CheckpointError, checkpoint_path};
-use crate::disk::{Clock, Disk, DiskError};
+use storage_journal::checkpoint::{Checkpoint, CheckpointError, checkpoint_path};
+use storage_journal::journal::format::FoundCommit;
+use storage_journal::journal::ring_path;
+use storage_journal::journal::scan::{ScanError, scan_ring};
+use storage_journal::options::OnCorruption;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::error::Corrupt;
+
 use crate::engine::Engine;
 use crate::engine::recovery::replay_start;
 use crate::engine::redistribute::restore_layout;
-use crate::error::Corrupt;
 use crate::errors::ChangeError;
-use crate::journal::format::FoundCommit;
-use crate::journal::ring_path;
-use crate::journal::scan::{ScanError, scan_ring};
-use crate::options::OnCorruption;
 
 /// How often, and at which interval, a repair checks for a moment without a commit in flight.
 const IDLE_ATTEMPTS: u32 = 1_000;

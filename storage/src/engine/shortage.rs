@@ -11,8 +11,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use crate::disk::Shortage;
-use crate::limits;
+use storage_segments::disk::Shortage;
+use storage_segments::limits;
 
 /// What there is no room for, and what was said of it.
 #[derive(Debug, Default)]
@@ -82,8 +82,9 @@ impl Shortages {
 mod tests {
     use std::time::Duration;
 
+    use storage_segments::disk::Shortage;
+
     use super::Shortages;
-    use crate::disk::Shortage;
 
     /// Moments at which it is told, in ms, when every `step_ms` a write finds no room and the
     /// writes at `succeeds` do.

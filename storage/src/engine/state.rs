@@ -5,28 +5,29 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::cache::BatchCache;
-use crate::disk::{Clock, Disk, DiskError, Shortage};
-use crate::disk_budget::DiskBudget;
+use storage_journal::journal::{CommitSink, Journal, Release};
+use storage_journal::options::Options;
+use storage_segments::cache::BatchCache;
+use storage_segments::disk::{Clock, Disk, DiskError, Shortage};
+use storage_segments::disk_budget::DiskBudget;
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+use storage_segments::log_key::LogKey;
+use storage_segments::notify::{Changes, Gate};
+use storage_segments::permits::Permits;
+use storage_segments::segment::SegmentStore;
+
 use crate::engine::early::Early;
 use crate::engine::head_writer::HeadWriter;
 use crate::engine::shortage::Shortages;
-use crate::error::Corrupt;
 use crate::errors::AppendError;
 use crate::events::LogEvents;
-use crate::journal::{CommitSink, Journal, Release};
-use crate::limits;
-use crate::log_key::LogKey;
-use crate::notify::{Changes, Gate};
-use crate::options::Options;
 use crate::partition::append_buffer::{Freed, SharedBlock};
 use crate::partition::damage::DamageState;
 use crate::partition::producers::ProducerBudget;
 use crate::partition::state::{Log, LogState};
 use crate::partition::transactions::TransactionBudget;
-use crate::permits::Permits;
 use crate::read_points::ReadPoints;
-use crate::segment::SegmentStore;
 
 /// What one engine holds: logs, journal, segments, caches and how much of each is in use.
 pub(crate) struct EngineState<D: Disk, C: Clock> {

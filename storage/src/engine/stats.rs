@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::cache::CacheFigures;
-use crate::disk::{Clock, Disk, DiskError, Shortage};
+use storage_journal::journal::JournalStats;
+use storage_segments::cache::CacheFigures;
+use storage_segments::disk::{Clock, Disk, DiskError, Shortage};
+use storage_segments::segment::ClosedSegment;
+
 use crate::engine::Engine;
-use crate::journal::JournalStats;
-use crate::segment::ClosedSegment;
 
 /// A snapshot of an engine's counters; counts and bytes since the start, the rest as it is now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

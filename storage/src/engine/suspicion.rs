@@ -14,11 +14,11 @@ use std::rc::Rc;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::serialize::to_postcard;
 use serde::{Deserialize, Serialize};
+use storage_journal::journal::format::JournalEntry;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::log_key::LogKey;
 
-use crate::disk::{Clock, Disk};
 use crate::engine::{Engine, EngineState, NodeSet};
-use crate::journal::format::JournalEntry;
-use crate::log_key::LogKey;
 use crate::partition::PartitionLog;
 use crate::partition::state::Log;
 

@@ -19,21 +19,21 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
-
-use crate::compaction::recover_interrupted;
-use crate::disk::{Disk, DiskError};
-use crate::engine::log_files::LogFiles;
-use crate::engine::replay::ReplayedLog;
-use crate::error::Corrupt;
-use crate::errors::OpenError;
-use crate::options::{LogConfig, Options};
-use crate::partition::producers::ProducerReplay;
-use crate::partition::segments::SegmentList;
-use crate::segment::{
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::SideTable;
+use storage_segments::compaction::recover_interrupted;
+use storage_segments::disk::{Disk, DiskError};
+use storage_segments::error::Corrupt;
+use storage_segments::segment::{
     ClosedSegment, KnownTail, Segment, SegmentError, SegmentOptions, SegmentStore, TailStop,
     remove_log_files,
 };
-use crate::side_table::SideTable;
+
+use crate::engine::log_files::LogFiles;
+use crate::engine::replay::ReplayedLog;
+use crate::errors::OpenError;
+use crate::partition::producers::ProducerReplay;
+use crate::partition::segments::SegmentList;
 
 /// The segments of a log and where they end.
 pub(crate) struct FoundSegments<D: Disk> {

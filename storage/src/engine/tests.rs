@@ -37,13 +37,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::SideKind;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
+use storage_segments::testing::MemoryDisk;
 
-use crate::disk::Clock;
-use crate::testing::MemoryDisk;
-use crate::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OpenError, Options, PartitionLog,
-    RecoveredLog, SideKind, Worker,
-};
+use crate::{AppendError, Engine, Entry, LogEvents, OpenError, PartitionLog, RecoveredLog, Worker};
 
 /// A clock that the harness moves.
 #[derive(Clone, Debug, Default)]
@@ -123,8 +123,12 @@ impl Harness {
     pub(crate) fn try_open(disk: &MemoryDisk, options: Options) -> Result<Self, OpenError> {
         let (clock, events) = (TestClock::default(), Rc::new(Events::default()));
         let owner: Rc<dyn LogEvents> = Rc::clone(&events) as _;
-        let opened =
-            crate::testing::block_on(Engine::open(disk.clone(), clock.clone(), options, owner))?;
+        let opened = storage_segments::testing::block_on(Engine::open(
+            disk.clone(),
+            clock.clone(),
+            options,
+            owner,
+        ))?;
         Ok(Self {
             clock,
             events,

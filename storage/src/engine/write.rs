@@ -11,17 +11,17 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-
-use crate::disk::{Clock, Disk, DiskError, Operation, Shortage};
-use crate::engine::EngineState;
-use crate::error::Corrupt;
-use crate::errors::AppendError;
-use crate::limits;
-use crate::notify::run_first;
-use crate::partition::state::{Log, LogState};
-use crate::segment::{
+use storage_segments::disk::{Clock, Disk, DiskError, Operation, Shortage};
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+use storage_segments::notify::run_first;
+use storage_segments::segment::{
     ClosedSegment, Durability, FileKind, Segment, SegmentError, SegmentOptions, parse_file_name,
 };
+
+use crate::engine::EngineState;
+use crate::errors::AppendError;
+use crate::partition::state::{Log, LogState};
 
 /// What a writer does next.
 enum Step {
@@ -199,7 +199,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             );
             if self.options.salvages() && parse_file_name(&entry.name).is_some() {
                 let file = format!("{directory}/{}", entry.name);
-                let kept = format!("{}/{file}", crate::lost::DAMAGED_DIRECTORY);
+                let kept = format!("{}/{file}", storage_segments::lost::DAMAGED_DIRECTORY);
                 tracing::error!(
                     file,
                     kept,

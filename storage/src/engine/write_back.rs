@@ -12,17 +12,18 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint};
-use crate::disk::{Clock, Disk, DiskError};
-use crate::disk_pacer::Backlog;
+use storage_journal::checkpoint::{Checkpoint, Halted, LogCheckpoint};
+use storage_journal::journal::format::JournalEntry;
+use storage_journal::journal::ring::{ReplayPoint, Ring};
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::disk_pacer::Backlog;
+use storage_segments::limits;
+use storage_segments::notify::run_all;
+use storage_segments::segment::{Durability, SegmentError};
+
 use crate::engine::EngineState;
-use crate::journal::format::JournalEntry;
-use crate::journal::ring::{ReplayPoint, Ring};
-use crate::limits;
-use crate::notify::run_all;
 use crate::partition::producers::encode_producers;
 use crate::partition::state::{Log, LogState};
-use crate::segment::{Durability, SegmentError};
 
 /// Logs that a stop writes between two looks at the clock.
 const FINISH_LOGS: usize = 128;

@@ -10,8 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use kafka_lite::record_batch::field;
-
-use crate::limits;
+use storage_segments::limits;
 
 /// Commit number of a batch that is not in the journal.
 pub(crate) const DIRECT: u64 = u64::MAX;

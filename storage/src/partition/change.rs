@@ -10,15 +10,16 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::disk::{Clock, Disk, DiskError};
+use storage_journal::journal::format::JournalEntry;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::segment::{
+    ClosedSegment, Segment, SegmentError, SegmentFacts, SegmentOptions, parse_file_name,
+};
+
 use crate::errors::{AppendError, ChangeError};
-use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
 use crate::partition::repair::UNREACHABLE_MARK;
 use crate::partition::segments::SegmentList;
-use crate::segment::{
-    ClosedSegment, Segment, SegmentError, SegmentFacts, SegmentOptions, parse_file_name,
-};
 
 /// The part of `bytes` that lies from `offset` on, if they are spread evenly over `offsets`.
 fn share_from(offset: i64, offsets: Range<i64>, bytes: u32) -> u64 {

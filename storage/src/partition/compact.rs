@@ -9,21 +9,21 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::order::CollectByInsert;
-use kafka_lite::producer::ProducerTable;
-
-use crate::compaction::{
-    AbortedTransaction, CompactionFigures, CompactionJob, CompactionPlan, CompactionRules, Pace,
-    SegmentSwitch, SwitchRecord, compact_log, remove_unfinished,
+use kafka_lite::producer::{AbortedTransaction, ProducerTable};
+use storage_journal::journal::format::JournalEntry;
+use storage_segments::compaction::{
+    CompactionFigures, CompactionJob, CompactionPlan, CompactionRules, Pace, SegmentSwitch,
+    SwitchRecord, compact_log, remove_unfinished,
 };
-use crate::disk::{Clock, Disk, DiskError, Operation};
+use storage_segments::disk::{Clock, Disk, DiskError, Operation};
+use storage_segments::limits::COMPACTION_ABORTED_MAX;
+use storage_segments::notify::GateGuard;
+use storage_segments::retention::WallClock;
+use storage_segments::segment::{ClosedSegment, SegmentError};
+
 use crate::errors::{AppendError, ChangeError, ReadError};
-use crate::journal::format::JournalEntry;
-use crate::limits::COMPACTION_ABORTED_MAX;
-use crate::notify::GateGuard;
 use crate::partition::PartitionLog;
 use crate::partition::change::remove_log_files;
-use crate::retention::WallClock;
-use crate::segment::{ClosedSegment, SegmentError};
 
 /// What a round needs beside the log.
 #[derive(Debug)]

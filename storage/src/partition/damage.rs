@@ -13,22 +13,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::patch_base_offset_and_leader_epoch;
-
-use crate::disk::{Clock, Disk};
-use crate::engine::EngineState;
-use crate::error::Corrupt;
-use crate::errors::AppendError;
-use crate::limits::{
+use storage_journal::options::OnCorruption;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::error::Corrupt;
+use storage_segments::limits::{
     KEPT_FILE_BYTES_MAX, LARGE_UNREADABLE_BYTES, LARGE_UNREADABLE_WAIT, SEGMENT_BLOCK_BYTES,
     SURVEY_AGE_MAX, SURVEY_PAUSES, SURVEYS_PER_READ_MAX, WHOLE_FILE_PAUSE,
 };
-use crate::lost::{keep_aside, placeholder};
-use crate::options::OnCorruption;
+use storage_segments::lost::{keep_aside, placeholder};
+use storage_segments::permits::Permits;
+use storage_segments::segment::{Extent, Hole, Survey, parse_file_name};
+
+use crate::engine::EngineState;
+use crate::errors::AppendError;
 use crate::partition::segments::Readable;
 use crate::partition::state::Log;
 use crate::partition::{LogRead, PartitionLog};
-use crate::permits::Permits;
-use crate::segment::{Extent, Hole, Survey, parse_file_name};
 
 /// What the logs of a shard share when they meet damage.
 pub(crate) struct DamageState {
@@ -42,7 +42,7 @@ pub(crate) struct DamageState {
     /// Damaged files that have cost no record.
     pub(crate) repairs: Cell<u64>,
     /// There is a loss that the site's list lacks.
-    pub(crate) unlisted: crate::notify::Changes,
+    pub(crate) unlisted: storage_segments::notify::Changes,
 }
 
 impl Default for DamageState {
@@ -53,7 +53,7 @@ impl Default for DamageState {
             applied_at: Cell::default(),
             unreadable_since: RefCell::default(),
             repairs: Cell::new(0),
-            unlisted: crate::notify::Changes::default(),
+            unlisted: storage_segments::notify::Changes::default(),
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
-use crate::disk::Disk;
-use crate::limits::DEVICES_KEPT;
+use storage_segments::disk::Disk;
+use storage_segments::limits::DEVICES_KEPT;
+
 use crate::partition::state::Log;
 
 /// Forgets up to `count_max` of the devices above [`DEVICES_KEPT`], the least recently used first.

@@ -16,19 +16,19 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchHeader, BatchView};
+use storage_journal::checkpoint::{Checkpoint, ReplicaState};
+use storage_journal::journal::format::JournalEntry;
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::{Clock, Disk, DiskError, Operation};
+use storage_segments::error::Corrupt;
+use storage_segments::segment::{ClosedSegment, Durability, Segment, SegmentOptions};
 
-use crate::checkpoint::{Checkpoint, ReplicaState};
-use crate::disk::{Clock, Disk, DiskError, Operation};
 use crate::engine::log_checkpoint;
-use crate::error::Corrupt;
 use crate::errors::{AppendError, ChangeError};
-use crate::journal::format::JournalEntry;
 use crate::partition::change::{remove_log_files, stopped_by};
 use crate::partition::segments::SegmentList;
 use crate::partition::state::LogState;
 use crate::partition::{Manifest, PartitionLog};
-use crate::segment::{ClosedSegment, Durability, Segment, SegmentOptions};
-use crate::side_table::SideTable;
 
 /// A copy that is being received. Dropping it leaves the staging directory to
 /// [`PartitionLog::remove_abandoned_install`], the next install or the next start.

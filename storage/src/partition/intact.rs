@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::disk::{Clock, Disk, DiskError};
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::segment::{FileKind, Holding, IntactFile, SegmentFile, parse_file_name};
+
 use crate::errors::ChangeError;
 use crate::partition::PartitionLog;
 use crate::partition::change::remove_log_files;
-use crate::segment::{FileKind, Holding, IntactFile, SegmentFile, parse_file_name};
 
 /// Remembers the file that was read last, because opening one reads all of it.
 pub struct IntactCache<D: Disk>(Option<Box<IntactFile<D>>>);

@@ -5,20 +5,20 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
+use storage_journal::flush::Urgency;
+use storage_journal::journal::Release;
+use storage_journal::journal::format::JournalEntry;
+use storage_journal::options::LogConfig;
+use storage_journal::side_table::{SideEntry, SideKind, SideTable};
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits;
+use storage_segments::log_key::LogKey;
 
-use crate::Urgency;
-use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
 use crate::errors::AppendError;
-use crate::journal::Release;
-use crate::journal::format::JournalEntry;
-use crate::limits;
-use crate::log_key::LogKey;
-use crate::options::LogConfig;
 use crate::partition::append_buffer::{AppendBuffer, BufferedBatch, DIRECT, counted_bytes};
 use crate::partition::durable::Awaits;
 use crate::partition::state::{Log, LogState};
-use crate::side_table::{SideEntry, SideKind, SideTable};
 
 /// What is appended.
 #[derive(Clone, Debug)]

@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
+use storage_segments::segment::WholeBatches;
 
 use crate::partition::append_buffer::HEAD_BYTES;
-use crate::segment::WholeBatches;
 
 /// Whole batches of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,10 +96,10 @@ pub fn for_each_batch(pieces: Vec<Bytes>, mut visit: impl FnMut(BatchView<'_>)) 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use storage_segments::testing::batches::plain_batch;
 
     use super::{LogRead, for_each_batch, join_parts};
     use crate::partition::append_buffer::HEAD_BYTES;
-    use crate::testing::batches::plain_batch;
 
     /// Three batches of one size and of two records each in two pieces; the size.
     fn three_batches() -> (LogRead, usize) {

@@ -6,15 +6,15 @@
 
 use kafka_lite::producer::{ProducerSnapshot, ProducerTable, ProducerTableOptions, SnapshotError};
 use kafka_lite::serialize::to_postcard;
+use storage_journal::journal::format::Reader;
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits::SIDE_PAYLOAD_BYTES_MAXIMUM;
 use thiserror::Error;
 
-use crate::disk::{Clock, Disk};
 use crate::errors::ChangeError;
-use crate::journal::format::Reader;
-use crate::limits::SIDE_PAYLOAD_BYTES_MAXIMUM;
 use crate::partition::PartitionLog;
 use crate::partition::producers::encode_producers;
-use crate::side_table::SideTable;
 
 const MAGIC: [u8; 4] = *b"SLCM";
 /// Section with log start offset, log end offset and side table.

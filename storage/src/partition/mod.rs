@@ -32,7 +32,6 @@ mod timestamps;
 pub(crate) mod transactions;
 mod upkeep;
 
-pub use crate::segment::SegmentFacts;
 pub use compact::CompactionRequest;
 pub use install::Install;
 pub use intact::IntactCache;

@@ -6,12 +6,13 @@
 //!                   2. the directory's format is raised before the first file is created.
 //!                   3. a segment has no packed file by the time that a truncation changes it.
 
-use crate::disk::{Clock, Disk};
-use crate::errors::ChangeError;
-use crate::partition::PartitionLog;
-use crate::segment::{
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::segment::{
     ClosedSegment, FileKind, NewFile, Packer, Progress, SegmentError, remove_packed_file,
 };
+
+use crate::errors::ChangeError;
+use crate::partition::PartitionLog;
 
 /// How far a log has been packed.
 #[derive(Clone, Copy, Debug, Default)]

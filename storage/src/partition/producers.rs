@@ -20,11 +20,11 @@ use kafka_lite::producer::{
     SnapshotError,
 };
 use kafka_lite::record_batch::{BatchHeader, ControlRecord, TimestampType};
+use storage_journal::options::Options;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits::FORGOTTEN_TOLD_INTERVAL;
 
-use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
-use crate::limits::FORGOTTEN_TOLD_INTERVAL;
-use crate::options::Options;
 use crate::partition::PartitionLog;
 use crate::partition::state::{Log, LogState};
 
@@ -244,7 +244,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
         let logs: Vec<Rc<Log<D>>> = self.logs.borrow().values().map(Rc::clone).collect();
         // Flink leaves a producer behind at every checkpoint. Those must not displace devices.
-        let before_ms = self.producer_now_ms() - crate::limits::ENDED_PRODUCER_KEPT_MS;
+        let before_ms = self.producer_now_ms() - storage_segments::limits::ENDED_PRODUCER_KEPT_MS;
         let ended = logs
             .iter()
             .map(|log| log.state.borrow_mut().producers.evict_ended(before_ms));

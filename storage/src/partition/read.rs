@@ -10,15 +10,15 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use storage_segments::disk::{Clock, Disk, DiskError, Operation};
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+use storage_segments::segment::{BatchWish, ReadBatches, SegmentError, SegmentReader};
 
-use crate::disk::{Clock, Disk, DiskError, Operation};
-use crate::error::Corrupt;
 use crate::errors::{AppendError, ReadError};
-use crate::limits;
 use crate::partition::segments::Readable;
 use crate::partition::{LogRead, PartitionLog, join_parts};
 use crate::read_points::ReadPoint;
-use crate::segment::{BatchWish, ReadBatches, SegmentError, SegmentReader};
 
 /// Where a record is.
 enum Place<D: Disk> {

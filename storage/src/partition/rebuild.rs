@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, VecDeque};
 use kafka_lite::limits::PRODUCER_BATCHES;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::BatchHeader;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits::{PRODUCER_SEARCH_BYTES_MAX, PRODUCER_SEARCH_FIRST_OFFSETS};
+use storage_segments::segment::SegmentError;
 
-use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
-use crate::limits::{PRODUCER_SEARCH_BYTES_MAX, PRODUCER_SEARCH_FIRST_OFFSETS};
 use crate::partition::state::Log;
-use crate::segment::SegmentError;
 
 /// The state of one search.
 struct Search {

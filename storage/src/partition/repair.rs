@@ -4,13 +4,15 @@
 //! healthy one.
 
 use kafka_lite::record_batch::{BatchHeader, BatchView};
+use storage_journal::journal::format::JournalEntry;
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::segment::{
+    BatchWish, ClosedSegment, ReadBatches, SegmentError, SegmentReader,
+};
 
-use crate::disk::{Clock, Disk};
 use crate::errors::{AppendError, ChangeError};
-use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
-use crate::segment::{BatchWish, ClosedSegment, ReadBatches, SegmentError, SegmentReader};
-use crate::side_table::SideTable;
 
 /// A durable end offset that no log reaches: recovery halts a log that has it.
 pub(crate) const UNREACHABLE_MARK: i64 = i64::MAX >> 1;

@@ -6,11 +6,12 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::disk::{Clock, Disk};
+use storage_journal::journal::format::JournalEntry;
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::{Clock, Disk};
+
 use crate::errors::{AppendError, ChangeError};
-use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
-use crate::side_table::SideTable;
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// First index from which all entries can be read without holes; 1 for a whole log.

@@ -6,9 +6,12 @@
 
 use std::rc::Rc;
 
-use crate::disk::Disk;
+use storage_segments::disk::Disk;
+use storage_segments::segment::{
+    ClosedSegment, Segment, SegmentError, SegmentReader, SegmentStore,
+};
+
 use crate::partition::state::Log;
-use crate::segment::{ClosedSegment, Segment, SegmentError, SegmentReader, SegmentStore};
 
 /// The list.
 pub(crate) struct SegmentList<D: Disk> {

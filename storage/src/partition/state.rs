@@ -4,19 +4,19 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
 use kafka_lite::producer::{ProducerTable, ProducerTableOptions};
+use storage_journal::checkpoint::ReplicaState;
+use storage_journal::options::LogConfig;
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::Disk;
+use storage_segments::log_key::LogKey;
+use storage_segments::notify::Gate;
+use storage_segments::segment::Segment;
 
-use crate::checkpoint::ReplicaState;
-use crate::disk::Disk;
 use crate::errors::AppendError;
-use crate::log_key::LogKey;
-use crate::notify::Gate;
-use crate::options::LogConfig;
 use crate::partition::append_buffer::AppendBuffer;
 use crate::partition::durable::DurableUpTo;
 use crate::partition::pack::PackCursor;
 use crate::partition::segments::SegmentList;
-use crate::segment::Segment;
-use crate::side_table::SideTable;
 
 /// One log: its fixed names and its state.
 pub(crate) struct Log<D: Disk> {

@@ -6,8 +6,8 @@
 use kafka_lite::record_batch::{
     BatchView, DecompressLimits, TimestampedOffset, first_record_at_or_after,
 };
+use storage_segments::disk::{Clock, Disk};
 
-use crate::disk::{Clock, Disk};
 use crate::errors::ReadError;
 use crate::partition::PartitionLog;
 

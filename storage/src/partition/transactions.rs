@@ -15,11 +15,11 @@ use kafka_lite::producer::{
     AbortSearch, AbortedTransaction, OpenTransaction, ProducerTable, aborted_among, batch_headers,
 };
 use kafka_lite::record_batch::{BatchHeader, BatchView, ControlRecord};
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits::{ABORT_SEARCH_READ_BYTES, TRANSACTION_OUTCOMES_CACHED};
 
-use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
 use crate::errors::ReadError;
-use crate::limits::{ABORT_SEARCH_READ_BYTES, TRANSACTION_OUTCOMES_CACHED};
 use crate::partition::state::LogState;
 use crate::partition::{PartitionLog, join_parts};
 
@@ -229,7 +229,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             // If the table covers the marker and lists no abort, it was a commit.
             search.resolve(&ended, !is_covered);
             if !is_covered {
-                let damage = crate::error::Corrupt {
+                let damage = storage_segments::error::Corrupt {
                     file: self.log.directory().to_string(),
                     position: 0,
                     expected: format!("the transaction marker of producer {}", ended.producer_id),
@@ -345,7 +345,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     fn check_marker_crc(&self, marker: &BatchView<'_>) -> Result<(), ReadError> {
         marker.check_crc().map_err(|error| {
             let offset = marker.header().base_offset;
-            let damage = crate::error::Corrupt {
+            let damage = storage_segments::error::Corrupt {
                 file: self.log.directory().to_string(),
                 position: 0,
                 expected: format!("a valid transaction marker at offset {offset}"),

@@ -6,16 +6,16 @@
 use std::rc::Rc;
 
 use kafka_lite::record_batch::BatchHeader;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::scrub::{ScrubStep, scrub_step};
+use storage_segments::segment::{Durability, SegmentError};
 
-use crate::disk::{Clock, Disk, DiskError};
 use crate::engine::EngineState;
 use crate::errors::{AppendError, ChangeError};
 use crate::partition::PartitionLog;
 use crate::partition::read::missing_segment;
 use crate::partition::segments::Readable;
 use crate::partition::state::Log;
-use crate::scrub::{ScrubStep, scrub_step};
-use crate::segment::{Durability, SegmentError};
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// Writes the append buffer back and closes the active segment (`segment.ms`, retention of an

@@ -25,8 +25,9 @@ use kafka_lite::record_batch::{
 };
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::block::{self, BLOCK_BYTES, BlockEntry, BlockWriter};
+use storage_segments::block;
+use storage_segments::block::{BLOCK_BYTES, BlockEntry, BlockWriter};
+use storage_segments::log_key::LogKey;
 
 use crate::key::Site;
 use crate::limits::{DOCUMENT_BYTES_MAX, LISTING_KEYS_MAX, STATE_AUDIT_BYTES, UNPACKED_BYTES_MAX};

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
-use storage::block::{self, BLOCK_BYTES, BlockEntry, BlockWriter};
+use storage_segments::block;
+use storage_segments::block::{BLOCK_BYTES, BlockEntry, BlockWriter};
 
 use crate::footer::{Block, Footer, ObjectRef};
 use crate::limits::{OBJECT_ABORTED_MAX, OBJECT_BLOCKS_MAX, UNPACKED_BYTES_MAX};

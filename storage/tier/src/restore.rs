@@ -17,7 +17,7 @@ use kafka_lite::catalog::{
 };
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::State;
 use crate::backup::{SiteState, copy_record, visit_records};

@@ -6,9 +6,9 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use daemon_runtime::io::probe::needed_flush;
+use daemon_runtime::sys::memory::prefer_huge_pages;
 use hdrhistogram::Histogram;
-use runtime::io::probe::needed_flush;
-use runtime::sys::memory::prefer_huge_pages;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
 use crate::load::micros;

@@ -11,11 +11,11 @@ mod sockets;
 use std::io;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::backpressure::input::{Buffered, Front, Step, Tls};
-use runtime::backpressure::limits::READ_AHEAD_BYTES;
-use runtime::net::IoBufMut;
-use runtime::stream::Reader;
+use backpressure::input::{Buffered, Front, Step, Tls};
+use backpressure::limits::READ_AHEAD_BYTES;
+use daemon_node::shard::Shard;
+use daemon_runtime::net::IoBufMut;
+use daemon_runtime::stream::Reader;
 
 pub(crate) use self::sockets::Sockets;
 pub use self::sockets::{ClientSocket, Paused, review};

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::backpressure::input::{Buffered, Input, Step, Tls};
-use runtime::backpressure::limits::UNCAPPED_CONNECTIONS_MAX;
-use runtime::backpressure::receive_queue::{Load, Queue, Queues, Size};
-use runtime::sys::{receive_queue, socket};
-use storage::disk::Clock;
+use backpressure::input::{Buffered, Input, Step, Tls};
+use backpressure::limits::UNCAPPED_CONNECTIONS_MAX;
+use backpressure::receive_queue::{Load, Queue, Queues, Size};
+use daemon_node::shard::Shard;
+use daemon_runtime::sys::{receive_queue, socket};
+use storage_segments::disk::Clock;
 
 use crate::AccessService;
 

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::health::FIELDS_CHANGED;
+use daemon_node::shard::Shard;
 use health::flows::field_marks;
-use node::health::FIELDS_CHANGED;
-use node::shard::Shard;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
@@ -73,6 +73,6 @@ async fn store(shard: Rc<Shard>, previous: Marks, present: Marks) -> Result<(), 
 }
 
 async fn set(shard: &Rc<Shard>, key: &str, works: bool) -> Result<(), String> {
-    let value: node::entries::Update = Box::new(move |_| works.then(|| vec![VERSION]));
-    node::entries::update(shard, SPACE, key.to_owned(), value).await
+    let value: daemon_node::entries::Update = Box::new(move |_| works.then(|| vec![VERSION]));
+    daemon_node::entries::update(shard, SPACE, key.to_owned(), value).await
 }

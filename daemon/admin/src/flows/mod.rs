@@ -5,12 +5,13 @@ pub(crate) mod site;
 
 use std::sync::{LazyLock, Mutex};
 
-use bridge_service::BridgeStatus;
+use daemon_bridge::BridgeStatus;
+use daemon_node::readers;
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{self, Collector, Family, Sample};
 use futures_util::future::{join, join_all};
 use health::flows::{self, Cause, Flow, Flows, Kind, Refusal, Site, Tracker};
-use node::readers::{self, ReaderKind};
-use runtime::lock::lock;
-use runtime::metrics::{self, Collector, Family, Sample};
+use storage_policy::readers::ReaderKind;
 use tokio::task::spawn_blocking;
 
 use crate::Admin;
@@ -27,10 +28,10 @@ pub(crate) async fn of_node(admin: &Admin) -> Vec<Flow> {
     let lags = admin.control.ask_async(0, move |shard| async move {
         match has_forwarding {
             true => readers::of_node(&shard).await,
-            false => readers::Report::default(),
+            false => storage_policy::readers::Report::default(),
         }
     });
-    let ask = |id| admin.control.ask_async(id, node::health::flows);
+    let ask = |id| admin.control.ask_async(id, daemon_node::health::flows);
     let (shards, lags) = join(join_all(admin.control.shards().map(ask)), lags).await;
     let Ok(shards) = shards.into_iter().collect::<Result<Vec<_>, _>>() else {
         return Vec::new();
@@ -89,7 +90,7 @@ fn of_subscriptions(bridge: &BridgeStatus) -> Vec<Flow> {
 }
 
 /// A bridge has one position for all its filters, so each shows the whole lag.
-fn of_forwarding(bridge: &BridgeStatus, lags: &readers::Report) -> Vec<Flow> {
+fn of_forwarding(bridge: &BridgeStatus, lags: &storage_policy::readers::Report) -> Vec<Flow> {
     let mut flows = Vec::new();
     for status in bridge.forward.iter().flat_map(|forward| &forward.filters) {
         let filter = &status.filter;

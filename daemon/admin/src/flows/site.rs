@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt::{activity, subscribers};
+use daemon_node::shard::Shard;
+use daemon_node::site::routes::has_had_records;
 use health::flows::{Flow, KafkaTopic, Kind, MqttTopic, Site};
 use health::subscribers::Unreceived;
 use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
 use kafka_lite::order::{CollectByInsert, StableSort};
-use mirror::DEAD_LETTER_SUFFIX;
-use mqtt::activity::{Activity, Topic};
-use mqtt_server::{activity, subscribers};
-use node::shard::Shard;
-use node::site::routes::has_had_records;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mqtt_activity::{Activity, Topic};
 
 use super::marks;
 use crate::Admin;
@@ -43,9 +43,9 @@ pub(crate) async fn gather(admin: &Admin, has_moves: bool) -> Site {
         topics,
         mqtt_topics,
         marks,
-        matches: mirror::topic_names::matches,
-        overlaps: mqtt::filter::overlap,
-        covers: mqtt::filter::covers,
+        matches: mirror_policy::topic_names::matches,
+        overlaps: mqtt_wire::filter::overlap,
+        covers: mqtt_wire::filter::covers,
     }
 }
 

@@ -7,8 +7,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use config::fleet::order_topic;
-use config::mirror::MirrorConfig;
+use daemon_config::fleet::order_topic;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
+use daemon_node::site::members;
+use daemon_outbound::Meter;
+use daemon_outbound::order_topic::PieceReader;
+use daemon_runtime::lock::lock;
+use daemon_transform::manage::HOME_SHARD;
+use daemon_transform::pinned;
 use fleet::limits::{
     DOWNLOAD_PAUSE, DOWNLOAD_STALL_TIME, DOWNLOAD_TAKEOVER_TIME, MODULE_BYTES_MAX,
     MODULE_CHUNK_BYTES,
@@ -16,19 +23,12 @@ use fleet::limits::{
 use fleet::modules::{Download, Fault, Index, Indexes, Turn};
 use kafka_lite::backoff::Backoff;
 use kafka_lite::order::StableSort;
-use node::shard::Shard;
-use node::site::members;
-use outbound::Meter;
-use outbound::order_topic::PieceReader;
-use runtime::lock::lock;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use transform::ModuleHash;
-use transform_service::manage::HOME_SHARD;
-use transform_service::pinned;
 
 use crate::Admin;
 

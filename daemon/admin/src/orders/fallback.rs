@@ -1,11 +1,11 @@
 //! The connection for orders: that of the node's files, or while it fails that of the running
 //! mirror. The files always get their turn again, so no order can keep the next one away.
 
-use config::Config;
-use config::mirror::MirrorConfig;
-use config::site::edits::login_fingerprint;
-use outbound::kafka::Problem;
-use runtime::lock::lock;
+use daemon_config::Config;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::site::edits::login_fingerprint;
+use daemon_outbound::kafka::Problem;
+use daemon_runtime::lock::lock;
 use tokio::task::spawn_blocking;
 use tracing::info;
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use admin_api::site::ApplyRequest;
-use config::fleet::order_topic;
-use config::mirror::MirrorConfig;
-use config::site::parse_ordered;
+use daemon_config::fleet::order_topic;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::site::parse_ordered;
+use daemon_outbound::kafka::Problem;
+use daemon_outbound::order_topic::OrderTopic;
+use daemon_runtime::lock::lock;
+use daemon_site::ledger::Ticket;
+use daemon_site::order_copy;
 use fleet::{Claim, InForce, Inbox, Ledger, LocalChanges, Order, Slot};
-use outbound::kafka::Problem;
-use outbound::order_topic::OrderTopic;
-use runtime::lock::lock;
-use site_service::ledger::Ticket;
-use site_service::order_copy;
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::Config;
-use config::bundle::renewal::{config_of, fleet_mirror, is_login_file};
-use config::bundle::{installed_files, overlay};
-use config::fleet::{FleetConfig, order_topic};
-use config::mirror::MirrorConfig;
-use config::redactor::Redactor;
-use config::uplink::Uplink;
+use daemon_config::Config;
+use daemon_config::bundle::renewal::{config_of, fleet_mirror, is_login_file};
+use daemon_config::bundle::{installed_files, overlay};
+use daemon_config::fleet::{FleetConfig, order_topic};
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::redactor::Redactor;
+use daemon_config::uplink::Uplink;
+use daemon_mirror::selection::select;
+use daemon_node::shard::{Process, Shard};
+use daemon_outbound::Meter;
+use daemon_outbound::kafka::{Problem, ProblemKind};
+use daemon_outbound::order_topic::OrderTopic;
 use fleet::Inbox;
 use fleet::bundle::CENTRE_PASSWORD;
 use fleet::renewal::{Renewals, Status, result_key};
 use kafka_lite::catalog::CatalogSnapshot;
-use mirror::SiteSpelling;
-use mirror_service::selection::select;
-use node::shard::{Process, Shard};
-use outbound::Meter;
-use outbound::kafka::{Problem, ProblemKind};
-use outbound::order_topic::OrderTopic;
+use mirror_state::SiteSpelling;
 use security::acl::Operation;
 
 use super::renewal::retrying;
@@ -175,7 +175,7 @@ impl Trial {
     /// While the proven login works, the next one must not cut off a mirror that shares its files.
     fn check_running_mirrors(&self, files: &Config, next: &Renewals) -> Result<(), String> {
         let connects = |mirror: &MirrorConfig| {
-            outbound::probe(&Uplink::Mirror(Box::new(mirror.clone()))).is_ok()
+            daemon_outbound::probe(&Uplink::Mirror(Box::new(mirror.clone()))).is_ok()
         };
         let tried = fleet_mirror(files, &self.own)?;
         let running = self.process.settings();

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use admin_api::site::ApplyRequest;
-use config::site::parse_ordered;
-use config::transform::{MODULE_NOT_STORED, TransformConfig};
+use daemon_config::site::parse_ordered;
+use daemon_config::transform::{MODULE_NOT_STORED, TransformConfig};
+use daemon_runtime::lock::lock;
+use daemon_site::ledger::Ticket;
 use fleet::{Order, OrderHold, Slot};
 use health::Finding;
-use node::site::routes::Destination;
-use runtime::lock::lock;
-use site_service::ledger::Ticket;
+use routes::Destination;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use transform::ModuleHash;

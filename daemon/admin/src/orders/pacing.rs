@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use daemon_node::site::SiteState;
 use fleet::limits::WANTED_READ_PAUSE;
 use kafka_lite::backoff::Backoff;
 use kafka_lite::random::Random;
-use mirror::limits::RECONNECT_PAUSE;
-use node::site::SiteState;
+use mirror_policy::limits::RECONNECT_PAUSE;
 use tokio::time::{sleep, timeout};
 
 /// The longest pause of a new node that reaches the centre, and still holds its records.
@@ -30,7 +30,7 @@ impl Pacing {
         Self {
             interval,
             longest,
-            random: outbound::jitter(),
+            random: daemon_outbound::jitter(),
             failures: 0,
             backoff: Backoff::default(),
             wanted_backoff: Backoff::default(),

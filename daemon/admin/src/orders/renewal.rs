@@ -1,22 +1,22 @@
 //! Takes this node's bundle from its orders, and proves a new login before it replaces the old one.
 //!
-//! The rules are in [`fleet::renewal`], and the checks in [`config::bundle::renewal`]. The result
+//! The rules are in [`fleet::renewal`], and the checks in [`daemon_config::bundle::renewal`]. The result
 //! of an order follows from the node's state, so a restart at any step only repeats that step.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::Config;
-use config::bundle::renewal::{check, omitted};
-use config::bundle::{self, installed_files, overlay, store};
-use config::redactor::cut_after_position;
-use config::site::edits::login_fingerprint;
+use daemon_config::Config;
+use daemon_config::bundle::renewal::{check, omitted};
+use daemon_config::bundle::{self, installed_files, overlay, store};
+use daemon_config::redactor::cut_after_position;
+use daemon_config::site::edits::login_fingerprint;
+use daemon_runtime::lock::lock;
+use daemon_site::ledger;
 use fleet::renewal::{BundleOrder, Decision, Outcome, Phase, Renewals, Status, result_key};
 use fleet::{Order, OrderResult, Rejection};
 use futures_util::future::BoxFuture;
 use health::Finding;
-use runtime::lock::lock;
-use site_service::ledger;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
@@ -219,7 +219,7 @@ impl Renewer {
         let reconnected = self
             .admin
             .control
-            .run_on_all(mirror_service::reconnect_to_centre);
+            .run_on_all(daemon_mirror::reconnect_to_centre);
         if let Err(error) = reconnected.await {
             warn!(%error, "the mirror keeps its connections with the previous login");
         }

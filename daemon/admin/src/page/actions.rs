@@ -10,10 +10,10 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Extension, Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use daemon_node::ingest::DISCARDED_OFFSET;
+use daemon_node::peers;
+use daemon_node_base::append::Author;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use node::ingest::DISCARDED_OFFSET;
-use node::partition::Author;
-use node::peers;
 use security::acl::Operation;
 use web::guard::OPEN_LISTENER;
 use web::limits::FORM_BYTES_MAX;
@@ -136,7 +136,7 @@ async fn append(
         partition,
         Author::Producer,
         batch,
-        storage::Urgency::Prompt,
+        storage_journal::flush::Urgency::Prompt,
     )
     .await
     {

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use axum::http::StatusCode;
-use mqtt_server::clients;
-use mqtt_server::home;
-use mqtt_server::status::ClientStatus;
-use node::shard::Shard;
+use daemon_mqtt::clients;
+use daemon_mqtt::home;
+use daemon_mqtt::status::ClientStatus;
+use daemon_node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use web::limits::{CLIENT_ROWS_MAX, ROWS_MAX};

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use daemon_node::verdict::Scope;
 use health::{Finding, Status};
-use node::verdict::Scope;
 use security::access::Resource;
 use security::acl::Operation;
 use serde_json::{Value, json};
@@ -168,7 +168,7 @@ fn start_doctor(admin: &Admin, verdict: Vec<Finding>, mirrors: Value) {
         return;
     }
     (state.last, state.is_running) = (None, true);
-    let config = config::Config::clone(&admin.process.settings());
+    let config = daemon_config::Config::clone(&admin.process.settings());
     let probe = admin.doctor;
     drop(spawn_blocking(move || {
         let problems = problems(&verdict);

@@ -3,13 +3,13 @@
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use daemon_node::shard::control::NoAnswer;
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{Sample, Value};
 use health::incidents::Reading;
 use health::watch::Watch;
 use health::wear::{Life, Writes};
 use health::writers::Writers;
-use node::shard::control::NoAnswer;
-use runtime::lock::lock;
-use runtime::metrics::{Sample, Value};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use web::history::{Counters, Gauges, History, Link};
@@ -19,7 +19,7 @@ use crate::{Admin, process_info};
 
 static HISTORY: LazyLock<Mutex<History>> = LazyLock::new(Mutex::default);
 static WATCH: LazyLock<Mutex<Watch>> =
-    LazyLock::new(|| Mutex::new(Watch::new(node::limit_events::describe)));
+    LazyLock::new(|| Mutex::new(Watch::new(daemon_node_base::limit_events::describe)));
 static VISITED: Notify = Notify::const_new();
 
 /// Shards read it too, for other nodes.
@@ -109,7 +109,9 @@ async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
 async fn take_writers(admin: &Admin) -> Writers {
     let mut writers = Writers::default();
     for id in admin.control.shards() {
-        let of_shard = admin.control.ask(id, |_| node::cadence::take_writers());
+        let of_shard = admin
+            .control
+            .ask(id, |_| daemon_node::cadence::take_writers());
         writers.merge(&of_shard.await.unwrap_or_default());
     }
     writers

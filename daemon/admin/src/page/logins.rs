@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use axum::http::StatusCode;
+use daemon_node::shard::Shard;
 use kafka_lite::order::{CollectByInsert, StableSort};
-use node::shard::Shard;
 use security::acl::{self, Acl, PatternType, Permission, WILDCARD};
 use security::user;
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ impl Question for RefusedLogins {
     type Answer = Vec<RefusedLogin>;
 
     async fn answer(self, _shard: &Rc<Shard>) -> Vec<RefusedLogin> {
-        let entries = access::refused_logins::entries().into_iter();
+        let entries = daemon_access::refused_logins::entries().into_iter();
         let logins = entries.map(|entry| RefusedLogin {
             user: entry.attempt.user,
             client_id: entry.attempt.client_id,

@@ -25,16 +25,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use access::Listener;
 use axum::Router;
 use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
+use daemon_access::Listener;
+use daemon_node::shard::control::NoAnswer;
+use daemon_node::shard::{Process, Shard};
 use kafka_lite::catalog::CatalogSnapshot;
-use node::shard::control::NoAnswer;
-use node::shard::{Process, Shard};
 use security::access::Resource;
 use security::acl::Operation;
 use tokio::sync::Semaphore;
@@ -145,7 +145,7 @@ impl Site {
         match self.exposure {
             _ if caller.is_on_local_socket => false,
             Exposure::Authenticated => false,
-            Exposure::Loopback => access::proof::has_logins() && !self.has_open_kafka_port,
+            Exposure::Loopback => daemon_access::proof::has_logins() && !self.has_open_kafka_port,
             Exposure::Network => true,
         }
     }
@@ -301,7 +301,7 @@ impl Visit {
         let is_open = site.hides_contents(&caller);
         let may_alter = caller.access().allows(Operation::Alter, Resource::CLUSTER);
         let context = Context {
-            host: config::machine_name(),
+            host: daemon_config::machine_name(),
             node: i32::try_from(config.node_id)
                 .ok()
                 .filter(|_| config.cluster.is_some()),

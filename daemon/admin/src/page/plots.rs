@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 use std::time::Instant;
 
-use runtime::lock::lock;
+use daemon_runtime::lock::lock;
 use web::limits::SEARCH_TIME_MAX;
 use web::pages::records::Request;
 use web::range_plot::{RangePlot, Subject, TimeRange};

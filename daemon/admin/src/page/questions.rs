@@ -8,16 +8,16 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_kafka::group_service::coordinator;
+use daemon_node::leader_call::serve_leader;
+use daemon_node::partition::Partition;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_node::verdict::{self, Scope};
 use futures_util::future::join_all;
 use kafka_coordinator::group::{Coordinator, FetchedTopic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::serialize::to_postcard;
-use kafka_server::group_service::coordinator;
-use node::leader_call::serve_leader;
-use node::partition::Partition;
-use node::peers::{self, Call};
-use node::shard::Shard;
-use node::verdict::{self, Scope};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use web::history::{Intake, Share};
@@ -352,7 +352,12 @@ impl Question for RetainedTopics {
     type Answer = Vec<Retained>;
 
     async fn answer(self, shard: &Rc<Shard>) -> Vec<Retained> {
-        let listed = mqtt_server::list_retained(shard, &self.filter, &self.after, ROWS_MAX + 1);
+        let listed = daemon_mqtt_storage::state::retained::list_retained(
+            shard,
+            &self.filter,
+            &self.after,
+            ROWS_MAX + 1,
+        );
         let retained = listed.await.into_iter().map(|one| Retained {
             topic: one.topic.to_string(),
             offset: one.offset,
@@ -376,7 +381,7 @@ impl Question for Mirrors {
     type Answer = String;
 
     async fn answer(self, shard: &Rc<Shard>) -> String {
-        let mirrors = mirror_service::report::of_node_within(shard, ROWS_MAX).await;
+        let mirrors = daemon_mirror::report::of_node_within(shard, ROWS_MAX).await;
         serde_json::Value::from(mirrors).to_string()
     }
 }

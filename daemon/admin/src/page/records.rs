@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
+use daemon_node::leader_call::{Answered, LeaderCall, LeaderError};
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::Call;
+use daemon_node::route;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::record_batch::DecompressLimits;
 use kafka_lite::serialize::to_postcard;
-use node::leader_call::{Answered, LeaderCall, LeaderError};
-use node::partition::{Isolation, Partition};
-use node::peers::Call;
-use node::route;
-use node::shard::Shard;
-use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
-use storage::{LogKey, ReadError};
+use storage::ReadError;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 use web::limits::{READ_BYTES, SEARCH_BYTES_MAX, SEARCH_TIME_MAX, SEARCHED_PARTITIONS_MAX};
 use web::pages::records::{self, Request, Results};
 use web::range_plot::TimeRange;
@@ -102,7 +103,7 @@ impl FindRecords {
         let payload = postcard::to_vec(&(self, &self.filter.mqtt_topic))
             .ok()?
             .into();
-        let called = node::call_leader(&asker.shard, SearchCall, payload).await;
+        let called = daemon_node::call_leader(&asker.shard, SearchCall, payload).await;
         if let Err(LeaderError::Unknown(node)) = called {
             asker.add_silent_node(node);
         }
@@ -255,7 +256,7 @@ async fn read_into(
         return Ok(());
     };
     let pieces = &records.pieces;
-    search.set_decoded(Box::pin(schema_service::decode_batches(shard, pieces, limits)).await);
+    search.set_decoded(Box::pin(daemon_schema::decode_batches(shard, pieces, limits)).await);
     let transactions = Transactions {
         last_stable_offset,
         aborted: &records.aborted(partition).await?,

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use axum::http::StatusCode;
-use mqtt_server::{Deletion, delete_retained};
-use node::shard::Shard;
+use daemon_mqtt::{Deletion, delete_retained};
+use daemon_node::shard::Shard;
 use security::acl::Operation;
 use serde::{Deserialize, Serialize};
 

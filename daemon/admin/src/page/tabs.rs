@@ -1,8 +1,8 @@
 //! Which features a site does not use, so that the page hides their tabs.
 
+use daemon_node::shard::Shard;
+use daemon_transform::manage;
 use kafka_lite::catalog::OFFSETS_TOPIC;
-use node::shard::Shard;
-use transform_service::manage;
 use web::pages::Feature;
 
 /// It asks no other shard or node. An open listener shows no users.
@@ -21,7 +21,7 @@ pub(super) fn unused_features(shard: &Shard, is_open: bool) -> Vec<Feature> {
         (Feature::Transforms, !manage::names(shard).is_empty()),
         (
             Feature::Losses,
-            !node::losses::report(shard).losses.is_empty(),
+            !daemon_node::losses::report(shard).losses.is_empty(),
         ),
         (Feature::Cluster, shard.is_clustered()),
         (Feature::Access, has_logins && !is_open),

@@ -9,7 +9,14 @@ use std::sync::Arc;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
 use axum::response::Response;
-use config::Config;
+use daemon_config::Config;
+use daemon_node::shard::control::NoAnswer;
+use daemon_node::verdict::Scope;
+use daemon_node_base::limits::SHARD_ANSWER_TIMEOUT;
+use daemon_runtime::io::mount::{self, Mount};
+use daemon_runtime::lock::lock;
+use daemon_runtime::sys::memory::ResidentMemory;
+use daemon_tier::TierStatus;
 use futures_util::future::{OptionFuture, join, join_all, join3, join5};
 use health::disk::{Disk, Tier, Volume};
 use health::flows::{Flow, Flows, Topic};
@@ -17,17 +24,10 @@ use health::links::Mirror;
 use health::logins::RefusedLogin;
 use health::{Facts, Known, OpenAdmin, Process, Report, ShardFacts, SiteFacts};
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use node::limits::SHARD_ANSWER_TIMEOUT;
-use node::shard::control::NoAnswer;
-use node::verdict::Scope;
-use runtime::io::mount::{self, Mount};
-use runtime::lock::lock;
-use runtime::sys::memory::ResidentMemory;
 use security::access::{ReadableTopics, Resource};
 use security::acl::Operation;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tier_service::TierStatus;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use web::query::Query;
@@ -81,7 +81,7 @@ pub(super) fn restrict(facts: &mut Facts, caller: &Caller) -> bool {
 
 /// Serves the requests of the shards, for ever.
 pub(crate) async fn serve_shards(admin: Arc<Admin>) {
-    let Some(mut requests) = node::verdict::requests() else {
+    let Some(mut requests) = daemon_node::verdict::requests() else {
         return;
     };
     while let Some((scope, response)) = requests.recv().await {
@@ -137,7 +137,7 @@ async fn add_own_flows(admin: &Admin, facts: &mut Facts) {
 async fn gather_without_own_flows(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
     let _late: Result<(), _> = timeout(START_WAIT, wait_for_services(admin)).await;
     let tier =
-        (admin.control).ask_async(0, |shard| async move { tier_service::status(&shard).await });
+        (admin.control).ask_async(0, |shard| async move { daemon_tier::status(&shard).await });
     let site = OptionFuture::from((scope == Scope::Site).then(|| Box::pin(gather_site(admin))));
     let check = Arc::clone(&admin.check_next_start);
     let probes = join(
@@ -186,7 +186,7 @@ async fn wait_for_services(admin: &Admin) {
 
 /// The facts of the shards that respond, and the others.
 async fn ask_shards(admin: &Admin) -> (Vec<ShardFacts>, Vec<u16>) {
-    let ask = |id| admin.control.ask_async(id, node::health::facts);
+    let ask = |id| admin.control.ask_async(id, daemon_node::health::facts);
     let (mut shards, mut silent) = (Vec::new(), Vec::new());
     for response in join_all(admin.control.shards().map(ask)).await {
         match response {
@@ -210,12 +210,12 @@ fn describe_process(admin: &Admin) -> Process {
         key.rsplit('.').next() == Some("listen")
             && address
                 .parse()
-                .is_ok_and(|one| node::peers::is_absent(&one))
+                .is_ok_and(|one| daemon_node::peers::is_absent(&one))
     });
     let is_awaiting_orders = admin.process.site.is_awaiting_orders();
     Process {
         absent_listeners: absent.map(|(key, _)| key.clone()).collect(),
-        host: config::machine_name(),
+        host: daemon_config::machine_name(),
         uptime: history::uptime(admin),
         now_ms,
         is_clock_unset: now_ms < WALL_CLOCK_PLAUSIBLE_MS,
@@ -237,7 +237,7 @@ fn describe_process(admin: &Admin) -> Process {
 }
 
 fn open_admin(config: &Config) -> Option<OpenAdmin> {
-    let rights = match config.admin_allows_remote_changes && !access::proof::has_logins() {
+    let rights = match config.admin_allows_remote_changes && !daemon_access::proof::has_logins() {
         true => OpenAdmin::Changeable,
         false => OpenAdmin::ReadOnly,
     };
@@ -245,7 +245,7 @@ fn open_admin(config: &Config) -> Option<OpenAdmin> {
 }
 
 fn refused_logins() -> Vec<RefusedLogin> {
-    let entries = access::refused_logins::entries().into_iter();
+    let entries = daemon_access::refused_logins::entries().into_iter();
     let logins = entries.map(|entry| RefusedLogin {
         address: entry.attempt.address.to_string(),
         client_id: entry.attempt.client_id,
@@ -260,7 +260,7 @@ fn refused_logins() -> Vec<RefusedLogin> {
 
 async fn gather_site(admin: &Admin) -> (SiteFacts, Mirrors, Flows) {
     let transforms = admin.control.ask_async(0, |shard| async move {
-        transform_service::status::list(&shard).await
+        daemon_transform::status::list(&shard).await
     });
     let nodes = (admin.control).ask_async(0, |shard| ask_nodes(Asker::new(shard, Vec::new())));
     let (mqtt, transforms, nodes) = join3(crate::mqtt::report(admin), transforms, nodes).await;

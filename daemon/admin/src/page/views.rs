@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::{Config, HostPort};
+use daemon_config::{Config, HostPort};
+use daemon_mirror::report;
+use daemon_mqtt::home;
+use daemon_node::route;
+use daemon_node::shard::Shard;
+use daemon_transform::{manage, status};
 use kafka_lite::catalog::is_internal;
 use kafka_lite::order::{CollectByInsert, StableSort};
-use mirror::DEAD_LETTER_SUFFIX;
-use mirror_service::report;
-use mqtt_server::home;
-use node::route;
-use node::shard::Shard;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
 use security::access::{Access, ReadableTopics, Resource};
 use security::acl::Operation;
 use serde_json::Value;
-use transform_service::{manage, status};
 use web::guard::OPEN_LISTENER;
 use web::limits::ROWS_MAX;
 use web::natural_order;
@@ -300,7 +300,7 @@ async fn find_retained(
     filter: String,
     mut after: String,
 ) -> Result<(Vec<Retained>, Option<String>), String> {
-    if !mqtt::filter::is_topic_filter(&filter) {
+    if !mqtt_wire::filter::is_topic_filter(&filter) {
         return Err(format!(
             "“{filter}” is not an MQTT topic filter such as plant/+/temperature."
         ));
@@ -394,7 +394,7 @@ pub(super) async fn mirrors(visit: &mut Visit) -> Result<String, Refusal> {
 }
 
 pub(super) async fn losses(visit: &mut Visit) -> Result<String, Refusal> {
-    let report = visit.gather(|asker| async move { node::losses::report(&asker.shard) });
+    let report = visit.gather(|asker| async move { daemon_node::losses::report(&asker.shard) });
     let (mut report, access) = (report.await?, visit.caller.access());
     let is_visible = |topic: &str| access.allows(Operation::Describe, Resource::topic(topic));
     report
@@ -434,7 +434,7 @@ fn note_silent_nodes(visit: &mut Visit, status: &Value) {
 
 #[expect(clippy::expect_used, reason = "it cannot fail")]
 pub(super) async fn find_nodes(asker: Rc<Asker>) -> Value {
-    serde_json::to_value(node::peers::status::report(&asker.shard))
+    serde_json::to_value(daemon_node::peers::status::report(&asker.shard))
         .expect("its maps have text keys")
 }
 
@@ -446,7 +446,7 @@ async fn find_kafka_addresses(asker: Rc<Asker>) -> Vec<KafkaAddress> {
             host: node.kafka_host.clone(),
             port: node.kafka_port,
         };
-        let mut listeners = access::listener::kafka_addresses(&asker.shard, *node_id);
+        let mut listeners = daemon_access::listener::kafka_addresses(&asker.shard, *node_id);
         // A node whose `kafka.listen` is off registers the address of a `[[listener]]`, or port 0.
         if keyed.port != 0 && listeners.iter().all(|(_, address)| *address != keyed) {
             listeners.push(("kafka.listen".to_owned(), keyed));

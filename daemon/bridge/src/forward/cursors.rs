@@ -5,18 +5,17 @@ use std::time::Instant;
 
 use bridge::StoredCursor;
 use bridge::history::encode;
+use daemon_mqtt_storage::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use daemon_node::shard::control::Control;
+use daemon_runtime::lock::lock;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
-use mirror::SourceKey;
-use node::shard::control::Control;
-use runtime::lock::lock;
-use storage::Urgency;
+use mirror_state::SourceKey;
+use storage_journal::flush::Urgency;
 use tokio::time::timeout;
 
 use super::{Forward, Task};
 use crate::history::{DESIRED_RULES, ECHOES, LETTERS};
-use crate::limits::{
-    MQTT_CURSOR_SAVE_INTERVAL, MQTT_FORWARD_CURSORS_AT_ONCE, MQTT_FORWARD_SWEEP_INTERVAL,
-};
+use crate::limits::{MQTT_FORWARD_CURSORS_AT_ONCE, MQTT_FORWARD_SWEEP_INTERVAL};
 use crate::state::{self, Holds, log_key};
 use crate::{losses, resend};
 

@@ -7,19 +7,21 @@ use std::time::Instant;
 
 use bridge::RETRY_PARTITION;
 use bridge::history::Routes;
-use mirror::SourceKey;
-use node::partition::DownloadPause;
-use node::shard::Shard;
-use node::shard::control::Control;
-use node::site::exit::{self, Content, Hold, OrderHold};
-use node::site::routes::Destination;
-use runtime::lock::lock;
+use daemon_mqtt_storage::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use daemon_node::partition::DownloadPause;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_node::site::exit::{self, Content, Hold};
+use daemon_runtime::lock::lock;
+use fleet::OrderHold;
+use mirror_state::SourceKey;
+use routes::Destination;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::{Forward, Task, reads_centre_clock};
 use crate::history::partition_key;
-use crate::limits::{MQTT_CURSOR_SAVE_INTERVAL, MQTT_FORWARD_RETRY_PAUSE};
+use crate::limits::MQTT_FORWARD_RETRY_PAUSE;
 use crate::reads::{self, Selector};
 use crate::{desired, letters, resend};
 
@@ -157,7 +159,7 @@ impl Forward {
                 sleep(MQTT_FORWARD_RETRY_PAUSE).await;
                 continue;
             };
-            if warned_at.is_none_or(|at| at.elapsed() >= mirror::limits::WARNING_INTERVAL) {
+            if warned_at.is_none_or(|at| at.elapsed() >= mirror_policy::limits::WARNING_INTERVAL) {
                 warned_at = Some(Instant::now());
                 let bridge = &self.config.name;
                 warn!(%bridge, topic, reason, "a message cannot be forwarded and is a dead letter");

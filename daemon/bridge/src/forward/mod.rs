@@ -15,14 +15,16 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bridge::echo::Echoes;
 use bridge::{ForwardStatus, Forwarder};
-use config::mqtt_bridge::BridgeConfig;
+use daemon_config::mqtt_bridge::BridgeConfig;
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_node_base::ShardId;
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use mirror::{Now, SourceKey};
-use node::shard::control::Control;
-use node::shard::{Shard, ShardId};
-use runtime::lock::lock;
-use runtime::task;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
@@ -75,7 +77,7 @@ pub(super) struct Forward {
     is_resend_delayed: AtomicBool,
     /// There may be something to send.
     pub(super) sendable: Notify,
-    /// The [redactions](node::site::exit::redactions_id) that the queued messages have passed.
+    /// The [redactions](daemon_node::site::exit::redactions_id) that the queued messages have passed.
     redactions_id: AtomicU64,
     /// They must be read again, so the bridge must restart.
     pub(super) queue_outdated: Notify,
@@ -213,7 +215,9 @@ impl Forward {
 
     /// Restarts the bridge, and never returns, if queued messages are older than a redaction.
     pub(super) async fn follow_redactions(&self, control: &Control) {
-        let asked = control.ask(self.shard, |shard| node::site::exit::redactions_id(shard));
+        let asked = control.ask(self.shard, |shard| {
+            daemon_node::site::exit::redactions_id(shard)
+        });
         let Ok(id) = asked.await else { return };
         let has_queue = self.core().waiting().next().is_some();
         if has_queue && id != self.redactions_id.load(Ordering::Relaxed) {

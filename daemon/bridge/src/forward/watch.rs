@@ -10,20 +10,22 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bridge::{LogBounds, RETRY_PARTITION};
+use daemon_mqtt_storage::base::limits::MQTT_WATCH_WAIT;
+use daemon_node::partition::{Partition, changed_since};
+use daemon_node::shard::Shard;
+use daemon_node::shard::control::Control;
+use daemon_node_base::ShardId;
+use daemon_runtime::lock::lock;
 use futures_util::future::join_all;
 use kafka_lite::catalog::is_internal;
-use mirror::SourceKey;
-use node::partition::{Partition, changed_since};
-use node::shard::control::Control;
-use node::shard::{Shard, ShardId};
-use runtime::lock::lock;
+use mirror_state::SourceKey;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Forward;
 use crate::limits::{
     MQTT_FORWARD_CHANGES_AT_ONCE, MQTT_FORWARD_POLL_PAUSE, MQTT_FORWARD_QUERIES_MAX,
-    MQTT_FORWARD_RETRY_PAUSE, MQTT_FORWARD_WATCH_PAUSE, MQTT_WATCH_WAIT,
+    MQTT_FORWARD_RETRY_PAUSE, MQTT_FORWARD_WATCH_PAUSE,
 };
 use crate::reads::{self, Query};
 

@@ -1,10 +1,10 @@
 //! `sluice cluster abandon`
 
 use clap::Args;
+use daemon_client::ClientError;
 
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
-use crate::client::ClientError;
 
 const HELP: &str = "\
 Use it when `sluice status` names it. Replicas that may have lost records stop waiting for these
@@ -42,7 +42,7 @@ impl AbandonArguments {
         }
         for node in &self.nodes {
             self.admin.ask("POST", &path(node))?;
-            super::show(format!(
+            daemon_console::terminal::show(format!(
                 "Abandoned node {node}. Empty its data directory before it runs again.\n"
             ));
         }

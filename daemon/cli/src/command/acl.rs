@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use config::limits::PASSWORD_FILE_BYTES_MAX;
-use config::text_file;
+use daemon_client::error::check;
+use daemon_client::{ClientError, Cluster};
+use daemon_config::limits::PASSWORD_FILE_BYTES_MAX;
+use daemon_config::text_file;
+use daemon_console::terminal::complain;
 use kafka_lite::api::create_acls::{AclCreation, CreateAclsRequest, CreateAclsResponse};
 use kafka_lite::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest, DeleteAclsResponse};
 use kafka_lite::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
@@ -20,10 +23,7 @@ use security::{advice, mosquitto};
 use serde_json::json;
 
 use super::client::{CommandError, TableOptions};
-use super::complain;
 use super::output::Table;
-use crate::client::error::check;
-use crate::client::{ClientError, Cluster};
 
 /// Rules in one request: well within what the smallest broker takes.
 const RULES_PER_REQUEST: usize = 250;

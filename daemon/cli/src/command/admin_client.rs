@@ -8,21 +8,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use config::HostPort;
-use config::local_socket::existing;
-use config::value::{ADMIN, printable, remote_address, url};
-use outbound::blocking::BlockingStream;
-use outbound::http::{HttpError, Request, Response};
+use daemon_client::ClientError;
+use daemon_client::connection::dial;
+use daemon_client::limits::ADMIN_RESPONSE_BYTES_MAX;
+use daemon_client::local_socket::{announced, config_without_admin, is_same_machine};
+use daemon_client::login::{Login, explain, is_tls_failure, secure};
+use daemon_config::HostPort;
+use daemon_config::local_socket::existing;
+use daemon_config::value::{ADMIN, remote_address, url};
+use daemon_outbound::blocking::BlockingStream;
+use daemon_outbound::http::{HttpError, Request, Response};
+use daemon_outbound::kafka_client::TLS_ALERT;
+use daemon_outbound::kafka_problem::system_words;
+use health::text::printable;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::client::CommandError;
-use crate::client::ClientError;
-use crate::client::connection::{TLS_ALERT, dial};
-use crate::client::error::system_words;
-use crate::client::limits::ADMIN_RESPONSE_BYTES_MAX;
-use crate::client::local_socket::{announced, config_without_admin, is_same_machine};
-use crate::client::login::{Login, explain, is_tls_failure, secure};
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);

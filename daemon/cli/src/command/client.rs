@@ -5,12 +5,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use config::value::{KAFKA, broker_addresses, number};
+use daemon_client::{ClientError, Cluster};
+use daemon_config::address::Address;
+use daemon_config::value::{KAFKA, broker_addresses, number};
+use daemon_outbound::metadata::Topic;
 use serde_json::json;
 use thiserror::Error;
 
 use super::output::{Format, Output, Table};
-use crate::client::{Address, ClientError, Cluster, Topic};
 
 /// Where the brokers are.
 #[derive(Debug, Args)]
@@ -151,7 +153,7 @@ pub(super) fn partition_count(text: &str) -> Result<i32, String> {
 /// # Errors
 /// None. Clap's parsers return a `Result`.
 pub fn topic_name(text: &str) -> Result<String, String> {
-    Ok(config::value::clean(text).to_owned())
+    Ok(daemon_config::value::clean(text).to_owned())
 }
 
 /// Splits `key=value`.
@@ -165,7 +167,7 @@ pub(super) fn key_value(text: &str) -> Result<(String, String), String> {
 /// The parser of every path. A shell does not expand `--config=~/file`.
 pub fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| match path.to_str() {
-        Some(text) => config::value::path(text),
+        Some(text) => daemon_config::value::path(text),
         None => Ok(path),
     })
 }

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use config::value::{TimeUnit, duration};
+use daemon_client::ClientError;
+use daemon_config::value::duration;
+use kafka_lite::duration::TimeUnit;
 use serde_json::{Value, json};
 
 use super::abandon::AbandonArguments;
@@ -12,7 +14,6 @@ use super::client::{CommandError, TableOptions};
 use super::cluster_moves::MoveCommand;
 use super::output::{Format, Output, Report, Table};
 use super::recover::RecoverArguments;
-use crate::client::ClientError;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -202,7 +203,7 @@ impl HealthArguments {
                     .ok_or_else(|| ClientError::Other(line).into());
             }
             if !is_ready && reason != shown {
-                super::complain(format!("waiting: {reason}"));
+                daemon_console::terminal::complain(format!("waiting: {reason}"));
                 shown = reason;
             }
             was_ready = is_ready;

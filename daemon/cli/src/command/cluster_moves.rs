@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use admin_api::moves::Progress;
 use clap::{Args, Subcommand};
+use daemon_client::ClientError;
 use kafka_lite::catalog::check_topic_name;
 use serde_json::{Value, json};
 
@@ -14,7 +15,6 @@ use super::admin_client::{AdminOptions, cells, read_field, read_list};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
 use super::progress::{size, write_to_terminal};
-use crate::client::ClientError;
 
 const EXAMPLES: &str = "\
 Examples:

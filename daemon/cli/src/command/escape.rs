@@ -37,7 +37,9 @@ impl Verb {
 /// Whether the format is one JSON object per line.
 pub(super) fn is_json(text: &str) -> bool {
     let names = ["json", "jsonl", "ndjson"];
-    names.iter().any(|name| config::value::is_word(text, name))
+    names
+        .iter()
+        .any(|name| daemon_config::value::is_word(text, name))
 }
 
 /// Cuts a format into pieces.

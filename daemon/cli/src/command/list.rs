@@ -6,6 +6,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use daemon_console::terminal::complain;
 
 use super::acl::AclCommand;
 use super::client::CommandError;
@@ -20,7 +21,6 @@ use super::produce::ProduceArguments;
 use super::schema::SchemaCommand;
 use super::segment::SegmentCommand;
 use super::site::SiteCommand;
-use super::terminal::complain;
 use super::tier::{TierCommand, WriteDirectory};
 use super::tls::TlsCommand;
 use super::tools::ToolCommand;

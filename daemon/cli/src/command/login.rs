@@ -9,19 +9,20 @@ use std::sync::Arc;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, FromArgMatches};
-use config::HostPort;
-use config::oauth::TokenSource;
-use config::security::{client_tls, read_password};
-use config::tls_files::TlsFiles;
-use config::value::{KAFKA, boolean, broker_addresses, one_of, path, printable};
+use daemon_client::Cluster;
+use daemon_client::local_socket::local_config;
+use daemon_client::login::Login;
+use daemon_config::HostPort;
+use daemon_config::oauth::TokenSource;
+use daemon_config::security::{client_tls, read_password};
+use daemon_config::tls_files::TlsFiles;
+use daemon_config::value::{KAFKA, boolean, broker_addresses, one_of, path};
+use daemon_outbound::http::basic_authorization;
+use health::text::printable;
 use kafka_lite::sasl::{Credentials, Mechanism};
-use outbound::http::basic_authorization;
 
 use super::admin_client::is_https;
 use super::client::{BrokerOptions, CommandError};
-use crate::client::Cluster;
-use crate::client::local_socket::local_config;
-use crate::client::login::Login;
 
 const PASSWORD_VARIABLE: &str = "SLUICE_PASSWORD";
 
@@ -183,7 +184,7 @@ fn names_this_machine(brokers: &str) -> bool {
     };
     let is_own = |broker: HostPort| {
         let mut advertised = config.listeners.iter().flat_map(|table| &table.advertise);
-        let is_own_host = broker.host == config::machine_name()
+        let is_own_host = broker.host == daemon_config::machine_name()
             || advertised.any(|address| address.host == broker.host);
         config.listen_addresses().any(|(_, listen)| {
             listen.is_reached_by(&broker) || is_own_host && listen.port == broker.port
@@ -229,7 +230,7 @@ pub fn connect_by_profile(file: &Path) -> Result<Cluster, CommandError> {
 fn read_profile(file: &Path) -> Result<Profile, String> {
     let flags = all_flags().skip(1).map(|(name, ..)| name);
     let names: Vec<&str> = ADDRESS_FLAGS.into_iter().chain(flags).collect();
-    let mut profile = config::profile::load(file, &names)?;
+    let mut profile = daemon_config::profile::load(file, &names)?;
     for (name, ..) in all_flags().filter(|(_, form, _)| *form == "FILE") {
         if let (Some(text), Some(directory)) = (profile.get_mut(name), file.parent()) {
             let named = path(text).map_err(|reason| format!("{name} of the profile: {reason}"))?;

@@ -1,14 +1,15 @@
 //! `sluice losses`
 
 use clap::Args;
+use daemon_client::ClientError;
 use serde_json::{Value, json};
-use storage::losses::{self, Row};
+use storage_policy::losses;
+use storage_policy::losses::Row;
 
 use super::admin_client::{AdminOptions, parse};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
 use super::time::rfc3339;
-use crate::client::ClientError;
 
 const HELP: &str = "\
 Any node answers for the whole site. The reader `all` stands for everyone who had not read the
@@ -58,7 +59,7 @@ pub fn show(source: &str, body: &str, output: Format) -> Result<(), CommandError
     let response: Value = parse(source, body)?;
     // JSON also shows the causes that only a newer release knows.
     if output == Format::Json && response.get("losses").is_some_and(Value::is_array) {
-        super::show(format_args!("{response}\n"));
+        daemon_console::terminal::show(format_args!("{response}\n"));
         return Ok(());
     }
     let list: losses::Report = serde_json::from_value(response).map_err(|error| {
@@ -67,7 +68,7 @@ pub fn show(source: &str, body: &str, output: Format) -> Result<(), CommandError
         ))
     })?;
     if list.losses.is_empty() {
-        super::show("No losses are recorded.\n");
+        daemon_console::terminal::show("No losses are recorded.\n");
         return Ok(());
     }
     let mut table = Table::new(&TITLES).fitted(2);

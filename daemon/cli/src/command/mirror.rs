@@ -3,11 +3,11 @@
 use admin_api::mirror_status::{Mirror, Mirrors};
 use admin_api::mirrors::{Paused, Retried};
 use clap::{Args, Subcommand};
+use daemon_console::terminal::complain;
 use serde_json::json;
 
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
-use super::complain;
 use super::forget::ForgetArguments;
 use super::mirror_commands::CommandsArguments;
 use super::mirror_replay::ReplayArguments;

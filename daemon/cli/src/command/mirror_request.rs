@@ -2,12 +2,12 @@
 
 use admin_api::mirror_request::{Requested, Stage};
 use clap::Args;
+use daemon_console::terminal::complain;
 use schema::route::percent_encoded;
 use serde_json::json;
 
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
-use super::complain;
 use super::consume::warn_of_pattern;
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Table};

@@ -5,6 +5,7 @@ mod run;
 mod session;
 
 use clap::Args;
+use daemon_console::terminal::complain;
 use mirror::verify::{Findings, Request, Verdict};
 use serde_json::json;
 
@@ -12,7 +13,6 @@ use self::run::Run;
 use self::session::{Session, Source, failure};
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
-use super::complain;
 use super::mirror_replay::start;
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Report, Table};

@@ -37,9 +37,7 @@ pub mod topic;
 pub mod transform;
 pub mod user;
 
-pub use console::terminal;
-use console::{fit, interrupt, output, progress, secret};
+use daemon_console::{fit, interrupt, output, progress, secret};
 
 use self::client::path_parser;
 pub use self::list::{ClientCommand, EXIT_USAGE, exit_code};
-pub use self::terminal::{complain, show};

@@ -6,11 +6,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use config::limits::PASSWORD_FILE_BYTES_MAX;
-use config::text_file;
+use daemon_client::ClientError;
+use daemon_config::limits::PASSWORD_FILE_BYTES_MAX;
+use daemon_config::text_file;
+use daemon_runtime::atomic_file;
 use mqtt::limits::PASSWORD_ITERATIONS_DEFAULT;
 use mqtt::password;
-use runtime::atomic_file;
 use serde_json::Value;
 use web::mqtt_tree::OfflineClients;
 
@@ -21,7 +22,6 @@ use super::mqtt_resend::{ReplayArguments, RetryArguments};
 use super::mqtt_topics::{TopicsArguments, with_offline};
 use super::output::{Format, Output, Report, Table};
 use super::secret;
-use crate::client::ClientError;
 
 const STATUS_EXAMPLES: &str = "\
 Examples:
@@ -80,7 +80,7 @@ pub struct PasswordArguments {
     delete: bool,
     /// PBKDF2 iterations: more slow down both guessing and connecting
     #[arg(long, value_name = "N", default_value_t = PASSWORD_ITERATIONS_DEFAULT,
-          value_parser = |text: &str| config::value::number(text, 0, u32::MAX))]
+          value_parser = |text: &str| daemon_config::value::number(text, 0, u32::MAX))]
     iterations: u32,
 }
 
@@ -140,7 +140,10 @@ impl StatusArguments {
         let report = report.table("SHARED-SUBSCRIPTIONS", shares);
         let offline = OfflineClients::of_status(status);
         let report = with_offline(report.table("CLIENTS", clients), &offline);
-        offline.notices().iter().for_each(super::complain);
+        offline
+            .notices()
+            .iter()
+            .for_each(daemon_console::terminal::complain);
         Ok(Output::new(output).report(&report)?)
     }
 }
@@ -298,7 +301,7 @@ impl PasswordArguments {
                 .join(fleet::bundle::MANIFEST)
                 .exists()
         {
-            super::complain(
+            daemon_console::terminal::complain(
                 "the listeners of a site do not read password files; for port 8883, use `sluice \
                  user create`",
             );

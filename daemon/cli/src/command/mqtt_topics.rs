@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use daemon_client::ClientError;
+use daemon_console::terminal::{complain, show};
 use serde_json::json;
 use web::mqtt_tree::{OfflineClients, Report, age_text, page_path, request_path};
 
@@ -10,8 +12,6 @@ use super::admin_client::AdminOptions;
 use super::client::CommandError;
 use super::output::{self, Format, Output, Table};
 use super::time::rfc3339;
-use super::{complain, show};
-use crate::client::ClientError;
 
 const HELP: &str = "\
 A topic is quiet after three of its usual intervals, and at least 30 s. Any node answers for the
@@ -46,7 +46,7 @@ pub struct TopicsArguments {
 }
 
 fn topic_filter(text: &str) -> Result<String, &'static str> {
-    let filter = mqtt::filter::is_topic_filter(text).then(|| text.to_owned());
+    let filter = mqtt_wire::filter::is_topic_filter(text).then(|| text.to_owned());
     filter.ok_or("expected an MQTT topic filter: + is a whole level, and # the last one")
 }
 

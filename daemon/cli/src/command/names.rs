@@ -1,6 +1,6 @@
 //! Parsers of names that become part of an admin route.
 
-use config::mirror::name;
+use daemon_config::mirror::name;
 
 /// Parses the name of a topic.
 ///

@@ -1,11 +1,11 @@
 //! `sluice cluster recover` and `sluice cluster promote`
 
 use clap::Args;
+use daemon_client::ClientError;
 
 use super::admin_client::{AdminOptions, cells, read_field, read_list};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
-use crate::client::ClientError;
 
 const HELP: &str = "\
 Run it against the data node that was up last. Without --force it only shows what may be lost.
@@ -55,7 +55,9 @@ impl RecoverArguments {
         }
         self.admin.ask("POST", "/cluster/recovery")?;
         if self.output == Format::Text {
-            super::show("\nThis node is now the only member. Add nodes with empty directories.\n");
+            daemon_console::terminal::show(
+                "\nThis node is now the only member. Add nodes with empty directories.\n",
+            );
         }
         Ok(())
     }

@@ -6,14 +6,15 @@ use std::os::unix::fs::{FileExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use runtime::atomic_file;
-use storage::block;
-use storage::segment::{PACKED_HEADER_BYTES, PackedHeader};
+use daemon_client::ClientError;
+use daemon_console::terminal;
+use daemon_console::terminal::show;
+use daemon_outbound::kafka_problem::system_words;
+use daemon_runtime::atomic_file;
+use storage_segments::block;
+use storage_segments::segment::{PACKED_HEADER_BYTES, PackedHeader};
 
 use super::client::CommandError;
-use super::{show, terminal};
-use crate::client::ClientError;
-use crate::client::error::system_words;
 
 const UNPACK_EXAMPLES: &str = "\
 Examples:

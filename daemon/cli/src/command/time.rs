@@ -5,7 +5,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use config::value::{clean, milliseconds, placeholder, printable};
+use daemon_config::value::{clean, milliseconds, placeholder};
+use health::text::printable;
 use jiff::Timestamp;
 use jiff::civil::Time;
 use jiff::fmt::temporal::Pieces;

@@ -5,11 +5,16 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use config::limits::PASSWORD_FILE_BYTES_MAX;
-use config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
-use config::security::random_bytes;
-use config::text_file;
-use config::value::number;
+use daemon_client::cluster::RESOURCE_BROKER;
+use daemon_client::error::check;
+use daemon_client::login::Login;
+use daemon_client::{ClientError, Cluster, Connection};
+use daemon_config::limits::PASSWORD_FILE_BYTES_MAX;
+use daemon_config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
+use daemon_config::security::random_bytes;
+use daemon_config::text_file;
+use daemon_config::value::number;
+use daemon_console::terminal::complain;
 use health::text::size;
 use kafka_lite::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ScramCredentialDeletion,
@@ -31,11 +36,7 @@ use serde_json::json;
 
 use super::client::{CommandError, TableOptions, finish};
 use super::output::Table;
-use super::{complain, secret};
-use crate::client::cluster::RESOURCE_BROKER;
-use crate::client::error::check;
-use crate::client::login::Login;
-use crate::client::{ClientError, Cluster, Connection};
+use super::secret;
 
 const COLUMNS: &[&str; 2] = &["USER", "STATUS"];
 

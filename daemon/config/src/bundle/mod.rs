@@ -16,11 +16,11 @@ pub mod theft;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use daemon_runtime::data_directory::read_renewal;
 use fleet::bundle::{
     Bundle, DIRECTORY, FILE_BYTES_MAX, FILES, MANIFEST, Manifest, NODE, ORDER_SECRET, installed,
 };
 use fleet::renewal::{Phase, Renewals, Secret, Status};
-use runtime::data_directory::read_renewal;
 use transform::Definition;
 
 use crate::load::{Flags, parse_contents};

@@ -7,10 +7,10 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Mutex;
 
+use daemon_runtime::lock::lock;
 use fleet::bundle::{Bundle, DIRECTORY, SECRET};
 use fleet::renewal::Renewals;
 use fleet::renewal::cluster_secret::Rotation;
-use runtime::lock::lock;
 
 use crate::Config;
 

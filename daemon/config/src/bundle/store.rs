@@ -4,10 +4,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Mutex;
 
+use daemon_runtime::data_directory::write_renewal;
+use daemon_runtime::lock::lock;
 use fleet::renewal::Renewals;
 use fleet::renewal::cluster_secret::Rotation;
-use runtime::data_directory::write_renewal;
-use runtime::lock::lock;
 
 use super::{installation, overlay, stored_renewals};
 use crate::cluster::ClusterConfig;

@@ -1,7 +1,7 @@
 //! MQTT rules that no message can reach. In both directions, the first matching rule wins.
 
-use mqtt::filter::{matches, overlap};
-use mqtt::mapping::{OutgoingRule, Rule};
+use mqtt_mapping::mapping::{OutgoingRule, Rule};
+use mqtt_wire::filter::{matches, overlap};
 
 use super::{false_wildcard, may_have_mqtt_clients, may_have_mqtt_messages};
 use crate::Config;

@@ -1,7 +1,7 @@
 //! Each setting without effect draws one warning, and its corrected form draws none.
 
 use kafka_lite::topic_config::TOPIC_CONFIGS;
-use mqtt::mapping::{Mapping, Publisher};
+use mqtt_mapping::mapping::{Mapping, Publisher};
 
 use super::{of_site, of_topic};
 use crate::Config;

@@ -1,8 +1,8 @@
 //! Keys of mirrors and bridges that the other keys leave without effect.
 
 use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
-use mirror::private_topics::PrivateTopic;
-use mirror::topic_names::matches;
+use mirror_policy::private_topics::PrivateTopic;
+use mirror_policy::topic_names::matches;
 
 use super::false_wildcard;
 use crate::Config;
@@ -93,7 +93,9 @@ fn of_patterns(mirror: &MirrorConfig) -> Vec<String> {
         let needs_full_name = pattern == AUDIT_TOPIC || PrivateTopic::may_have_name(pattern);
         if is_internal(pattern) && pattern != AUDIT_TOPIC {
             add("topics", pattern, "internal topics are never forwarded");
-        } else if pattern.ends_with(mirror::REQUESTED_SUFFIX) && mirror.keeps_local(pattern) {
+        } else if pattern.ends_with(mirror_policy::topic_names::REQUESTED_SUFFIX)
+            && mirror.keeps_local(pattern)
+        {
             add("topics", pattern, "local.topics matches it too");
         } else if !needs_full_name
             && let Some(earlier) = mirror

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use kafka_lite::duration::TimeUnit;
+
 use super::Key;
 use crate::fleet::{public_keys, site_name};
 use crate::key_types::values::{set, unless};
-use crate::value::{TimeUnit, duration};
+use crate::value::duration;
 
 /// In the order of the help.
 #[rustfmt::skip]

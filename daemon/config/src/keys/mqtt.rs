@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mqtt::mapping::{Mapping, Outgoing};
+use mqtt_mapping::mapping::{Mapping, Outgoing};
 
 use super::{Change, Key};
 use crate::WebSocketOrigins;

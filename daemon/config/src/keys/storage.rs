@@ -61,8 +61,8 @@ pub(super) static KEYS: &[Key] = &[
          the log",
         |config, text| {
             let modes = [
-                ("continue", runtime::OnCorruption::Continue),
-                ("halt", runtime::OnCorruption::Halt),
+                ("continue", storage_journal::options::OnCorruption::Continue),
+                ("halt", storage_journal::options::OnCorruption::Halt),
             ];
             set(&mut config.storage_on_corruption, one_of(text, &modes))
         }),

@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kafka_lite::duration::TimeUnit;
 use tier::key::check_path;
 
 use super::Key;
 use crate::HostPort;
 use crate::key_types::values::{set, size, unless};
 use crate::mirror::{each, pattern};
-use crate::value::{self, TimeUnit, clean, expected, one_of, path};
+use crate::value::{self, clean, expected, one_of, path};
 
 /// `http://HOST[:PORT]` or `https://HOST[:PORT]`.
 fn endpoint(text: &str) -> Result<(HostPort, bool), String> {

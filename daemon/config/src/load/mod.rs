@@ -15,8 +15,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use daemon_runtime::data_directory::keeps_local_ports;
 use kafka_lite::order::StableSort;
-use runtime::data_directory::keeps_local_ports;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 

@@ -5,7 +5,7 @@
 
 use bridge::limits::BRIDGE_HELD_BYTES_MAX;
 use kafka_lite::catalog::is_internal;
-use storage::readers::ReaderKind;
+use storage_policy::readers::ReaderKind;
 
 use crate::Config;
 use crate::plan::ShardPlan;

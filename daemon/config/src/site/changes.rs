@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-pub use admin_api::site::Change;
+use admin_api::site::Change;
 use kafka_lite::order::CollectByInsert;
 use transform::Place;
 

@@ -5,9 +5,11 @@
 
 use std::path::{Component, Path};
 
+use health::text::printable;
+
 use super::SiteText;
 use super::text::{Entry, Section};
-use crate::value::{self, printable};
+use crate::value;
 
 /// Checks that each file of `proposed` is in `directory`, or that one of the `trusted` settings
 /// uses it for the same key and destination. It reads no file.

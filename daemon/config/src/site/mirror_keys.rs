@@ -132,7 +132,7 @@ pub fn check_change(current: &Config, next: &Config) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use mirror::HeaderFormat;
+    use mirror_state::origin::HeaderFormat;
 
     use super::{RecordedKeys, check_change, warnings};
     use crate::Config;

@@ -1,5 +1,6 @@
 //! The site settings as they were written: keys, values and their places.
 
+use health::text::printable;
 use kafka_lite::order::StableSort;
 use toml::de::{DeTable, DeValue};
 
@@ -7,7 +8,7 @@ use super::hidden::Reference;
 use crate::keys::{self, Change};
 use crate::load::{Setting, single_value};
 use crate::tables::{Source, find};
-use crate::value::{HIDDEN, is_address_key, printable, without_secrets};
+use crate::value::{HIDDEN, is_address_key, without_secrets};
 
 pub(super) const MIRROR: &str = "mirror";
 pub(super) const BRIDGE: &str = "mqtt.bridge";

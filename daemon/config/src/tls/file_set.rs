@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
+use daemon_runtime::stream::refusal::SUPPORTED_KEYS;
 use health::certificates::Expiry;
-use runtime::stream::refusal::SUPPORTED_KEYS;
 use security::certificate::{Certificate, unsupported_key};
 
 use crate::Config;

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use runtime::stream::refusal::{SUPPORTED_KEYS, certificate_problem};
+use daemon_runtime::stream::refusal::{SUPPORTED_KEYS, certificate_problem};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};

@@ -7,7 +7,7 @@ use std::iter::once;
 use std::path::Path;
 use std::sync::Arc;
 
-use runtime::stream::refusal::server_extension;
+use daemon_runtime::stream::refusal::server_extension;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};

@@ -4,9 +4,9 @@ use std::iter::once;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use daemon_runtime::lock::lock;
+use daemon_runtime::sys::clock::boot_ms;
 use kafka_lite::wall_clock::CertificateTime;
-use runtime::lock::lock;
-use runtime::sys::clock::boot_ms;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

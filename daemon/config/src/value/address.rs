@@ -2,8 +2,10 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use health::text::{is_blank, printable};
+
 use super::super::HostPort;
-use super::{clean, expected, is_blank, list, placeholder, printable};
+use super::{clean, expected, list, placeholder};
 
 /// What an address is for.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,9 @@
 //! Values of Kafka's topic and broker configs, from what people type to what the protocol takes.
 
+use kafka_lite::duration::TimeUnit;
 use kafka_lite::topic_config::{ConfigDefinition, ConfigKind, ConfigRule};
 
-use super::{TimeUnit, boolean, clean, duration, is_word, list, number, size, unless};
+use super::{boolean, clean, duration, is_word, list, number, size, unless};
 
 /// Converts `7d`, `1G`, `yes` or `Compact` to Kafka's spelling. The unit is the last word of the
 /// config's name. Ranges and unknown words are left to the broker, which may not be Sluice.

@@ -9,6 +9,7 @@ mod path;
 mod quantity;
 mod word;
 
+use health::text::{is_blank, printable};
 use security::acl::USER_PREFIX;
 use security::principal;
 
@@ -16,9 +17,7 @@ pub use address::{
     ADMIN, HIDDEN, KAFKA, MQTT, Protocol, RPC, Url, WEBSOCKET, broker_addresses, is_address_key,
     listen_address, remote_address, url, without_secrets,
 };
-pub use health::text::{is_blank, is_terminal_control, printable};
 pub use kafka::kafka_value;
-pub use kafka_lite::duration::TimeUnit;
 pub use path::path;
 pub use quantity::{duration, format_size, milliseconds, number, size};
 pub use word::{LogEnd, boolean, is_word, log_end, one_of, start, unless};

@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use super::{clean, expected, printable};
+use health::text::printable;
+
+use super::{clean, expected};
 
 /// Reads a path and expands `~`, `$NAME`, `${NAME}` and `${NAME:-default}` in it.
 ///

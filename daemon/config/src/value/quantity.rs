@@ -3,10 +3,11 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use health::text::{is_blank, printable};
 use kafka_lite::decimal::{Decimal, NumberError};
 use kafka_lite::duration::{self, TimeUnit};
 
-use super::{clean, expected, is_blank, printable};
+use super::{clean, expected};
 
 /// Size units, largest first: `M` and `MB` are decimal, `Mi` and `MiB` binary.
 const SIZE_UNITS: [(&str, u64); 10] = [

@@ -5,9 +5,9 @@
 //! Invariants        1. the guess is at least the buffer that the frame is read into.
 //! Source            Redpanda also reserves memory before it reads a request.
 
-use access::limits::REQUEST_OVERHEAD_BYTES;
+use daemon_access::limits::REQUEST_OVERHEAD_BYTES;
+use daemon_runtime::frame_pool::buffer_bytes;
 use kafka_lite::api::{ApiKey, Request};
-use runtime::frame_pool::buffer_bytes;
 
 use crate::limits::{REQUEST_ELEMENT_BYTES, UNCOUNTED_FRAME_BYTES};
 
@@ -57,7 +57,7 @@ mod tests {
     use kafka_lite::api::ApiKey;
 
     use super::{estimate_bytes, peek_key};
-    use access::limits::REQUEST_OVERHEAD_BYTES;
+    use daemon_access::limits::REQUEST_OVERHEAD_BYTES;
 
     #[test]
     fn produce_counts_once_and_the_rest_with_its_decoded_form() {

@@ -8,8 +8,8 @@
 
 use std::rc::Rc;
 
+use daemon_node_base::budgets::ShardBudgets;
 use kafka_lite::api::ApiKey;
-use node::shard::budgets::ShardBudgets;
 
 use super::{Connection, queue_length};
 use crate::limits::{ANSWER_LOOKS_MAX_CROWDED, JOINING_BYTES_MAX_CROWDED};
@@ -89,8 +89,8 @@ impl Connection {
 mod tests {
     use std::task::{Context, Waker};
 
-    use config::plan::ShardPlan;
-    use node::shard::budgets::ShardBudgets;
+    use daemon_config::plan::ShardPlan;
+    use daemon_node_base::budgets::ShardBudgets;
 
     use super::Crowding;
 

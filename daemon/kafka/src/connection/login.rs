@@ -5,13 +5,13 @@
 
 use std::rc::Rc;
 
-use access::Session;
-use access::limits::LOGIN_TIMEOUT;
+use daemon_access::Session;
+use daemon_access::limits::LOGIN_TIMEOUT;
+use daemon_node::shard::Shard;
+use daemon_runtime::stream::Stream;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::frame::LENGTH_PREFIX_BYTES;
-use node::shard::Shard;
-use runtime::stream::Stream;
-use runtime::sys::socket;
-use runtime::task;
 use security::kafka::login::{Login, Step};
 use security::limits::LOGIN_FRAME_BYTES_MAX;
 

@@ -31,15 +31,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use access::Session;
+use backpressure::memory_budget::Reservation;
+use daemon_access::Session;
+use daemon_node::cadence::WriteCadence;
+use daemon_node::shard::ConnectionId;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::api::ApiKey;
 use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
-use node::cadence::WriteCadence;
-use node::shard::ConnectionId;
-use runtime::memory_budget::Reservation;
-use runtime::notify::Notify;
-use runtime::sys::socket;
-use runtime::task;
 use security::quota::Direction;
 use tracing::debug;
 
@@ -127,7 +127,7 @@ impl Connection {
     /// A connection of a listener without authentication.
     #[cfg(test)]
     pub(crate) fn new(id: ConnectionId, peer: SocketAddr, descriptor: RawFd) -> Rc<Self> {
-        let client = access::Client::new(access::Listener::keyed("test"), peer);
+        let client = daemon_access::Client::new(daemon_access::Listener::keyed("test"), peer);
         Self::of_session(id, Session::new(client), descriptor)
     }
 
@@ -388,7 +388,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::Ordering;
 
-    use runtime::memory_budget::MemoryBudget;
+    use backpressure::memory_budget::MemoryBudget;
 
     use super::*;
     use crate::test_waker::Counted;

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use node::shard::Shard;
-use runtime::task;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use security::quota::Direction;
 
 use super::Connection;

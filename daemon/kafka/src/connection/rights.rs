@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
-use access::limits::CHANGE_WITHOUT_QUORUM;
+use daemon_access::limits::CHANGE_WITHOUT_QUORUM;
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::api::ApiKey;
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
 
 use super::Connection;
 use crate::limits::REVOKED_RESPONSE_TIME;

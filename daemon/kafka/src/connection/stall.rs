@@ -10,11 +10,11 @@
 
 use std::rc::Rc;
 
-use access::limits::EOF_GRACE;
+use daemon_access::limits::EOF_GRACE;
+use daemon_node::shard::Shard;
+use daemon_runtime::sys::socket::{self, PeerEnd};
+use daemon_runtime::task;
 use kafka_lite::api::ApiKey;
-use node::shard::Shard;
-use runtime::sys::socket::{self, PeerEnd};
-use runtime::task;
 
 use super::Connection;
 use super::crowding::{Crowding, give_way};
@@ -48,7 +48,7 @@ pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
     loop {
         task::sleep(ANSWER_LOOK_INTERVAL).await;
         shard.look_at_memory();
-        access::inflow::review(&shard);
+        daemon_access::inflow::review(&shard);
         let looks_max = match shard.budgets().are_answers_waited_for() {
             true => ANSWER_LOOKS_MAX_CROWDED,
             false => ANSWER_LOOKS_MAX.div_ceil(shard.config().timeout_divisor()),

@@ -13,8 +13,8 @@ use std::io::{self, IoSlice};
 use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
-use node::shard::Shard;
-use runtime::stream::Writer;
+use daemon_node::shard::Shard;
+use daemon_runtime::stream::Writer;
 
 use super::stall::Stall;
 use super::{Answer, AnswerSlot, Connection};

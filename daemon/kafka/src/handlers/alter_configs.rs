@@ -6,6 +6,9 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use daemon_node::controller::{self, PlanContext};
+use daemon_node::shard::Shard;
+use daemon_node::site::routes;
 use kafka_lite::api::alter_configs::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
@@ -15,9 +18,6 @@ use kafka_lite::api::incremental_alter_configs::{
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, Planner};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
-use node::controller::{self, PlanContext};
-use node::shard::Shard;
-use node::site::routes;
 
 use super::config_resource::{ResourceType, broker_of};
 use super::{Reply, RequestContext};
@@ -302,10 +302,10 @@ fn refusal(message: impl Into<String>) -> CatalogFault {
 mod tests {
     use std::sync::Arc;
 
+    use daemon_node::controller::PlanContext;
     use kafka_lite::catalog::Catalog;
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::topic_config::ConfigMap;
-    use node::controller::PlanContext;
 
     use super::{Config, Others, Wanted, plan};
     use crate::handlers::test_catalog::create_topic;

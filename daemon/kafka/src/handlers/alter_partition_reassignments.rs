@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::controller::{self, PlanContext};
+use daemon_node::shard::Shard;
 use kafka_lite::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartition,
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, PartitionAssignment, Planner, Topic};
 use kafka_lite::error_code::ErrorCode;
-use node::controller::{self, PlanContext};
-use node::shard::Shard;
 
 use super::deadline::within;
 use super::{Reply, RequestContext};

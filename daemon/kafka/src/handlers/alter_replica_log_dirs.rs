@@ -4,10 +4,10 @@
 
 use std::path::Path;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
 use kafka_lite::api::alter_replica_log_dirs::AlterReplicaLogDirsRequest;
 use kafka_lite::error_code::ErrorCode;
-use node::controller;
-use node::shard::Shard;
 
 use super::{Reply, RequestContext};
 

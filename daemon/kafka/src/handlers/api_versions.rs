@@ -1,8 +1,8 @@
 //! ApiVersions: the first request of every client.
 
-use access::proof;
+use daemon_access::proof;
+use daemon_node::shard::Shard;
 use kafka_lite::api::api_versions;
-use node::shard::Shard;
 
 use super::{Reply, RequestContext};
 

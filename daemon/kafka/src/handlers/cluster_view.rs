@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::HostPort;
+use daemon_config::HostPort;
+use daemon_node::route::{self, Leader, Leadership, UNKNOWN_EPOCH};
+use daemon_node::shard::Shard;
+use daemon_node::{controller, peers};
+use daemon_node_base::ShardId;
+use daemon_runtime::task;
 use kafka_lite::catalog::{PartitionAssignment, TRANSACTIONS_TOPIC, Topic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use node::route::{self, Leader, Leadership, UNKNOWN_EPOCH};
-use node::shard::{Shard, ShardId};
-use node::{controller, peers};
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::debug;
 
 use super::Reply;

@@ -5,15 +5,15 @@
 
 use std::rc::Rc;
 
+use daemon_node::controller::{self, PlanContext};
+use daemon_node::mqtt_partitions;
+use daemon_node::shard::Shard;
 use kafka_lite::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 };
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewPartitions};
 use kafka_lite::error_code::ErrorCode;
-use node::controller::{self, PlanContext};
-use node::mqtt_partitions;
-use node::shard::Shard;
 use security::partition_quota::Creator;
 
 use super::deadline::within;

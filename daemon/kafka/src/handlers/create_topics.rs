@@ -6,6 +6,9 @@
 use std::iter;
 use std::rc::Rc;
 
+use daemon_node::controller::{self, PlanContext};
+use daemon_node::shard::Shard;
+use daemon_node::site::routes;
 use kafka_lite::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
 };
@@ -13,9 +16,6 @@ use kafka_lite::catalog::{Catalog, CatalogFault, Command, NewTopic, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, DescribedConfig};
-use node::controller::{self, PlanContext};
-use node::shard::Shard;
-use node::site::routes;
 use security::partition_quota::Creator;
 
 use super::cluster_view::make_room;
@@ -231,10 +231,10 @@ fn config(described: DescribedConfig) -> CreatableTopicConfigs<'static> {
 mod tests {
     use std::sync::Arc;
 
+    use daemon_node::controller::PlanContext;
     use kafka_lite::catalog::{Catalog, Command, NodeRegistration};
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::topic_config::ConfigMap;
-    use node::controller::PlanContext;
 
     use super::{Creator, Wanted, plan};
 

@@ -5,8 +5,8 @@
 use std::future::Future;
 use std::time::Duration;
 
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
-use runtime::task;
 
 use crate::limits::{ADMIN_TIMEOUT_DEFAULT, ADMIN_TIMEOUT_MAX};
 

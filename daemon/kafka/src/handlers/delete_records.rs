@@ -5,14 +5,14 @@
 
 use std::rc::Rc;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use kafka_lite::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 };
 use kafka_lite::catalog::is_internal;
 use kafka_lite::error_code::ErrorCode;
-use node::partition::Partition;
-use node::shard::Shard;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
 use super::{Reply, RequestContext};

@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use daemon_node::controller::{self, PlanContext};
+use daemon_node::shard::Shard;
 use kafka_lite::api::delete_topics::{
     DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse,
 };
 use kafka_lite::catalog::{Catalog, CatalogFault, Command, Planner, TopicId};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::{Text, Uuid};
-use node::controller::{self, PlanContext};
-use node::shard::Shard;
 
 use super::deadline::within;
 use super::{Reply, RequestContext};
@@ -211,10 +211,10 @@ fn response(version: i16, outcome: &Deleted) -> DeletableTopicResult<'_> {
 mod tests {
     use std::sync::Arc;
 
+    use daemon_node::controller::PlanContext;
     use kafka_lite::catalog::Catalog;
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::topic_config::ConfigMap;
-    use node::controller::PlanContext;
 
     use super::{Wanted, plan};
     use crate::handlers::test_catalog::with_topics;

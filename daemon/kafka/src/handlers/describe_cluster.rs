@@ -5,11 +5,11 @@
 
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use kafka_lite::api::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
 use kafka_lite::error_code::ErrorCode;
-use node::shard::Shard;
 
 use super::cluster_view::{Broker, CLUSTER_OPERATIONS, brokers, controller_id, live_nodes};
 use super::{Reply, RequestContext};

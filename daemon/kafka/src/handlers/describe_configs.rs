@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
+use daemon_config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
+use daemon_node::shard::Shard;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResult, DescribeConfigsSynonym,
@@ -14,7 +15,6 @@ use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, OFFSETS_TOPIC, check_to
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, ConfigSynonym, DescribedConfig};
 use kafka_lite::wall_clock::CORRECTIONS_CONFIG;
-use node::shard::Shard;
 
 use super::cluster_view::{make_room, refresh_catalog};
 use super::config_resource::{CONFIGS_ANSWER_BYTES, ResourceType, broker_of};

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use kafka_lite::primitive::Uuid;
-use node::shard::Shard;
-use runtime::task;
 
 use super::cluster_view::{answer_bytes, make_room};
 use super::{Reply, RequestContext};

@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use kafka_lite::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState,
     TopicResponse,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerDescription;
-use node::partition::Partition;
-use node::shard::Shard;
 
 use super::fan_out::{ByTopic, ask_replicas, find};
 use super::measured::{self, Built};

@@ -7,6 +7,9 @@
 
 use std::rc::Rc;
 
+use daemon_node::controller::{self, Quorum, QuorumMember};
+use daemon_node::route::{self, CONTROLLER_KEY, UNKNOWN_EPOCH};
+use daemon_node::shard::Shard;
 use kafka_lite::api::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, QuorumListener, QuorumNode,
     QuorumPartitionResult, QuorumTopic, QuorumTopicResult, ReplicaState,
@@ -14,9 +17,6 @@ use kafka_lite::api::describe_quorum::{
 use kafka_lite::catalog::{METADATA_TOPIC, Node};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use node::controller::{self, Quorum, QuorumMember};
-use node::route::{self, CONTROLLER_KEY, UNKNOWN_EPOCH};
-use node::shard::Shard;
 
 use super::{Reply, RequestContext};
 

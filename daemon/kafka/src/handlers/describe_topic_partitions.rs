@@ -9,6 +9,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::route::Leadership;
+use daemon_node::shard::Shard;
 use kafka_lite::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
     DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -17,8 +19,6 @@ use kafka_lite::catalog::{CatalogSnapshot, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
-use node::route::Leadership;
-use node::shard::Shard;
 
 use super::cluster_view::{PartitionView, TOPIC_OPERATIONS, leaders, live_nodes, with_leaving};
 use super::measured::{self, Built};

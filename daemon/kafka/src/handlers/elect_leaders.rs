@@ -11,19 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::append::Location;
+use daemon_node::peers::{self, Call};
+use daemon_node::route;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::api::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
 };
 use kafka_lite::catalog::{Topic, TopicId};
 use kafka_lite::error_code::ErrorCode;
-use node::append::Location;
-use node::peers::{self, Call};
-use node::route;
-use node::shard::Shard;
 use replication::NodeId;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::debug;
 
 use super::measured::{self, Built};

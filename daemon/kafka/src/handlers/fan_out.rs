@@ -11,14 +11,15 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use backpressure::memory_budget::MemoryBudget;
+use daemon_node::append::Location;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::is_tiered;
-use node::append::Location;
-use node::partition::Partition;
-use node::shard::{Shard, ShardId};
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
 
 use super::deadline::within;
 use crate::limits::PARTITION_QUESTIONS_AT_ONCE;

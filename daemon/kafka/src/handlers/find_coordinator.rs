@@ -7,16 +7,16 @@
 
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
+use daemon_node::{controller, route};
+use daemon_runtime::task;
 use kafka_coordinator::group::partition_for;
 use kafka_lite::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use kafka_lite::catalog::{OFFSETS_TOPIC, PartitionAssignment, TRANSACTIONS_TOPIC};
 use kafka_lite::error_code::ErrorCode;
-use node::shard::Shard;
-use node::{controller, route};
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::cluster_view::{Broker, PartitionView, broker, live_nodes};
 use super::partial_view::may_be_cut_off;

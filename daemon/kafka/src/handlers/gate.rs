@@ -7,13 +7,13 @@
 use std::fmt;
 use std::rc::Rc;
 
-use access::{Client, audit};
 use bytes::Bytes;
+use daemon_access::{Client, audit};
+use daemon_node::shard::Shard;
 use kafka_lite::api::{ApiKey, Request, Response};
 use kafka_lite::frame::LENGTH_PREFIX_BYTES;
 use kafka_lite::header::{RequestHeader, decode_response_header};
 use kafka_lite::primitive::EncodedFrame;
-use node::shard::Shard;
 use security::access::Access;
 use security::audit::Kind;
 use security::kafka::changes::{self, Change};
@@ -35,7 +35,7 @@ pub(super) struct Epilogue {
 /// Checks a request and hands what is allowed of it to its handler.
 pub(crate) fn admit(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     let (connection, client_id) = (&request.connection, request.client_id().unwrap_or_default());
-    if client_id == config::limits::DOCTOR_CLIENT_ID {
+    if client_id == daemon_config::limits::DOCTOR_CLIENT_ID {
         connection.session().doctor.get_or_init(|| ());
     }
     if request.key == ApiKey::Fetch {
@@ -43,7 +43,7 @@ pub(crate) fn admit(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
             .session()
             .select_quota(shard, Direction::Fetch, client_id);
     } else if !matches!(request.key, ApiKey::Produce | ApiKey::ApiVersions)
-        && access::proof::has_logins()
+        && daemon_access::proof::has_logins()
     {
         return check(shard, request, reply);
     }

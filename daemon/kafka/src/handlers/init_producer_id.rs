@@ -6,11 +6,11 @@
 
 use std::rc::Rc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
 use kafka_coordinator::transaction::{Producer, Request};
 use kafka_lite::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_lite::error_code::ErrorCode;
-use node::controller;
-use node::shard::Shard;
 
 use super::{Reply, RequestContext, transactions};
 

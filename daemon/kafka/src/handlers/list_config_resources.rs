@@ -5,11 +5,11 @@
 
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use kafka_lite::api::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use kafka_lite::error_code::ErrorCode;
-use node::shard::Shard;
 
 use super::cluster_view::{answer_bytes, brokers, make_room};
 use super::config_resource::ResourceType;

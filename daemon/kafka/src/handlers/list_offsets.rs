@@ -11,15 +11,15 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use daemon_node::partition::{Isolation, Partition, SearchError};
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::TimeSearch;
 use kafka_lite::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
-use node::partition::{Isolation, Partition, SearchError};
-use node::shard::Shard;
-use node::shard::service::TimeSearch;
 use storage::ReadError;
 
 use super::fan_out::{ByTopic, Question, ask_partitions, ask_replicas, find};

@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
 use kafka_lite::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use kafka_lite::catalog::{CatalogSnapshot, Move, Topic};
-use node::controller;
-use node::shard::Shard;
 
 use super::deadline::within;
 use super::measured::{self, Built};

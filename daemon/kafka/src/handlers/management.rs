@@ -5,12 +5,12 @@
 
 use std::rc::Rc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::api::{ApiKey, Request};
 use kafka_lite::error::EncodeError;
 use kafka_lite::error_code::ErrorCode;
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
 use security::kafka::management;
 
 use super::cluster_view::make_room;

@@ -8,9 +8,9 @@
 
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use kafka_lite::error::DecodeError;
 use kafka_lite::primitive::EncodedFrame;
-use node::shard::Shard;
 
 use super::{Encoded, Reply, RequestContext};
 use crate::limits::SMALL_ANSWER_BYTES;

@@ -11,7 +11,10 @@ use std::iter::once;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::Client;
+use daemon_access::Client;
+use daemon_node::controller;
+use daemon_node::route::Leadership;
+use daemon_node::shard::Shard;
 use kafka_lite::api::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
@@ -20,10 +23,7 @@ use kafka_lite::catalog::{CatalogSnapshot, Command, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
-use node::controller;
-use node::route::Leadership;
-use node::shard::Shard;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::cluster_view::{
     Broker, CLUSTER_OPERATIONS, PartitionView, REPLICA_ANSWER_BYTES, TOPIC_OPERATIONS,
@@ -390,10 +390,10 @@ fn response_partitions(
 
 #[cfg(test)]
 mod tests {
+    use daemon_node::route::Leader;
     use kafka_lite::api::metadata::{MetadataRequest, MetadataRequestTopic};
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::primitive::Uuid;
-    use node::route::Leader;
 
     use super::{
         Faults, Leadership, Question, Wanted, find_topics, names_are_missing, refusal,

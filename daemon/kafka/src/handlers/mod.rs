@@ -10,7 +10,7 @@
 //!
 //! 1. **Enqueue**, inside [`handle_request`], synchronous. Whatever must keep the order of arrival
 //!    happens here: decode, check, append to a local partition's log, or send one message per
-//!    target shard ([`node::shard::Shard::send`], [`node::shard::Shard::call`] evaluated before
+//!    target shard ([`daemon_node::shard::Shard::send`], [`daemon_node::shard::Shard::call`] evaluated before
 //!    the first await). Messages of one shard to another keep their order too, so that two produce
 //!    requests of one connection meet a remote partition in order.
 //! 2. **Answer**, at any later time: [`Reply`] is an owned value that travels into a task
@@ -80,14 +80,14 @@ mod transactions;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
+use daemon_node::shard::Shard;
 use kafka_lite::api::{
     self, ApiKey, ListedResult, Request, RequestMessage, Response, ResponseMessage,
 };
 use kafka_lite::error::{DecodeError, EncodeError};
 use kafka_lite::primitive::EncodedFrame;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
 use tracing::error;
 
 use crate::connection::Connection;

@@ -4,13 +4,13 @@
 
 use std::rc::Rc;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use kafka_lite::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
 };
 use kafka_lite::error_code::ErrorCode;
-use node::partition::Partition;
-use node::shard::Shard;
 
 use super::fan_out::{ByTopic, ask_partitions, find};
 use super::{Reply, RequestContext};

@@ -6,10 +6,10 @@
 //! Source            Kafka 4.3 `KafkaApis.handleSaslHandshakeRequest` and
 //!                   `handleSaslAuthenticateRequest`.
 
+use daemon_node::shard::Shard;
 use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use kafka_lite::error_code::ErrorCode;
-use node::shard::Shard;
 use tracing::debug;
 
 use super::{Reply, RequestContext};

@@ -6,17 +6,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::Partition;
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_runtime::promise::promise;
 use kafka_coordinator::transaction::{
     MarkerOrder, Producer, Reply, Request, TopicPartition, TransactionError, Verification, Verified,
 };
 use kafka_lite::catalog::CatalogSnapshot;
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::Partition;
-use node::peers::Call;
-use node::shard::Shard;
-use runtime::promise::promise;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use super::{coordinator, partition_of, state_key};
 use crate::limits::{TRANSACTION_CALL_TIMEOUT, TRANSACTION_LEADER_TIMEOUT};

@@ -4,6 +4,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::{HostTask, TransactionHost, VerifierHost};
+use daemon_node::controller::CONTROLLER_SHARD;
+use daemon_node::leader_call::{LeaderError, call_leader};
+use daemon_node::shard::Shard;
+use daemon_node::{controller, route};
+use daemon_runtime::task;
 use kafka_coordinator::group::Now;
 use kafka_coordinator::transaction::limits::PARTITION_COUNT;
 use kafka_coordinator::transaction::{
@@ -12,13 +17,8 @@ use kafka_coordinator::transaction::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::OpenTransaction;
 use kafka_lite::wall_clock::ExpiryClock;
-use node::controller::CONTROLLER_SHARD;
-use node::leader_call::{LeaderError, call_leader};
-use node::shard::Shard;
-use node::{controller, route};
-use runtime::task;
-use storage::LogKey;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use super::calls::{Claim, Verify, WriteMarker};
 use super::{TransactionService, metrics};
@@ -44,9 +44,9 @@ impl TransactionHost for Host {
     /// Only the recovery of a single node aborts transactions in a partition.
     fn has_recent_losses(&self) -> HostTask<bool> {
         let shard = Rc::clone(&self.0);
-        Box::pin(
-            async move { !shard.is_clustered() && node::health::has_recent_losses(&shard).await },
-        )
+        Box::pin(async move {
+            !shard.is_clustered() && daemon_node::health::has_recent_losses(&shard).await
+        })
     }
 
     fn allocate_producer_id(&self) -> HostTask<Option<i64>> {

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
+use daemon_node_base::limit_events::Limit;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use kafka_coordinator::transaction::Event;
-use node::limit_events::Limit;
-use node::shard::Shard;
-use runtime::metrics::{Collector, Family, Kind};
 
 use super::TransactionService;
 

@@ -9,12 +9,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use mirror::{Now, SourceKey};
-use node::partition::Partition;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use storage::disk::Clock;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use storage_segments::disk::Clock;
 
 use self::state::MirrorState;
 

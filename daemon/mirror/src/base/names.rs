@@ -1,8 +1,8 @@
 //! The names of renamed mirrors.
 
-use mirror::MirrorNames;
-use node::readers::names::Table;
-use node::shard::Shard;
+use daemon_node::readers::names::Table;
+use daemon_node::shard::Shard;
+use mirror_state::MirrorNames;
 
 pub(crate) fn load(shard: &Shard) -> MirrorNames {
     Table::Mirrors.load(&shard.catalog())

@@ -9,12 +9,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mirror::{Claimed, SourceKey, StateRequest, StateResponse};
-use node::partition::{Leadership, Partition};
-use node::shard::Shard;
-use runtime::notify::Step;
-use runtime::task;
-use storage::notify::unless;
+use cluster::Leadership;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Step;
+use daemon_runtime::task;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Claimed, StateRequest, StateResponse};
+use storage_segments::notify::unless;
 use tracing::warn;
 
 use crate::base::BaseState;

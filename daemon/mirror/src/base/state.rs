@@ -5,20 +5,23 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::MemoryBudget;
 use bytes::Bytes;
-use cluster::{OnCorruption, StateError, StateRecord};
+use cluster::{Leadership, OnCorruption, StateError, StateLog, StateRecord};
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::Partition;
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_node::state::{self, Acks};
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC};
-use mirror::{Admitted, Sender, StateKeeper, StateRequest, StateResponse, WriterId};
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::{Leadership, Partition};
-use node::peers::Call;
-use node::shard::Shard;
-use node::state::{self, Acks, StateLog};
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
+use mirror_state::progress::{
+    Admitted, Sender, StateKeeper, StateRequest, StateResponse, WriterId,
+};
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
-use storage::{LogKey, Urgency};
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 use tracing::warn;
 
 use crate::base::limits::{
@@ -146,7 +149,7 @@ impl Led {
     /// Commits a record. The keeper gets the records in the order of the log.
     async fn store(
         self: &Rc<Self>,
-        record: mirror::StateRecord,
+        record: mirror_state::progress::StateRecord,
         urgency: Urgency,
     ) -> Result<(), StateError> {
         let (led, (key, value)) = (Rc::clone(self), record.clone());
@@ -227,7 +230,10 @@ async fn send(
         request,
         urgency,
     };
-    node::call_leader(shard, call, Bytes::new()).await.ok()?.0
+    daemon_node::call_leader(shard, call, Bytes::new())
+        .await
+        .ok()?
+        .0
 }
 
 /// Makes a state record durable; returns whether it is known to be.
@@ -236,7 +242,10 @@ pub(crate) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>)
 }
 
 /// As [`write_state`], for a [`StateKeeper::registration`].
-pub(crate) async fn write_registration(shard: &Rc<Shard>, record: mirror::StateRecord) -> bool {
+pub(crate) async fn write_registration(
+    shard: &Rc<Shard>,
+    record: mirror_state::progress::StateRecord,
+) -> bool {
     let turns = &BaseState::of(shard).state.registration_turns;
     let new = || MemoryBudget::new("mirror registrations", MIRROR_STATE_REQUESTS_MAX);
     let _turn = turns.get_or_init(new).reserve(1).await;
@@ -247,7 +256,7 @@ pub(crate) async fn write_registration(shard: &Rc<Shard>, record: mirror::StateR
 /// As [`write_state`], for a record that may wait for other appends on flash.
 pub(crate) async fn write_state_with(
     shard: &Rc<Shard>,
-    record: mirror::StateRecord,
+    record: mirror_state::progress::StateRecord,
     urgency: Urgency,
 ) -> bool {
     let written = request_with(shard, StateRequest::Write(record), urgency);

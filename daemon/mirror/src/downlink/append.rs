@@ -6,14 +6,14 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::forward::Sequence;
+use daemon_node::append::{Location, append_request, own_request};
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendRequest, Author};
+use daemon_node_base::limits::JOINED_STATE_BATCH_BYTES;
+use daemon_runtime::promise::promise;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::BatchHeader;
-use mirror::downlink::split_batch;
-use node::append::{Location, append_request, own_request};
-use node::limits::JOINED_STATE_BATCH_BYTES;
-use node::partition::{AppendRequest, Author};
-use node::shard::Shard;
-use runtime::promise::promise;
+use mirror_downlink::split_batch;
 
 use crate::base::sources::Source;
 use crate::forward::reads::estimated_record_bytes;

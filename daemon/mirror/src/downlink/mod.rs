@@ -1,4 +1,4 @@
-//! The downlink: runs a `mirror::Downlink` for each mirror that has one, and appends its records.
+//! The downlink: runs a `mirror_downlink::Downlink` for each mirror that has one, and appends its records.
 
 mod append;
 pub mod commands;
@@ -11,8 +11,8 @@ mod target;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use mirror::DownlinkStatus;
-use node::shard::Shard;
+use daemon_node::shard::Shard;
+use mirror_downlink::DownlinkStatus;
 
 use self::commands::held::Deciding;
 use self::runner::DownlinkRunner;

@@ -1,22 +1,22 @@
 //! Reads the local originals of records that a downlink has fetched with this gateway's origin
-//! header, to find the replies among them. The rule is `mirror::downlink::Returned`'s.
+//! header, to find the replies among them. The rule is `mirror_downlink::Returned`'s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
-use mirror::SourceKey;
-use mirror::downlink::{Returned, fingerprints};
-use mirror::schemas::Ids;
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::{Isolation, Partition};
-use node::peers::Call;
-use node::shard::Shard;
-use runtime::task;
+use mirror_downlink::{Returned, fingerprints};
+use mirror_state::SourceKey;
+use mirror_state::schemas::Ids;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use tracing::warn;
 
 use crate::base::limits::{
@@ -44,7 +44,7 @@ pub(crate) async fn find(
             is_in_target,
         };
         replies.extend(
-            match node::call_leader(shard, call.clone(), Bytes::new()).await {
+            match daemon_node::call_leader(shard, call.clone(), Bytes::new()).await {
                 Ok((found, _)) => found,
                 // Without a leader the originals count as no longer stored.
                 Err(_) => compare(shard, None, &call.records, is_in_target).await,

@@ -1,4 +1,4 @@
-//! The downlink of one mirror at work on one shard: what `mirror::Downlink` asks for is done here.
+//! The downlink of one mirror at work on one shard: what `mirror_downlink::Downlink` asks for is done here.
 //!
 //! Invariants        1. after each input the outputs are drained, by one loop at a time. 2. nothing
 //!                   is borrowed across an await. 3. the memory of an answer stays reserved until
@@ -9,25 +9,28 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::controller;
+use daemon_node::dead_letter::append_to;
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::shard::Shard;
+use daemon_node::site::routes;
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use mirror::downlink::{CleanupPolicy, Compaction, DownlinkStatus, InletStart, LocalRead};
-use mirror::{
-    CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, LinkOutput,
-    Mirror, Now, SourceKey, StateRequest, StateResponse,
-};
-use mqtt::mapping::OutgoingRule;
-use node::controller;
-use node::dead_letter::append_to;
-use node::losses::{Cause, Certainty, Loss, Recipient, RecipientKind};
-use node::partition::{Isolation, Partition};
-use node::shard::Shard;
-use node::site::routes;
-use runtime::memory_budget::Reservation;
-use runtime::task;
-use storage::disk::Clock;
+use mirror::Mirror;
+use mirror_client::{CloseCause, ConnectionId, LinkOutput};
+use mirror_downlink::{Downlink, DownlinkOutput, DownlinkStatus, InletStart, LocalRead};
+use mirror_policy::cleanup::{CleanupPolicy, Compaction};
+use mirror_policy::time::Now;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Found, StateRequest, StateResponse};
+use mqtt_mapping::mapping::OutgoingRule;
+use storage_policy::losses::{Cause, Certainty, Loss, Recipient, RecipientKind};
+use storage_segments::disk::Clock;
 use tracing::{debug, info, warn};
 
 use super::append::{Appended, append_parts, parts_of};
@@ -211,7 +214,7 @@ impl DownlinkRunner {
             } => {
                 if let Some(source) = self.sources.active(lane) {
                     let loss = loss_of(&self.config().name, &source.partition, topic_id, offsets);
-                    node::losses::record(self.shard(), loss);
+                    daemon_node::losses::record(self.shard(), loss);
                 }
             }
             DownlinkOutput::Exhausted { lane } => {
@@ -261,7 +264,7 @@ impl DownlinkRunner {
         {
             policy = CleanupPolicy::Compact(Compaction::default());
         }
-        let message_bytes = mirror::limits::RESPONSE_BYTES_MAX;
+        let message_bytes = mirror_policy::limits::RESPONSE_BYTES_MAX;
         let made = controller::ensure_partitions(
             self.shard(),
             topic.clone(),
@@ -288,7 +291,7 @@ impl DownlinkRunner {
     async fn convert(
         self: Rc<Self>,
         lane: SourceKey,
-        conversion: Box<mirror::downlink::Conversion>,
+        conversion: Box<mirror_downlink::Conversion>,
     ) {
         let work_bytes = crate::forward::reads::estimated_record_bytes(conversion.input());
         let helper = self.shard().helper();

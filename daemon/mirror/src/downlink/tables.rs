@@ -1,11 +1,11 @@
 //! Compares the downlink's local topics with the `cleanup.policy` of the centre's.
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use health::tables::{Problem, Tables};
-use mirror::TopicSettings;
-use mirror::cleanup::{Difference, compare};
-use mirror::downlink::{CleanupPolicy, Start};
-use node::partition::Partition;
-use node::shard::Shard;
+use mirror_client::creation::TopicSettings;
+use mirror_downlink::Start;
+use mirror_policy::cleanup::{CleanupPolicy, Difference, compare};
 
 use crate::downlink::Downlinks;
 use crate::link::connection::Host;

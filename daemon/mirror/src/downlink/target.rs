@@ -5,9 +5,10 @@
 
 use std::rc::Rc;
 
-use mirror::downlink::Start;
-use mirror::{Claimed, Cursor, SourceKey, StateKey, StateRequest, StateResponse};
-use runtime::task;
+use daemon_runtime::task;
+use mirror_downlink::Start;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Claimed, Cursor, StateKey, StateRequest, StateResponse};
 
 use crate::base::limits::MIRROR_CLAIM_RETRY;
 use crate::base::sources::Source;

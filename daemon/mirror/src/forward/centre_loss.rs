@@ -2,12 +2,13 @@
 
 use std::rc::Rc;
 
+use daemon_node::losses;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use mirror::SourceKey;
-use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
-use node::shard::Shard;
-use runtime::task;
-use storage::LogKey;
+use mirror_state::SourceKey;
+use storage_policy::losses::{Cause, Loss, LostFrom, Recipient, RecipientKind};
+use storage_segments::log_key::LogKey;
 
 use crate::base::names::stored_name;
 use crate::base::sources::Source;

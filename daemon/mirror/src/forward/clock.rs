@@ -4,10 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use clock_timeline::CentreReading;
+use daemon_node_base::limit_events::Limit;
+use daemon_runtime::notify::Notify;
 use kafka_lite::partitioner::murmur2;
-use node::clock::CentreReading;
-use node::limit_events::Limit;
-use runtime::notify::Notify;
 
 use crate::base::limits::UNTIMED_WARNING_TIME;
 use crate::base::now;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use admin_api::mirror_status as api;
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
 use kafka_lite::producer::OpenTransaction;
-use node::shard::Shard;
 
 use crate::forward::selection::select;
 

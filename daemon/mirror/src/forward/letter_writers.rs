@@ -6,13 +6,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
+use daemon_node::partition::Partition;
+use daemon_node::readers::names::Table;
+use daemon_node::shard::Shard;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
-use mirror::{DEAD_LETTER_SUFFIX, LetterWriter, incarnation_of};
-use node::partition::{Partition, ReadSignal};
-use node::readers::names::Table;
-use node::shard::Shard;
-use runtime::task;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::dead_letter::LetterWriter;
+use mirror_state::origin::incarnation_of;
 
 use crate::base::limits::{LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
 use crate::base::names;

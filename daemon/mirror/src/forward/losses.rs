@@ -1,8 +1,9 @@
 //! Connects mirrors to the node's loss list.
 
+use daemon_node::losses;
 use mirror::{MirrorStatus, Outcome, Outcomes};
-use node::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
-use storage::LogKey;
+use storage_policy::losses::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
+use storage_segments::log_key::LogKey;
 
 use crate::forward::runner::Runner;
 use crate::link::connection::Host;

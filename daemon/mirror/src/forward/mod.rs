@@ -19,10 +19,10 @@ pub(crate) mod undelivered;
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
+use daemon_runtime::io::helper_thread::Helper;
 use mirror::MirrorStatus;
-use node::readers::{self, Lag};
-use node::shard::Shard;
-use runtime::io::helper_thread::Helper;
+use storage_policy::readers::Lag;
 
 use self::held_back::HeldBack;
 use self::letter_writers::LetterWriters;
@@ -73,7 +73,7 @@ impl Forwarders {
     }
 
     /// What there is to say of every mirror of this shard.
-    pub(crate) fn reports(&self, lags: &readers::Report) -> Vec<MirrorReport> {
+    pub(crate) fn reports(&self, lags: &storage_policy::readers::Report) -> Vec<MirrorReport> {
         let runners = self.runners.borrow();
         runners.iter().map(|runner| runner.report(lags)).collect()
     }

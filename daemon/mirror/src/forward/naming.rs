@@ -3,10 +3,11 @@
 
 use std::rc::Rc;
 
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::is_internal;
-use mirror::{SiteSpelling, TargetName, near_miss};
-use node::shard::Shard;
+use mirror_policy::topic_names::{TargetName, near_miss};
+use mirror_state::SiteSpelling;
 use tracing::{info, warn};
 
 use crate::forward::runner::Runner;

@@ -3,11 +3,12 @@
 
 use std::rc::Rc;
 
+use daemon_node::site::exit::{self, Content, Hold, Permit};
+use daemon_node::site::order_gate::POLL_INTERVAL;
+use daemon_runtime::task;
+use fleet::OrderHold;
 use mirror::Mirror;
-use node::site::exit::{self, Content, Hold, OrderHold, Permit};
-use node::site::order_gate::POLL_INTERVAL;
-use node::site::routes::Destination;
-use runtime::task;
+use routes::Destination;
 
 use crate::forward::runner::Runner;
 use crate::link::connection::Host;

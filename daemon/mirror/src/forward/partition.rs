@@ -2,12 +2,16 @@
 
 use std::rc::Rc;
 
-use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
-use node::partition::{Partition, ReadSignal};
-use node::readers::{Reader, ReaderKind, start};
-use runtime::task;
-use storage::LogKey;
-use storage::notify::unless;
+use daemon_node::partition::Partition;
+use daemon_node::readers::start;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
+use mirror::{SourceKind, SourceStart};
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::progress::Claimed;
+use storage_policy::readers::{Reader, ReaderKind};
+use storage_segments::log_key::LogKey;
+use storage_segments::notify::unless;
 use tracing::info;
 
 use crate::base::limits::MIRROR_WATCH_PAUSE;
@@ -21,7 +25,7 @@ impl Runner {
     /// for lack of memory keeps its stored progress and its hold.
     pub(crate) fn forward(self: &Rc<Self>, partition: &Rc<Partition>, priority: u8) {
         let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
-        let left_out = node::memory::left_out(self.shard());
+        let left_out = daemon_node::memory::left_out(self.shard());
         if left_out.contains(&reader, &partition.topic_id().0, partition.index()) {
             return self.sources.stop_one(source_key(partition));
         }

@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use mirror::{Registration, SourceKey, StateKeeper};
-use node::readers::{Position, Reader, ReaderKind};
-use runtime::task;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Registration, StateKeeper};
+use storage_policy::readers::{Position, Reader, ReaderKind};
 
 use super::runner::Runner;
 use super::selection::TopicSelection;
@@ -54,7 +55,7 @@ impl Runner {
                 task::sleep(MIRROR_STATE_RETRY).await;
             }
             if shard.id() == 0 {
-                node::readers::announce(&shard, reader, topic_id.0).await;
+                daemon_node::readers::announce(&shard, reader, topic_id.0).await;
             }
         });
     }

@@ -10,12 +10,15 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use config::mirror::MirrorConfig;
-use mirror::{DEAD_LETTER_SUFFIX, Resend, SourceKey, SourceStart, StateKey};
-use node::partition::Partition;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::task;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use mirror::{Resend, SourceStart};
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::SourceKey;
+use mirror_state::progress::StateKey;
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::{MIRROR_LOADING_TIMEOUT, MIRROR_STATE_RETRY, MIRROR_WATCH_PAUSE};

@@ -8,27 +8,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::{MemoryBudget, Reservation};
 use bytes::Bytes;
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::pool::{Kind, prices};
+use daemon_node::dead_letter::append_to;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::SharedLink;
+use daemon_node_base::pool::Charge;
+use daemon_runtime::notify::{Notify, Step};
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use mirror::handover::Handover;
-use mirror::{
-    Claimed, CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, KnownBrokers, LaneKey, LinkOutput,
-    Mirror, Now, Output, SourceKey, StateResponse,
-};
-use node::dead_letter::append_to;
-use node::memory::{Charge, Kind, prices};
-use node::partition::Partition;
-use node::readers::{Lag, ReaderKind, Report};
-use node::shard::Shard;
-use node::shard::service::SharedLink;
-use runtime::memory_budget::MemoryBudget;
-use runtime::memory_budget::Reservation;
-use runtime::notify::{Notify, Step};
-use runtime::task;
-use storage::Urgency;
-use storage::disk::Clock;
-use storage::notify::unless;
+use mirror::{Mirror, Output};
+use mirror_client::{CloseCause, ConnectionId, LinkOutput};
+use mirror_policy::brokers::KnownBrokers;
+use mirror_policy::handover::Handover;
+use mirror_policy::time::Now;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Claimed, LaneKey, StateResponse};
+use storage_journal::flush::Urgency;
+use storage_policy::readers::{Lag, ReaderKind, Report};
+use storage_segments::disk::Clock;
+use storage_segments::notify::unless;
 use tracing::{debug, warn};
 
 use crate::base::limits::MIRROR_CLAIMS_MAX;
@@ -89,7 +92,7 @@ pub(crate) struct Runner {
     has_told_mappings: Cell<bool>,
     /// A task is moving losses of the centre to the loss list.
     pub(crate) is_listing_losses: Cell<bool>,
-    /// See [`node::site::exit::redactions_id`].
+    /// See [`daemon_node::site::exit::redactions_id`].
     pub(crate) redactions_id: Cell<Option<u64>>,
     pub(crate) have_redactions_changed: Cell<bool>,
     inbox: Rc<Inbox>,
@@ -367,12 +370,12 @@ impl Runner {
     fn write(
         self: &Rc<Self>,
         lane: Option<LaneKey>,
-        record: mirror::StateRecord,
+        record: mirror_state::progress::StateRecord,
         delay_max: Option<Duration>,
     ) {
         let urgency = match delay_max {
             None => Urgency::Prompt,
-            Some(delay) if delay <= storage::flush::STEADY_INTERVAL => Urgency::Steady,
+            Some(delay) if delay <= storage_journal::flush::STEADY_INTERVAL => Urgency::Steady,
             Some(delay) => Urgency::within(delay).max(Urgency::PROGRESS),
         };
         let runner = Rc::clone(self);

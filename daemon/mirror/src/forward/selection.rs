@@ -9,12 +9,13 @@
 use std::rc::Rc;
 
 use admin_api::mirror_status::LeftOut;
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
 use kafka_lite::primitive::Uuid;
-use mirror::private_topics::{PrivateTopic, TopicFacts};
-use mirror::{LaneKey, Registration, SourceKey, StateKeeper, StateKey};
-use node::readers::{Reader, ReaderKind};
-use node::shard::Shard;
+use mirror_policy::private_topics::{PrivateTopic, TopicFacts};
+use mirror_state::SourceKey;
+use mirror_state::progress::{LaneKey, Registration, StateKeeper, StateKey};
+use storage_policy::readers::{Reader, ReaderKind};
 
 use crate::base::{BaseState, state};
 use crate::forward::Forwarders;

@@ -4,10 +4,12 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use mirror::{LetterWriter, SourceKey};
-use node::partition::Partition;
-use node::readers::{self, Reader, ReaderKind};
-use node::shard::Shard;
+use daemon_node::partition::Partition;
+use daemon_node::readers;
+use daemon_node::shard::Shard;
+use mirror_state::SourceKey;
+use mirror_state::dead_letter::LetterWriter;
+use storage_policy::readers::{Reader, ReaderKind};
 
 use crate::base::source_key;
 use crate::forward::Forwarders;

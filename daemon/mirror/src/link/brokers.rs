@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use config::mirror::MirrorConfig;
-use mirror::progress::{decode_brokers, encode_brokers};
-use mirror::{KnownBrokers, StateKey, StateRequest};
-use node::shard::Shard;
-use outbound::known_brokers;
-use runtime::task;
-use storage::Urgency;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
+use daemon_outbound::known_brokers;
+use daemon_runtime::task;
+use mirror_policy::brokers::KnownBrokers;
+use mirror_state::progress::{StateKey, StateRequest, decode_brokers, encode_brokers};
+use storage_journal::flush::Urgency;
 
 use crate::base::limits::BROKERS_WRITE_RETRY;
 use crate::base::state;

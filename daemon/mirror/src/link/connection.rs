@@ -14,24 +14,25 @@ use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::{MemoryBudget, Reservation};
 use bytes::Bytes;
-use config::HostPort;
-use config::mirror::MirrorConfig;
-use config::security::Security;
-use config::tls::validity::Expiry;
+use daemon_config::HostPort;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::security::Security;
+use daemon_config::tls::validity::Expiry;
+use daemon_node::shard::Shard;
+use daemon_outbound::shard_stream::Attempt;
+use daemon_outbound::{Meter, StallMonitor, Unconfirmed};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::stream::{Reader, Stream, Writer, tls_error};
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
-use mirror::limits::{OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
-use mirror::{Address, CloseCause, ConnectionId};
-use node::shard::Shard;
-use outbound::shard_stream::Attempt;
-use outbound::{Meter, StallMonitor, Unconfirmed};
-use runtime::memory_budget::{MemoryBudget, Reservation};
-use runtime::notify::Notify;
-use runtime::stream::{Reader, Stream, Writer, tls_error};
-use runtime::sys::socket;
-use runtime::task;
-use storage::disk::Clock;
+use mirror_client::{CloseCause, ConnectionId};
+use mirror_policy::brokers::Address;
+use mirror_policy::limits::{OVERSIZED_HEAD_BYTES, RESPONSE_BYTES_MAX};
+use storage_segments::disk::Clock;
 
 use crate::base::limits::{
     MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_HANDSHAKE_TIMEOUT, MIRROR_PROBE_PAUSES,
@@ -289,7 +290,7 @@ async fn run<H: Host>(host: Rc<H>, link: Rc<Link>, id: ConnectionId, address: Ad
         .transport()
         .map(|one| one.route)
         .unwrap_or_default();
-    let reason = outbound::explain(error, &target, &route).to_string();
+    let reason = daemon_outbound::explain(error, &target, &route).to_string();
     if !link.is_closed.replace(true) {
         host.handle_closed(id, cause, &reason);
     }

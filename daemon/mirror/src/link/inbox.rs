@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use mirror::Login;
-use runtime::notify::Notify;
+use daemon_runtime::notify::Notify;
+use mirror_client::Login;
 
 /// What one state machine takes before its next input.
 #[derive(Default)]

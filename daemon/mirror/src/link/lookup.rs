@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::io::helper_thread::Helper;
-use runtime::mail::TooManySenders;
+use daemon_node::shard::Shard;
+use daemon_runtime::io::helper_thread::Helper;
+use daemon_runtime::mail::TooManySenders;
 
 use crate::base::limits::MIRROR_LOOKUP_THREADS;
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use config::mirror::MirrorConfig;
-use mirror::{LinkPool, StateRequest, StateResponse, Usage};
-use node::shard::Shard;
-use runtime::lock::lock;
-use runtime::task;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
+use mirror::LinkPool;
+use mirror_state::progress::{StateRequest, StateResponse, Usage};
 
 use crate::base::limits::MIRROR_STATE_RETRY;
 use crate::base::state;

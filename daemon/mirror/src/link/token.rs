@@ -8,15 +8,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::oauth::TokenSource;
-use mirror::Login;
-use mirror::refusal::Streak;
-use node::shard::Shard;
-use outbound::Meter;
-use runtime::io::helper_thread::Helper;
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
-use storage::disk::Clock;
+use backpressure::memory_budget::MemoryBudget;
+use daemon_config::oauth::TokenSource;
+use daemon_node::shard::Shard;
+use daemon_outbound::Meter;
+use daemon_runtime::io::helper_thread::Helper;
+use daemon_runtime::task;
+use mirror_client::Login;
+use mirror_policy::refusal::Streak;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
 use super::inbox::Inboxes;
@@ -102,7 +102,10 @@ impl Token {
             .helper
             .run(move || {
                 let meter = Meter::default();
-                (outbound::token::fetch(&source, &meter), meter.totals())
+                (
+                    daemon_outbound::token::fetch(&source, &meter),
+                    meter.totals(),
+                )
             })
             .await;
         self.meter.add((sent, received));

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use config::route::Route;
-use config::security::Security;
+use daemon_config::route::Route;
+use daemon_config::security::Security;
 
 use super::inbox::{Inbox, Inboxes};
 use super::lookup::Lookups;

@@ -3,11 +3,11 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node::controller;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::MIRROR_TOPIC;
-use mirror::StateRequest;
-use node::controller;
-use node::peers::{self, Call};
-use node::shard::Shard;
+use mirror_state::progress::StateRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use config::downlink::topics_of;
-use config::mirror::MirrorConfig;
-use config::site::mirror_keys::MissingKeys;
+use daemon_config::downlink::topics_of;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::site::mirror_keys::MissingKeys;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use health::forwarding::{
     DeadLetters, Forwarding, HarmfulTopic, IncompleteMirror, Rejected, Rejecter, StatusTopic,
 };
 use health::keys::MisplacedKeys;
-use mirror::limits::KEY_LANES_MAX;
-use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
-use node::partition::Partition;
-use node::readers::{Reader, ReaderKind};
-use node::shard::Shard;
+use mirror_policy::limits::KEY_LANES_MAX;
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
+use mirror_state::dead_letter::LetterWriter;
+use storage_policy::readers::{Reader, ReaderKind};
 
 use crate::forward::Forwarders;
 use crate::forward::retry::source_of;

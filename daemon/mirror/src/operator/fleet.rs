@@ -11,20 +11,22 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::readers;
+use daemon_node::shard::Shard;
+use daemon_node::verdict::{self, Scope};
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{Sample, Value as Measured};
+use daemon_runtime::task;
 use fleet_status::findings;
 use fleet_status::limits::PROBLEM_BYTES_MAX;
 use health::wear::Life;
 use health::{Finding, Status};
-use mirror::{LinkState, StatusRecord};
-use node::readers::{self, Lag, ReaderKind};
-use node::shard::Shard;
-use node::verdict::{self, Scope};
-use runtime::lock::lock;
-use runtime::metrics::{Sample, Value as Measured};
-use runtime::task;
+use mirror::StatusRecord;
+use mirror_client::LinkState;
 use serde_json::{Map, Value, json};
-use storage::disk::Clock;
+use storage_policy::readers::{Lag, ReaderKind};
+use storage_segments::disk::Clock;
 
 use super::OperatorState;
 use crate::base::BaseState;
@@ -206,7 +208,7 @@ impl Facts {
                 .iter()
                 .filter(|check| check.needs_attention())
                 .count(),
-            order: site_service::ledger::serial_in_force(shard),
+            order: daemon_site::ledger::serial_in_force(shard),
             lacks_settings: shard.process().site.lacks_settings.load(Ordering::Relaxed),
             overdue: overdue(shard).await,
             renewal,
@@ -263,7 +265,7 @@ impl Facts {
         let mut value = json!({
             "v": 1,
             "version": env!("CARGO_PKG_VERSION"),
-            "host": config::machine_name(),
+            "host": daemon_config::machine_name(),
             "revision": self.revision,
             "health": self.health(),
             "problem": worst.map(|finding| findings::shorten(&finding.detail, PROBLEM_BYTES_MAX)),
@@ -289,7 +291,7 @@ impl Facts {
             "free": self.space.map(|(free, _)| free),
             "written": self.total(WRITTEN_METRIC).saturating_sub(self.startup_bytes),
             "flash": self.flash,
-            "ntp": runtime::sys::clock::is_synchronized(),
+            "ntp": daemon_runtime::sys::clock::is_synchronized(),
         });
         if let Some(fields) = value.as_object_mut() {
             fields.retain(|_, field| !field.is_null());

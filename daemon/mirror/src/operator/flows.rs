@@ -1,12 +1,14 @@
 //! The flows of a shard's mirrors: their patterns, those of their downlinks, and status records.
 
-use config::downlink::topics_of;
-use config::mirror::MirrorConfig;
+use daemon_config::downlink::topics_of;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
 use health::flows::{Cause, Flow, Kind, Refusal};
-use mirror::downlink::InletStatus;
-use mirror::{LaneStatus, LinkState, Right};
-use node::readers::{Reader, ReaderKind};
-use node::shard::Shard;
+use mirror::LaneStatus;
+use mirror_client::LinkState;
+use mirror_downlink::InletStatus;
+use mirror_policy::fault::Right;
+use storage_policy::readers::{Reader, ReaderKind};
 
 use crate::downlink::Downlinks;
 use crate::forward::Forwarders;
@@ -148,7 +150,7 @@ fn of_downlink(shard: &Shard, config: &MirrorConfig, runner: Option<&Runner>) ->
     })
 }
 
-fn idle_downlink(config: &MirrorConfig, topics: &mirror::DownlinkTopics) -> Vec<Flow> {
+fn idle_downlink(config: &MirrorConfig, topics: &mirror_downlink::DownlinkTopics) -> Vec<Flow> {
     let new_flow = |pattern: &str| Flow {
         targets: vec![topics.local_of(pattern)],
         waiting: Some(0),

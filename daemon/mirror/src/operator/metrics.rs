@@ -1,9 +1,10 @@
 //! The numbers of mirrors in `/metrics`.
 
-use mirror::downlink::{DownlinkStatus, InletStatus};
-use mirror::{LaneStatus, Limit, MirrorStatus};
-use node::readers::Report;
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use mirror::{LaneStatus, MirrorStatus};
+use mirror_downlink::{DownlinkStatus, InletStatus};
+use mirror_policy::warnings::Limit;
+use storage_policy::readers::Report;
 
 use crate::downlink::Downlinks;
 use crate::forward::Forwarders;

@@ -13,7 +13,7 @@ pub mod verify;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use node::shard::Shard;
+use daemon_node::shard::Shard;
 
 use self::report::Months;
 

@@ -7,16 +7,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
+use daemon_node::partition::Partition;
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::PARTITIONS_PER_STEP;
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
-use mirror::{Resend, SourceKey};
-use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
-use node::limits::PARTITIONS_PER_STEP;
-use node::partition::Partition;
-use node::peers::Call;
-use node::shard::Shard;
-use runtime::task;
+use mirror::Resend;
+use mirror_state::SourceKey;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use tracing::info;
 
 use crate::base::limits::{
@@ -232,7 +233,7 @@ pub async fn queue(shard: &Rc<Shard>, requests: Vec<Replay>) -> Vec<(i32, Result
     let start = |request: Replay| {
         let (shard, partition) = (Rc::clone(shard), request.partition);
         task::spawn_joinable(async move {
-            let called = node::call_leader(&shard, request, Bytes::new());
+            let called = daemon_node::call_leader(&shard, request, Bytes::new());
             let outcome = match task::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
                 Ok(Ok((queued, payload))) => queued.map(|queued| Queued {
                     skipped_count: payload.concat().try_into().map_or(0, i64::from_be_bytes),

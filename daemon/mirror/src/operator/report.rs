@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use admin_api::mirror_merge::{STORED_MONTH_BYTES, merge_nodes, rank};
 use admin_api::mirror_status as api;
+use daemon_node::shard::Shard;
 use kafka_lite::order::StableSort;
-use mirror::downlink::{DownlinkStatus, InletStatus};
-use mirror::{FailedStep, LaneStatus, LinkState, MirrorStatus, Right};
-use node::shard::Shard;
+use mirror::{LaneStatus, MirrorStatus};
+use mirror_client::LinkState;
+use mirror_downlink::{DownlinkStatus, InletStatus};
+use mirror_policy::fault::{FailedStep, Right};
 use serde_json::{Value, json};
 
 use super::OperatorState;
@@ -39,7 +41,7 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
     let mut downlinks: BTreeMap<String, Vec<DownlinkStatus>> = BTreeMap::new();
     for target in 0..shard.shard_count() {
         let parts = shard.call_async(target, |there| async move {
-            let lags = node::readers::of_shard(&there).await;
+            let lags = daemon_node::readers::of_shard(&there).await;
             let reports = Forwarders::of(&there).reports(&lags);
             (reports, Downlinks::of(&there).status())
         });

@@ -2,8 +2,8 @@
 
 use health::targets::{HarmfulTarget, Problem};
 use mirror::TargetProblem;
-use mirror::cleanup::Difference;
-use mirror::topic_names::matches;
+use mirror_policy::cleanup::Difference;
+use mirror_policy::topic_names::matches;
 
 use crate::forward::runner::Runner;
 use crate::link::connection::Host;

@@ -5,19 +5,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::Partition;
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_node::site::exit::{mirror_redaction, read_for_check};
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
 use kafka_lite::record_batch::BatchReadError;
 use mirror::Mirror;
 use mirror::mirror::Polled;
 use mirror::verify::{Class, Fingerprints, Plan, Query, Request, Response};
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::Partition;
-use node::peers::Call;
-use node::shard::Shard;
-use node::site::exit::{mirror_redaction, read_for_check};
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::base::limits::{
     MIRROR_CALL_TIMEOUT, MIRROR_CONTROL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_QUERY_PAUSE,
@@ -218,7 +218,7 @@ pub(crate) fn serve(shard: &Shard) {
 
 /// Takes a [`Request`] to the leader; returns its [`Response`]. Both are JSON.
 pub async fn step(shard: &Rc<Shard>, call: Verify, request: Bytes) -> Vec<u8> {
-    let called = node::call_leader(shard, call, request);
+    let called = daemon_node::call_leader(shard, call, request);
     let reason = match task::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
         Ok(Ok(((), response))) => return response.concat(),
         Ok(Err(error)) => error.to_string(),

@@ -1,19 +1,19 @@
-//! Hands the partitions of a mirror to a replica with an uplink. The rule is `mirror::handover`.
+//! Hands the partitions of a mirror to a replica with an uplink. The rule is `mirror_policy::handover`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node::partition::Partition;
+use daemon_node::peers::{self, Call, CallError};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::order::CollectByInsert;
 use mirror::Mirror;
-use mirror::handover::{Step, Uplink};
-use mirror::limits::LINK_CHECK_TIME;
-use node::partition::Partition;
-use node::peers::{self, Call, CallError};
-use node::shard::Shard;
-use runtime::task;
+use mirror_policy::handover::{Step, Uplink};
+use mirror_policy::limits::LINK_CHECK_TIME;
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
 use super::MirrorService;

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::task;
-use storage::disk::Clock as _;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use storage_segments::disk::Clock as _;
 
 use crate::base::limits::{MIRROR_HOME_EVENTS_WAIT, MIRROR_LAST_EVENTS_PAUSE};
 use crate::base::source_key;

@@ -10,27 +10,27 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Config;
-use config::downlink::topics_of;
-use config::mirror::MirrorConfig;
-use config::security::{Security, pending_login};
-use config::value::LogEnd;
+use daemon_config::Config;
+use daemon_config::downlink::topics_of;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::security::{Security, pending_login};
+use daemon_config::value::LogEnd;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::{controller, readers};
+use daemon_runtime::notify::Step;
+use daemon_runtime::task;
 use kafka_lite::catalog::MIRROR_TOPIC;
 use kafka_lite::order::StableSort;
-use mirror::downlink::DownlinkOptions;
-use mirror::limits::{BATCH_BYTES_DEFAULT, DOWNLINK_APPENDS_MAX};
-use mirror::{
-    Downlink, LinkPool, Mirror, Options, Site, SiteSpelling, SourceKey, StateRequest,
-    StateResponse, Usage, incarnation_of,
-};
-use node::partition::Partition;
-use node::readers::{Reader, ReaderKind};
-use node::shard::Shard;
-use node::{controller, readers};
-use runtime::notify::Step;
-use runtime::task;
-use storage::disk::Clock;
-use storage::notify::unless;
+use mirror::{LinkPool, Mirror, Options};
+use mirror_downlink::{Downlink, DownlinkOptions};
+use mirror_policy::limits::{BATCH_BYTES_DEFAULT, DOWNLINK_APPENDS_MAX};
+use mirror_state::origin::{Site, incarnation_of};
+use mirror_state::progress::{StateRequest, StateResponse, Usage};
+use mirror_state::{SiteSpelling, SourceKey};
+use storage_policy::readers::{Reader, ReaderKind};
+use storage_segments::disk::Clock;
+use storage_segments::notify::unless;
 use tracing::{error, warn};
 
 use super::MirrorService;
@@ -226,7 +226,8 @@ impl MirrorService {
         self.lifecycle.lookups.replace(Some(Rc::clone(&lookups)));
         open(shard, config).await;
         // Settings that were applied while this node was away may replace this mirror.
-        let current = |zero: Rc<Shard>| async move { node::site::wait_until_current(&zero).await };
+        let current =
+            |zero: Rc<Shard>| async move { daemon_node::site::wait_until_current(&zero).await };
         shard.call_async(0, current).await;
         let reader = Reader::new(ReaderKind::Mirror, &config.name);
         while config.start == LogEnd::Latest
@@ -313,7 +314,7 @@ impl MirrorService {
         let options = Options {
             login: pending_login(config)?,
             cluster_id: identity.cluster_id.clone(),
-            former_centre: config::bundle::overlay::former_centre(),
+            former_centre: daemon_config::bundle::overlay::former_centre(),
             target: config.target.clone(),
             spelling,
             mapping: config.mapping,
@@ -329,9 +330,12 @@ impl MirrorService {
             keep: config.keep_after_mirrored,
             writer: state::writer(shard),
             windows: config.windows.clone(),
-            target_check_bytes: part(mirror::limits::TARGET_CHECK_MONTH_BYTES),
+            target_check_bytes: part(mirror_policy::limits::TARGET_CHECK_MONTH_BYTES),
             stored_name: names::stored_name(shard, &config.name),
-            cursor_delay: node::cadence::position_delay(shard, mirror::limits::CURSOR_DELAY),
+            cursor_delay: daemon_node::cadence::position_delay(
+                shard,
+                mirror_policy::limits::CURSOR_DELAY,
+            ),
             ..Options::new(
                 &config.name,
                 Site::new(&config.site_name(), incarnation)?.with_header_format(config.headers),
@@ -368,7 +372,10 @@ impl MirrorService {
                 metadata_age: config.downlink.metadata_age,
                 fetch_wait: config.downlink.fetch_wait,
                 lanes_max: kafka_lite::limits::PARTITIONS_MAX,
-                cursor_delay: node::cadence::position_delay(shard, mirror::limits::CURSOR_DELAY),
+                cursor_delay: daemon_node::cadence::position_delay(
+                    shard,
+                    mirror_policy::limits::CURSOR_DELAY,
+                ),
                 ..DownlinkOptions::new(&config.name, site, config.bootstrap.clone(), topics)
             })
         });
@@ -381,7 +388,8 @@ impl MirrorService {
         let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
         let runner = DownlinkRunner::new(uplink, Downlink::new(options, seed), configured_at);
         runner.input(|downlink, now| {
-            downlink.restore_brokers(outbound::known_brokers::get(config).unwrap_or_default());
+            downlink
+                .restore_brokers(daemon_outbound::known_brokers::get(config).unwrap_or_default());
             downlink.handle_paused(now, is_paused);
             downlink.handle_timeout(now);
         });

@@ -10,17 +10,18 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::Config;
-use config::security::Security;
+use cluster::Leadership;
+use daemon_config::Config;
+use daemon_config::security::Security;
+use daemon_node::partition::Partition;
+use daemon_node::readers::PositionStore;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::{Loading, Service, Services, SharedLink};
+use daemon_node_base::limits::PARTITIONS_PER_STEP;
+use daemon_runtime::metrics::Collector;
+use daemon_runtime::task;
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use kafka_lite::primitive::Uuid;
-use node::limits::PARTITIONS_PER_STEP;
-use node::partition::{Leadership, Partition};
-use node::readers::{self, PositionStore};
-use node::shard::Shard;
-use node::shard::service::{Loading, Service, Services, SharedLink};
-use runtime::metrics::Collector;
-use runtime::task;
 
 pub use self::last_events::forward_last_events;
 pub use self::lifecycle::{reconnect_to_centre, store_progress};
@@ -114,7 +115,7 @@ impl Service for MirrorService {
         flows::report(shard, reports);
     }
 
-    fn report_metrics(&self, lags: &readers::Report, collector: &mut Collector) {
+    fn report_metrics(&self, lags: &storage_policy::readers::Report, collector: &mut Collector) {
         metrics::collect_all(&self.forwarders, &self.downlinks, lags, collector);
     }
 

@@ -2,19 +2,18 @@
 
 use std::rc::Rc;
 
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::partition::Partition;
+use daemon_node::readers::{PositionStore, StoreTask, start};
+use daemon_node::shard::Shard;
+use daemon_node::site::{exit, routes};
 use kafka_lite::catalog::{MIRROR_TOPIC, is_internal};
 use kafka_lite::primitive::Uuid;
-use mirror::{Registration, SourceKey, StateKeeper};
-use node::partition::Partition;
-use node::readers::{
-    LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
-    start,
-};
-use node::shard::Shard;
-use node::site::{exit, routes};
-use storage::LogKey;
-use storage::room::Unmirrored;
+use mirror_state::SourceKey;
+use mirror_state::progress::{Registration, StateKeeper};
+use storage_policy::readers::{LocalHold, Position, Reader, ReaderKind, Selection, StoredPosition};
+use storage_policy::room::Unmirrored;
+use storage_segments::log_key::LogKey;
 
 use super::MirrorService;
 use crate::base::{names, source_key, state};

@@ -8,16 +8,17 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::readers;
+use daemon_node::readers::names::{Change, Table};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::TopicId;
 use kafka_lite::primitive::Uuid;
-use mirror::progress::decode_brokers;
 use mirror::verify::{Query, Response, Subject};
-use mirror::{LaneKey, Progress, SiteSpelling, SourceKey, StateKey};
-use node::readers::names::{Change, Table};
-use node::readers::{self, ReaderKind};
-use node::shard::Shard;
-use runtime::task;
+use mirror_state::progress::{LaneKey, Progress, StateKey, decode_brokers};
+use mirror_state::{SiteSpelling, SourceKey};
+use storage_policy::readers::ReaderKind;
 use tracing::{debug, info};
 
 use super::MirrorService;

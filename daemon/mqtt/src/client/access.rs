@@ -8,15 +8,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use mqtt::filter::is_shared;
-use mqtt::packet::Connect;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::task;
+use daemon_mqtt_storage::base::limits::MQTT_THROTTLE_STEP;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use mqtt_wire::filter::is_shared;
+use mqtt_wire::packet::Connect;
+use mqtt_wire::reason::ReasonCode;
 use security::acl::Operation;
 use security::quota::Direction;
 
-use crate::base::limits::MQTT_THROTTLE_STEP;
 use crate::client::connection::MqttConnection;
 
 impl MqttConnection {

@@ -15,20 +15,20 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use config::Config;
-use config::passwords::{self, Stamp};
-use mqtt::packet::Connect;
+use backpressure::memory_budget::MemoryBudget;
+use daemon_config::Config;
+use daemon_config::passwords::{self, Stamp};
+use daemon_mqtt_storage::base::limits::{MQTT_LOGINS_AT_ONCE, MQTT_PASSWORD_FILE_INTERVAL};
+use daemon_node::shard::Shard;
+use daemon_runtime::io::helper_thread::Helper;
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
 use mqtt::password::{Passwords, Verifier};
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::io::helper_thread::Helper;
-use runtime::lock::lock;
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
+use mqtt_wire::packet::Connect;
+use mqtt_wire::reason::ReasonCode;
 use security::audit::Kind;
 use tracing::{info, warn};
 
-use crate::base::limits::{MQTT_LOGINS_AT_ONCE, MQTT_PASSWORD_FILE_INTERVAL};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 

@@ -14,22 +14,23 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::encode::Delivery;
+use daemon_mqtt_storage::base::limits::MQTT_ACKNOWLEDGEMENT_DELAY;
+use daemon_mqtt_storage::state::owner::{Holder, owner_of};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use mqtt::live::Ticket;
-use mqtt::message::Qos;
-use mqtt::reason::ReasonCode;
-use mqtt::session::PartitionName;
-use node::shard::{Shard, ShardId};
-use runtime::notify::Notify;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::encode::Delivery;
+use mqtt_wire::message::Qos;
+use mqtt_wire::reason::ReasonCode;
 
-use crate::base::limits::MQTT_ACKNOWLEDGEMENT_DELAY;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, Orphan, send, wait_for_room};
 use crate::client::sender;
 use crate::routing::shares::{self, Given, Joining};
-use crate::state::owner::{Holder, owner_of};
 
 /// Acknowledgements for the groups of other shards, by owner. They only move a cursor that is
 /// stored later, so they are sent together: after a short time, or before a member leaves.

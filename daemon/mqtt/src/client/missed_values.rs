@@ -9,19 +9,20 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::log::rules;
+use daemon_mqtt_storage::state::desired;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
 use mqtt::retained::{Backlog, DesiredValue};
-use mqtt::session::{PartitionName, Session};
-use node::shard::Shard;
-use runtime::task;
+use mqtt::session::Session;
+use mqtt_mapping::partition::PartitionName;
 
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, schedule_save};
 use crate::client::owed::Values;
 use crate::client::{ClientState, subscribe};
-use crate::log::rules;
 use crate::routing::live::cut::Offsets;
-use crate::state::desired;
 
 /// One subscriber's state.
 pub(crate) struct MissedValues {

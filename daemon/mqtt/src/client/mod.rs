@@ -25,18 +25,18 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use backpressure::memory_budget::MemoryBudget;
+use daemon_mqtt_storage::base::limits::MQTT_LOG_READERS_MAX;
+use daemon_mqtt_storage::state::owner::Holder;
+use daemon_node::shard::{CallAnswer, ConnectionId, Shard};
 use mqtt::connection::ConnectionOptions;
-use mqtt::message::Qos;
-use mqtt::reason::ReasonCode;
 use mqtt::store::Registry;
-use node::shard::{CallAnswer, ConnectionId, Shard};
-use runtime::memory_budget::MemoryBudget;
+use mqtt_wire::message::Qos;
+use mqtt_wire::reason::ReasonCode;
 
 use self::connection::MqttConnection;
 use self::connection::responses::Responses;
 use self::deliver::{ResumeQueue, SharedWindow, Unsaved};
-use crate::base::limits::MQTT_LOG_READERS_MAX;
-use crate::state::owner::Holder;
 
 /// Records that a client has connected, or with a reason that its connection has ended.
 type ReportActivity = fn(&Rc<Shard>, &MqttConnection, Option<ReasonCode>);

@@ -6,33 +6,33 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_config::pool::{Kind, prices};
+use daemon_mqtt_storage::base::limits::{MQTT_COMMIT_WAIT, MQTT_TAKEOVER_PAUSE};
+use daemon_mqtt_storage::base::{BaseState, refusals, role, stall};
+use daemon_mqtt_storage::state::owner::{Holder, owner_of};
+use daemon_mqtt_storage::state::{StoredState, sessions};
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use mqtt::connection::OpenedSession;
 use mqtt::gaps::Gaps;
-use mqtt::message::Message;
 use mqtt::ordering::closing::{self, Closed};
-use mqtt::packet::Connect;
-use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::{Kept, Resumed};
-use node::controller;
-use node::losses::Cause;
-use node::memory::{Kind, prices};
-use node::shard::Shard;
-use runtime::task;
+use mqtt_wire::message::Message;
+use mqtt_wire::packet::Connect;
+use mqtt_wire::reason::ReasonCode;
 use security::acl::Operation;
-use storage::Urgency;
+use storage_journal::flush::Urgency;
+use storage_policy::losses::Cause;
 use tracing::debug;
 
-use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_TAKEOVER_PAUSE};
-use crate::base::{BaseState, refusals, role, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::successor::Successor;
 use crate::client::turns::{run_in_turn, turn_size};
 use crate::client::{ClientState, member, registry, users, wills};
 use crate::routing::router::offline;
-use crate::state::owner::{Holder, owner_of};
-use crate::state::{StoredState, sessions};
 
 /// A session that was opened.
 pub(crate) struct Opened {

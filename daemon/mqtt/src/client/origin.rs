@@ -1,13 +1,12 @@
 //! Keeps other web sites from using a browser against a WebSocket listener; see [`web::guard`].
 
-use access::Client;
-use config::WebSocketOrigins;
-use config::tls::file_set::certified_hosts;
-use mqtt::websocket::Handshake;
-use node::shard::Shard;
+use daemon_access::Client;
+use daemon_config::WebSocketOrigins;
+use daemon_config::tls::file_set::certified_hosts;
+use daemon_mqtt_storage::base::refusals;
+use daemon_node::shard::Shard;
+use mqtt_wire::websocket::Handshake;
 use web::guard::{Exposure, Source};
-
-use crate::base::refusals;
 
 /// Whether a client may open a WebSocket. A refusal is reported with its origin.
 pub(super) fn admit(shard: &Shard, client: &Client, handshake: &Handshake<'_>) -> bool {

@@ -12,29 +12,30 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::encode::Delivery;
-use mqtt::lazy::Lazy;
-use mqtt::live::CutId;
-use mqtt::message::Qos;
-use mqtt::retained::{Backlog, DesiredValue, Missing, Snapshot};
-use mqtt::session::{PartitionName, Subscription};
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::disk::Clock as _;
-
-use crate::base::limits::{
+use daemon_mqtt_storage::base::limits::{
     MQTT_DESIRED_POLL_INTERVAL, MQTT_EARLIER_POLL_INTERVAL, MQTT_EARLIER_STALL_MAX,
     MQTT_FILTERS_PER_TURN, MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_REMOTE_PAGES,
 };
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_mqtt_storage::state::retained::{LoadedPage, StateAtCut};
+use daemon_mqtt_storage::state::{desired, retained};
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use mqtt::lazy::Lazy;
+use mqtt::live::CutId;
+use mqtt::retained::{Backlog, DesiredValue, Missing, Snapshot};
+use mqtt::session::Subscription;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::encode::Delivery;
+use mqtt_wire::message::Qos;
+use storage_segments::disk::Clock as _;
+
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, coalesce, schedule_save, send, wait_for_room};
 use crate::client::subscribe;
-use crate::log::messages::Deliverable;
 use crate::routing::live::Receiver as _;
 use crate::routing::live::cut::Offsets;
-use crate::state::desired;
-use crate::state::retained::{self, LoadedPage, StateAtCut};
 
 /// The retained messages that a connection still has to send.
 #[derive(Default)]

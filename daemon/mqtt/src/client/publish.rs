@@ -25,23 +25,27 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::limits::READ_BUFFER_BYTES;
+use backpressure::memory_budget::Reservation;
+use daemon_access::limits::READ_BUFFER_BYTES;
+use daemon_mqtt_storage::base::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::{BaseState, refusals, stall};
+use daemon_mqtt_storage::log::topics::Found;
+use daemon_mqtt_storage::log::{device_time, rules, topics};
+use daemon_mqtt_storage::state::retained::Admission;
+use daemon_mqtt_storage::state::{StoredState, retained};
+use daemon_node::ingest::is_name_transformed;
+use daemon_node::shard::Shard;
 use mqtt::connection::{Obtained, Wait};
 use mqtt::inbound::PublishToken;
-use mqtt::mapping::{Publisher, Target};
-use mqtt::message::{Message, Qos};
-use mqtt::reason::ReasonCode;
-use mqtt::record::RecordParts;
-use mqtt::view::MessageView;
-use node::ingest::is_name_transformed;
-use node::losses::Cause;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
+use mqtt_mapping::mapping::{Publisher, Target};
+use mqtt_mapping::record::RecordParts;
+use mqtt_wire::message::{Message, Qos};
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::view::MessageView;
+use storage_policy::losses::Cause;
 use tracing::warn;
 
-use crate::base::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
-use crate::base::partitions::PartitionRef;
-use crate::base::{BaseState, refusals, stall};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::intake::batcher::Member;
@@ -49,11 +53,7 @@ use crate::intake::faults::is_without_controller;
 use crate::intake::own_record::retaining;
 use crate::intake::unstorable::{count_acknowledged, drop_message};
 use crate::intake::{IntakeState, exact};
-use crate::log::topics::{self, Found};
-use crate::log::{device_time, rules};
 use crate::routing::live;
-use crate::state::StoredState;
-use crate::state::retained::{self, Admission};
 
 /// Whether a publish was taken.
 #[derive(PartialEq, Eq)]
@@ -435,7 +435,7 @@ fn route(
         return Err(Obstacle::Wait);
     }
     if !connection.may_publish(shard, "PUBLISH", client_id, topic) {
-        crate::log::flows::count_denied(shard, topic);
+        daemon_mqtt_storage::log::flows::count_denied(shard, topic);
         // A client without any right has no later message to block, and may send this one after
         // all, with its first ACL or its new password.
         let is_final = connection.session.access(shard).has_mqtt_rights();
@@ -488,7 +488,7 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
         refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
         if is_without_controller(&shard, code) {
             connection.give_up(&shard);
-        } else if name == mqtt::mapping::CATCH_ALL_TOPIC {
+        } else if name == mqtt_mapping::mapping::CATCH_ALL_TOPIC {
             connection.end(&shard, ReasonCode::QuotaExceeded);
         }
         Obtained::Fallback

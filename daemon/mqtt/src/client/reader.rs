@@ -11,14 +11,14 @@
 use std::pin::Pin;
 use std::rc::Rc;
 
-use access::Session;
-use access::inflow::ClientReader;
-use mqtt::tls_records::RecordSplitter;
-use node::shard::{ConnectionId, Shard};
-use runtime::backpressure::limits::SMALL_BUFFER_BYTES;
-use runtime::stream::Stream;
+use backpressure::limits::SMALL_BUFFER_BYTES;
+use daemon_access::Session;
+use daemon_access::inflow::ClientReader;
+use daemon_mqtt_storage::base::{BaseState, refusals, stall};
+use daemon_node::shard::{ConnectionId, Shard};
+use daemon_runtime::stream::Stream;
+use mqtt_wire::tls_records::RecordSplitter;
 
-use crate::base::{BaseState, refusals, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::sender::Sender;
 use crate::client::turns::{run_in_turn, turn_size};

@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
+use daemon_mqtt_storage::state::owner::{Holder, owner_of};
+use daemon_mqtt_storage::state::{StoredState, sessions};
+use daemon_node::shard::{CallAnswer, Shard};
+use daemon_runtime::task;
 use mqtt::session::Session;
 use mqtt::store::Granted;
-use node::shard::{CallAnswer, Shard};
-use runtime::task;
 use security::access::Access;
 use security::acl::ANONYMOUS;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::state::owner::{Holder, owner_of};
-use crate::state::{StoredState, sessions};
 
 /// Stands for a user in a [`Holder`]. The hash has a secret key, so no name can be chosen to match.
 pub(crate) fn user_key(user: &str) -> u64 {

@@ -13,22 +13,26 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use backpressure::memory_budget::Reservation;
+use daemon_mqtt_storage::base::limits::{
+    MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES, MQTT_SUBSCRIPTIONS_MAX,
+};
+use daemon_mqtt_storage::base::stall::Purpose;
+use daemon_mqtt_storage::base::{refusals, role, stall};
+use daemon_mqtt_storage::state::retained::StateAtCut;
+use daemon_mqtt_storage::state::{retained, sessions};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::connection::{Obtained, Wait};
-use mqtt::filter::{is_shared, split_shared};
 use mqtt::limits::SESSION_REWRITTEN_SUBSCRIPTIONS_MAX;
 use mqtt::live::CutId;
-use mqtt::message::Qos;
-use mqtt::packet::{FilterRequest, RetainHandling, Subscribe, Unsubscribe};
-use mqtt::reason::ReasonCode;
 use mqtt::session::{Session, Subscription};
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::task;
-use storage::disk::Clock as _;
+use mqtt_wire::filter::{is_shared, split_shared};
+use mqtt_wire::message::Qos;
+use mqtt_wire::packet::{FilterRequest, RetainHandling, Subscribe, Unsubscribe};
+use mqtt_wire::reason::ReasonCode;
+use storage_segments::disk::Clock as _;
 
-use crate::base::limits::{MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES, MQTT_SUBSCRIPTIONS_MAX};
-use crate::base::stall::{self, Purpose};
-use crate::base::{refusals, role};
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{self, Deliveries};
 use crate::client::owed::Values;
@@ -37,8 +41,6 @@ use crate::client::{ClientState, member, missed_values, open, owed, sys};
 use crate::routing::RoutingState;
 use crate::routing::live::cut::Cut;
 use crate::routing::live::{Receiver as _, successors};
-use crate::state::retained::{self, StateAtCut};
-use crate::state::sessions;
 
 /// Starts the subscriptions of a SUBSCRIBE now. SUBACK follows, and then what is retained.
 pub(crate) fn subscribe(

@@ -14,18 +14,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mqtt::packet::Connect;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::task;
-use storage::disk::Clock as _;
+use daemon_mqtt_storage::base::limits::MQTT_SUCCESSOR_CONNACK_WAIT;
+use daemon_mqtt_storage::base::refusals;
+use daemon_mqtt_storage::state::StoredState;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use mqtt_wire::packet::Connect;
+use mqtt_wire::reason::ReasonCode;
+use storage_segments::disk::Clock as _;
 
-use crate::base::limits::MQTT_SUCCESSOR_CONNACK_WAIT;
-use crate::base::refusals;
 use crate::client::connection::MqttConnection;
 use crate::client::{ClientState, registry};
-use crate::state::StoredState;
-use crate::state::owner::owner_of;
 
 /// A connection that found its identifier in use.
 pub(crate) struct Successor<'a> {

@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::encode::Delivery;
-use mqtt::filter::matches;
-use mqtt::message::Message;
-use mqtt::record::{Provenance, StoredMessage};
-use mqtt::session::PartitionName;
+use daemon_mqtt_storage::base::limits::MQTT_SYS_INTERVAL;
+use daemon_mqtt_storage::base::{BaseState, now_ms};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_mqtt_storage::state::StoredState;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use mqtt::sys::{Statistics, is_in_tree};
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::{Provenance, StoredMessage};
+use mqtt_wire::encode::Delivery;
+use mqtt_wire::filter::matches;
+use mqtt_wire::message::Message;
 
-use crate::base::limits::MQTT_SYS_INTERVAL;
-use crate::base::{BaseState, now_ms};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, send, wait_for_room};
-use crate::log::messages::Deliverable;
-use crate::state::StoredState;
 
 /// The state of one subscriber's task.
 #[derive(Default)]

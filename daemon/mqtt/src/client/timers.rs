@@ -9,11 +9,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_mqtt_storage::base::now_ms;
+use daemon_node::shard::{ConnectionId, Shard};
+use daemon_runtime::notify::Notify;
 use mqtt::deadlines::Deadlines;
-use node::shard::{ConnectionId, Shard};
-use runtime::notify::Notify;
 
-use crate::base::now_ms;
 use crate::client::ClientState;
 
 /// Time in ms that a large packet may take while its memory is kept.

@@ -6,11 +6,10 @@
 use std::pin::Pin;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::memory_budget::{MemoryBudget, Reservation};
-use runtime::task;
-
-use crate::base::limits::{MQTT_PLAN_BYTES_PER_TURN, MQTT_TURN_TIME_MAX};
+use backpressure::memory_budget::{MemoryBudget, Reservation};
+use daemon_mqtt_storage::base::limits::{MQTT_PLAN_BYTES_PER_TURN, MQTT_TURN_TIME_MAX};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 
 /// The budgets count clients, not bytes. Each step has its own, since one may wait for another.
 pub(crate) struct ClientTurns {

@@ -12,29 +12,29 @@ use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use access::{Client, Listener};
-use config::listener::Authentication;
+use daemon_access::{Client, Listener};
+use daemon_config::listener::Authentication;
+use daemon_mqtt_storage::base::{refusals, role};
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::{StoredState, sessions};
+use daemon_node::shard::{ConnectionId, Protocol, Shard};
+use daemon_runtime::lock::lock;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::order::CollectByInsert;
 use mqtt::limits::{SESSION_ABANDONED_MS, SESSIONS_KEPT};
-use mqtt::packet::Connect;
-use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
-use node::losses::Cause;
-use node::shard::{ConnectionId, Protocol, Shard};
-use runtime::lock::lock;
-use runtime::sys::socket;
-use runtime::task;
+use mqtt_wire::packet::Connect;
+use mqtt_wire::reason::ReasonCode;
 use security::acl::Operation;
 use security::revocation::is_disconnected;
 use security::user::default_share;
+use storage_policy::losses::Cause;
 use tracing::info;
 
-use crate::base::{refusals, role};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::routing::router::offline;
-use crate::state::owner::owner_of;
-use crate::state::{StoredState, sessions};
 
 /// Users and client identifiers whose first session is being opened.
 static OPENING: Mutex<BTreeSet<(Arc<str>, Arc<str>)>> = Mutex::new(BTreeSet::new());

@@ -6,21 +6,21 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use cluster::forward::Sequence;
+use daemon_mqtt_storage::base::role;
+use daemon_mqtt_storage::log::rules;
+use daemon_mqtt_storage::state::retained::{admit, current, retain, wait_until_loaded};
+use daemon_node::shard::Shard;
+use daemon_node_base::append::Author;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use mqtt::mapping::Publisher;
-use mqtt::message::{Message, Qos};
-use node::partition::Author;
-use node::peers::Sequence;
-use node::shard::Shard;
+use mqtt_mapping::mapping::Publisher;
+use mqtt_wire::message::{Message, Qos};
 use serde::{Deserialize, Serialize};
-use storage::Urgency;
+use storage_journal::flush::Urgency;
 
-use crate::base::role;
 use crate::intake::direct::DirectBatch;
 use crate::intake::own_record::{OwnRecord, place_of, retaining};
-use crate::log::rules;
-use crate::state::retained::{admit, current, retain, wait_until_loaded};
 
 /// The client identifier in the record, and `{client}` in the rules.
 const CLIENT_ID: &str = "sluice-page";

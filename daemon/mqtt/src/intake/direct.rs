@@ -3,19 +3,19 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use node::append::{append_request, own_request, verdict};
-use node::partition::{AppendRequest, AppendResult, Author};
-use node::peers::{Order, Sequence};
-use node::shard::Shard;
-use runtime::promise::{Promise, promise};
-use runtime::task;
-use storage::Urgency;
+use cluster::forward::Sequence;
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::log::forward;
+use daemon_mqtt_storage::log::rules::Appending;
+use daemon_node::append::{append_request, own_request, verdict};
+use daemon_node::peers::Order;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendRequest, AppendResult, Author};
+use daemon_runtime::promise::{Promise, promise};
+use daemon_runtime::task;
+use storage_journal::flush::Urgency;
 
-use crate::base::partitions::PartitionRef;
-use crate::log::forward;
-use crate::log::rules::Appending;
 use crate::routing::live::{checked, publisher};
-use crate::state::retained;
 
 /// A finished batch of messages.
 pub struct DirectBatch {
@@ -30,7 +30,7 @@ pub struct DirectBatch {
     /// How long it may wait for others on flash.
     pub urgency: Urgency,
     /// Those of its messages that are to be retained.
-    pub retained: Vec<retained::Ticket>,
+    pub retained: Vec<mqtt::retained::Ticket>,
 }
 
 impl DirectBatch {

@@ -2,15 +2,14 @@
 
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::refusals;
+use daemon_node::ingest::{is_name_transformed, judges_records};
+use daemon_node::shard::Shard;
+use daemon_node_base::append::AppendFault;
 use kafka_lite::error_code::ErrorCode;
-use mqtt::reason::ReasonCode;
 use mqtt::store::Outcome;
-use node::ingest::{is_name_transformed, judges_records};
-use node::partition::AppendFault;
-use node::shard::Shard;
-
-use crate::base::partitions::PartitionRef;
-use crate::base::refusals;
+use mqtt_wire::reason::ReasonCode;
 
 /// Whether a batch whose append failed may be in the log after all.
 pub(crate) fn outcome_of(fault: &AppendFault) -> Outcome {

@@ -12,7 +12,7 @@ pub(crate) mod unstorable;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use node::shard::Shard;
+use daemon_node::shard::Shard;
 
 /// What this folder keeps on one shard.
 #[derive(Default)]

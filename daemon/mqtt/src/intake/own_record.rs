@@ -3,19 +3,19 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::log::topics::Found;
+use daemon_mqtt_storage::log::{device_time, rules, topics};
+use daemon_mqtt_storage::state::StoredState;
+use daemon_mqtt_storage::state::retained::{Admission, Retaining};
+use daemon_node::shard::Shard;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BuildError};
-use mqtt::mapping::{Publisher, Target};
-use mqtt::message::Message;
-use mqtt::record::RecordParts;
-use node::shard::Shard;
+use mqtt_mapping::mapping::{Publisher, Target};
+use mqtt_mapping::record::RecordParts;
+use mqtt_wire::message::Message;
 
-use crate::base::partitions::PartitionRef;
 use crate::intake::faults::is_without_controller;
-use crate::log::topics::{self, Found};
-use crate::log::{device_time, rules};
-use crate::state::StoredState;
-use crate::state::retained::{Admission, Retaining};
 
 /// The error of [`place_of`] for a message that has to wait for a change of rules.
 pub(crate) const RULES_POSTPONED: ErrorCode = ErrorCode::ReassignmentInProgress;

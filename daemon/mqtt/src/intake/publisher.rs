@@ -5,18 +5,17 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::filter::{matches, split_shared};
+use cluster::forward::Sequence;
+use daemon_mqtt_storage::base::limits::MQTT_EXACT_TOPICS_BYTES_MAX;
+use daemon_mqtt_storage::base::turn::UnderWay;
+use daemon_node::cadence::WriteCadence;
+use daemon_node::shard::Shard;
 use mqtt::inbound::PublishToken;
 use mqtt::ordering::{Turn, Turns};
-use mqtt::packet::Subscribe;
-use mqtt::reason::ReasonCode;
 use mqtt::store::Intents;
-use node::cadence::WriteCadence;
-use node::peers::Sequence;
-use node::shard::Shard;
-
-use crate::base::limits::MQTT_EXACT_TOPICS_BYTES_MAX;
-use crate::base::turn::UnderWay;
+use mqtt_wire::filter::{matches, split_shared};
+use mqtt_wire::packet::Subscribe;
+use mqtt_wire::reason::ReasonCode;
 
 /// The unfinished publishes of one connection.
 #[derive(Default)]

@@ -6,20 +6,21 @@
 use std::fmt::Display;
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::refusals;
+use daemon_mqtt_storage::log::topics;
+use daemon_node::losses;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::AppendFault;
 use kafka_lite::error_code::ErrorCode;
-use mqtt::framing::FramingError;
-use mqtt::reason::ReasonCode;
-use node::losses::{self, Cause, Recipient, RecipientKind};
-use node::partition::AppendFault;
-use node::shard::Shard;
-use storage::disk::Clock as _;
+use mqtt_wire::framing::FramingError;
+use mqtt_wire::reason::ReasonCode;
+use storage_policy::losses::{Cause, Recipient, RecipientKind};
+use storage_segments::disk::Clock as _;
 
-use crate::base::partitions::PartitionRef;
-use crate::base::refusals;
 use crate::intake::IntakeState;
 use crate::intake::faults::is_rejected;
 use crate::intake::publisher::PublishingClient;
-use crate::log::topics;
 
 /// Reports a message that is dropped. False if the client gets a refusal instead.
 pub(crate) fn drop_message(

@@ -6,7 +6,7 @@ pub mod shares;
 
 use std::rc::Rc;
 
-use node::shard::Shard;
+use daemon_node::shard::Shard;
 
 /// The calls that live delivery makes to the batcher, whose batches it announces.
 pub(crate) struct BatcherCalls {

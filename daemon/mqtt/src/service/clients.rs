@@ -5,17 +5,17 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::reason::ReasonCode;
+use daemon_mqtt_storage::base::now_ms;
+use daemon_mqtt_storage::state::StoredState;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_node::shard::Shard;
 use mqtt::session::Subscription;
-use node::shard::Shard;
+use mqtt_wire::reason::ReasonCode;
 
-use crate::base::now_ms;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::routing::router::offline;
 use crate::service::status::ClientStatus;
-use crate::state::StoredState;
-use crate::state::owner::owner_of;
 
 pub use crate::routing::router::Backlog;
 

@@ -4,25 +4,27 @@
 
 use std::rc::Rc;
 
+use cluster::Leadership;
+use daemon_mqtt_storage::base::limits::{
+    MQTT_HAND_OVER_WAIT, MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL,
+};
+use daemon_mqtt_storage::base::role::term;
+use daemon_mqtt_storage::base::{BaseState, refusals, role};
+use daemon_mqtt_storage::log::LogState;
+use daemon_mqtt_storage::state::{StoredState, retained, sessions};
+use daemon_node::controller;
+use daemon_node::partition::Partition;
+use daemon_node::route::{Route, route};
+use daemon_node::shard::Shard;
+use daemon_node::state::{self, Acks};
+use daemon_runtime::task;
 use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use mqtt::ordering::home::{Role, Shards, Tenure};
 use mqtt::ordering::{self};
-use node::controller;
-use node::partition::{Leadership, Partition};
-use node::route::{Route, route};
-use node::shard::Shard;
-use node::state::{self, Acks};
-use runtime::task;
 use tracing::{info, warn};
 
-use crate::base::limits::{MQTT_HAND_OVER_WAIT, MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
-use crate::base::{BaseState, refusals, role};
 use crate::client::{ClientState, wills};
-use crate::log::LogState;
 use crate::service::{MqttService, events};
-use crate::state::{StoredState, retained, sessions};
-
-pub use crate::base::role::{is_here, is_loaded, term};
 
 /// The node that is the home, or is about to be.
 pub fn node(shard: &Shard) -> Option<i32> {

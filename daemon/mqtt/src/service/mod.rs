@@ -18,31 +18,32 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Config;
-use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic};
-use mqtt::mapping::Target;
-use mqtt::message::Qos;
-use mqtt::ordering::Turns;
-use mqtt::reason::ReasonCode;
-use node::partition::{Leadership, Partition};
-use node::shard::Shard;
-use node::shard::service::{Loading, Service, Services};
-use node::state::Acks;
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
-use security::kafka::publish::SubscribedTopic;
-use storage::disk::Clock as _;
-
-use crate::base::limits::{
+use backpressure::memory_budget::MemoryBudget;
+use cluster::Leadership;
+use daemon_config::Config;
+use daemon_mqtt_storage::base::limits::{
     MQTT_EXPIRY_INTERVAL, MQTT_MEMORY_RECORD_INTERVAL, MQTT_RELAY_OPENINGS_MAX,
 };
-use crate::base::metrics::Gauges;
-use crate::base::{BaseState, now_ms, refusals, role};
+use daemon_mqtt_storage::base::metrics::Gauges;
+use daemon_mqtt_storage::base::{BaseState, now_ms, refusals, role};
+use daemon_mqtt_storage::log::{LogState, flows, leader_reads, rules};
+use daemon_mqtt_storage::state::{StoredState, desired, retained, sessions};
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::{Loading, Service, Services};
+use daemon_node::state::Acks;
+use daemon_runtime::task;
+use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic};
+use mqtt::ordering::Turns;
+use mqtt_mapping::mapping::Target;
+use mqtt_wire::message::Qos;
+use mqtt_wire::reason::ReasonCode;
+use security::kafka::publish::SubscribedTopic;
+use storage_segments::disk::Clock as _;
+
 use crate::client::{ClientState, connection, deliver, timers, users, wills};
 use crate::intake::{IntakeState, batcher, exact};
-use crate::log::{LogState, flows, leader_reads, rules};
 use crate::routing::{BatcherCalls, RoutingState, live, router, shares};
-use crate::state::{StoredState, desired, retained, sessions};
 
 /// MQTT on one shard.
 pub struct MqttService {
@@ -202,7 +203,7 @@ impl Service for MqttService {
         partition: &Rc<Partition>,
         leadership: Leadership,
     ) -> Option<Loading> {
-        let open = || node::state::open(shard, partition, leadership, Acks::All);
+        let open = || daemon_node::state::open(shard, partition, leadership, Acks::All);
         match &**partition.topic() {
             MQTT_SESSIONS_TOPIC if shard.is_clustered() => {
                 activity::handle_new_home(shard, leadership.term);
@@ -316,8 +317,8 @@ async fn record_memory(shard: Rc<Shard>) {
             desired::load(&shard).await;
         }
         let is_loaded_home = is_loaded && role::is_here(&shard);
-        let anonymous_bytes = access::ticket::anonymous_mqtt_bytes();
-        node::memory::record_mqtt_home(&shard, is_loaded_home, anonymous_bytes).await;
+        let anonymous_bytes = daemon_access::ticket::anonymous_mqtt_bytes();
+        daemon_node::memory::record_mqtt_home(&shard, is_loaded_home, anonymous_bytes).await;
     }
 }
 

@@ -5,27 +5,27 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
-use kafka_lite::catalog::Topic;
-use mqtt::history::{History, TopicEnds};
-use node::shard::Shard;
-use runtime::task;
-use tracing::{info, warn};
-
-use crate::base::limits::{
+use daemon_mqtt_storage::base::limits::{
     MQTT_RULE_CHANGE_TIMEOUT, MQTT_RULE_ENDS_AT_ONCE, MQTT_RULE_HISTORY_BYTES,
     MQTT_UNREADABLE_PAUSE,
 };
-use crate::base::partitions::{PartitionRef, locate};
-use crate::base::role;
+use daemon_mqtt_storage::base::partitions::{PartitionRef, locate};
+use daemon_mqtt_storage::base::role;
+use daemon_mqtt_storage::log::fetch::{Unreadable, start_offset};
+use daemon_mqtt_storage::log::rules::commit::commit;
+use daemon_mqtt_storage::log::rules::{bypass, history, is_due, state, wanted};
+use daemon_mqtt_storage::log::{LogState, leader_reads, rules};
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use futures_util::future::try_join_all;
+use kafka_lite::catalog::Topic;
+use mqtt_mapping::history::{History, TopicEnds};
+use tracing::{info, warn};
+
 use crate::client::{deliver, missed_values};
-use crate::log::fetch::{Unreadable, start_offset};
-use crate::log::rules::commit::commit;
-use crate::log::rules::{self, bypass, history, is_due, state, wanted};
-use crate::log::{LogState, leader_reads};
 use crate::routing::shares;
 use crate::service::rule_upgrade;
-use crate::state::sessions;
 
 pub(super) fn start(shard: &Rc<Shard>) {
     task::spawn(follow(Rc::clone(shard), rules::start(shard)));

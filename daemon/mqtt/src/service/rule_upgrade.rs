@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::partitions::locate;
+use daemon_mqtt_storage::log::fetch::{fetch, for_each_record};
+use daemon_mqtt_storage::state::{StoredState, sessions};
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::Topic;
-use mqtt::history::TopicEnds;
-use mqtt::record::CLIENT;
-use mqtt::session::{Cursor, PartitionName};
-use node::shard::Shard;
+use mqtt::session::Cursor;
+use mqtt_mapping::history::TopicEnds;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::CLIENT;
 
-use crate::base::partitions::locate;
-use crate::log::fetch::{fetch, for_each_record};
 use crate::routing::RoutingState;
 use crate::service::MqttService;
-use crate::state::{StoredState, sessions};
 
 /// The topics beside `known` in which a client's message waits for a session or a bridge.
 pub(crate) async fn abandoned_topics(shard: &Rc<Shard>, known: &[TopicEnds]) -> Vec<Arc<Topic>> {

@@ -3,18 +3,18 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::state::StoredState;
+use daemon_mqtt_storage::state::sessions::SessionEvents;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use futures_util::future::LocalBoxFuture;
 use mqtt::session::{Session, SessionFormatError, SessionKey};
-use node::losses::Cause;
-use node::shard::Shard;
-use runtime::task;
+use storage_policy::losses::Cause;
 
 use crate::client::wills;
 use crate::routing::router::{offline, scanner};
 use crate::routing::shares;
 use crate::service::MqttService;
-use crate::state::StoredState;
-use crate::state::sessions::SessionEvents;
 
 pub(super) struct Dispatcher;
 

@@ -2,16 +2,19 @@
 
 use std::rc::Rc;
 
-use node::health::journal_progress;
-use node::shard::{Shard, ShardId};
-use runtime::task;
-use storage::disk::Clock as _;
-
-use crate::base::limits::{MQTT_STALL_POLL_INTERVAL, MQTT_STALL_SUSPICION_TIME, MQTT_STALL_TIME};
-use crate::base::stall::{
-    self, Cause, is_disk_full, is_stalled, is_watched, suspect, wait_for_end,
+use daemon_mqtt_storage::base::limits::{
+    MQTT_STALL_POLL_INTERVAL, MQTT_STALL_SUSPICION_TIME, MQTT_STALL_TIME,
 };
-use crate::base::{BaseState, refusals};
+use daemon_mqtt_storage::base::stall::{
+    Cause, is_disk_full, is_stalled, is_watched, suspect, wait_for_end,
+};
+use daemon_mqtt_storage::base::{BaseState, refusals, stall};
+use daemon_node::health::journal_progress;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::task;
+use storage_segments::disk::Clock as _;
+
 use crate::client::ClientState;
 use crate::intake::exact;
 use crate::routing::live::publisher;

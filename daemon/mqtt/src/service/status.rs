@@ -4,16 +4,16 @@
 
 use std::rc::Rc;
 
-use node::shard::Shard;
+use daemon_mqtt_storage::base::metrics::Totals;
+use daemon_mqtt_storage::base::{BaseState, live_setting, now_ms};
+use daemon_mqtt_storage::state::StoredState;
+use daemon_node::shard::Shard;
 
-use crate::base::metrics::Totals;
-use crate::base::{BaseState, live_setting, now_ms};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::routing::RoutingState;
 use crate::routing::shares::ShareStatus;
 use crate::service::MqttService;
-use crate::state::StoredState;
 
 /// One shard's part.
 #[derive(Clone, Debug, Default)]

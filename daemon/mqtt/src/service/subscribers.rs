@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::role;
+use daemon_node::shard::Shard;
 use health::subscribers::Unreceived;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
-use node::shard::Shard;
-use storage::disk::Clock as _;
+use storage_segments::disk::Clock as _;
 
-use crate::base::role;
 use crate::client::ClientState;
 use crate::routing::RoutingState;
 

@@ -14,9 +14,9 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use runtime::lock::lock;
-use runtime::sys::socket;
-use runtime::task;
+use daemon_runtime::lock::lock;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use security::admission::{Decision, Places, Slots};
 use security::penalty::Penalties;
 

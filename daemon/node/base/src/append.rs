@@ -5,7 +5,8 @@ use cluster::Refusal;
 use cluster::forward::Sequence;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::ProduceFault;
-use storage::{AppendError, Urgency};
+use storage::AppendError;
+use storage_journal::flush::Urgency;
 
 /// A batch to append.
 #[derive(Clone, Debug)]

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use config::plan::ShardPlan;
-use runtime::backpressure::input::InputBudgets;
-use runtime::memory_budget::{MemoryBudget, Reservation};
-use runtime::metrics::{Collector, Family, Kind};
+use backpressure::input::InputBudgets;
+use backpressure::memory_budget::{MemoryBudget, Reservation};
+use daemon_config::plan::ShardPlan;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 
 use super::pace::Pace;
 use crate::limits::{

@@ -13,11 +13,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, Once};
 use std::time::{Duration, Instant};
 
+use daemon_runtime::event_rate::EventRate;
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{Collector, Family, Kind};
 use health::incidents::LimitFacts;
-use runtime::event_rate::EventRate;
-pub use runtime::event_rate::WARNING_INTERVAL;
-use runtime::lock::lock;
-use runtime::metrics::{Collector, Family, Kind};
 use tracing::warn;
 
 /// Least time between two updates of a limit's example, which each format a detail and take a lock.

@@ -8,7 +8,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use runtime::memory_budget::MemoryBudget;
+use backpressure::memory_budget::MemoryBudget;
 
 /// The queue for one kind of work, which has its own unit.
 #[derive(Debug)]

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::fmt::{self, Display};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use config::pool::{Kind, Ledger};
+use daemon_config::pool::{Kind, Ledger};
+use daemon_runtime::lock::lock;
+use daemon_runtime::metrics::{self, Collector, Family};
 use health::text::size;
-use runtime::lock::lock;
-use runtime::metrics::{self, Collector, Family};
 
 /// The memory for everything that stays. No record takes its lock.
 #[derive(Debug)]

@@ -7,16 +7,16 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use clock_timeline::Timeline;
+use daemon_node_base::limits::{
+    TIMELINE_EXCHANGE_INTERVAL, TIMELINE_EXCHANGE_TIMEOUT, TIMELINE_REFRESH_INTERVAL,
+};
+use daemon_runtime::task;
 use kafka_lite::serialize::to_postcard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::timeline::{await_delivery, update};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limits::{
-    TIMELINE_EXCHANGE_INTERVAL, TIMELINE_EXCHANGE_TIMEOUT, TIMELINE_REFRESH_INTERVAL,
-};
 use crate::peers::{self, Call, CallError};
 use crate::shard::Shard;
 

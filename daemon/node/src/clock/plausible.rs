@@ -7,8 +7,8 @@
 
 use std::rc::Rc;
 
+use daemon_runtime::task;
 use kafka_lite::wall_clock::{ClockTag, Correction};
-use runtime::task;
 
 use crate::entries;
 use crate::shard::Shard;

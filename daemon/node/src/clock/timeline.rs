@@ -8,17 +8,17 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use clock_timeline::{CentreReading, LegacyTimeline, Sample, Timeline};
+use daemon_node_base::limits::{DELIVERY_CHECK_INTERVAL, MARKED_WARNING_TIME};
+use daemon_runtime::lock::lock;
+use daemon_runtime::sys::clock::{boot_id, boot_ms, has_time_service, is_synchronized};
+use daemon_runtime::task;
 use kafka_lite::serialize::to_postcard;
 use kafka_lite::wall_clock::{self, CLOCK_TOLERANCE_MS, ClockStatus, ClockTag};
-use runtime::lock::lock;
-use runtime::sys::clock::{boot_id, boot_ms, has_time_service, is_synchronized};
-use runtime::task;
-use storage::readers::{Lag, ReaderKind};
+use storage_policy::readers::{Lag, ReaderKind};
 use tracing::info;
 
 use super::{exchange, spawn_save};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limits::{DELIVERY_CHECK_INTERVAL, MARKED_WARNING_TIME};
 use crate::shard::Shard;
 
 /// A due time that has passed even in the first seconds of the process.
@@ -236,7 +236,7 @@ fn publish(shard: &Shard, timeline: &mut Timeline) -> bool {
     if clock.was_agreed.load(SeqCst) {
         timeline.open_period();
     }
-    config::tls::validity::set_time(timeline.certificate_time());
+    daemon_config::tls::validity::set_time(timeline.certificate_time());
     let since_ms = timeline.unsynchronized_since_ms().map_or(0, |ms| ms.max(1));
     clock.unsynchronized_since_ms.store(since_ms, SeqCst);
     let new = timeline.status();

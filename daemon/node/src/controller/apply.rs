@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cluster::control::MembershipRefusal;
+use daemon_runtime::task;
 use kafka_lite::catalog::Applied;
-use runtime::task;
 use tracing::info;
 
 use super::Controller;

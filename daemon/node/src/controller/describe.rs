@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_runtime::task;
 use replication::NodeId;
-use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use super::CONTROLLER_SHARD;

@@ -8,15 +8,15 @@ use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use cluster::controller::encode_change;
+use daemon_runtime::event_rate::WARNING_INTERVAL;
+use daemon_runtime::task;
 use kafka_lite::catalog::{Catalog, Command, TopicId};
 use kafka_lite::error_code::ErrorCode;
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
 use super::{Controller, PlanContext, explain};
 use crate::append::{Location, append_and_wait};
-use crate::limit_events::WARNING_INTERVAL;
 use crate::shard::Shard;
 use crate::shard_state::partitions_max;
 use crate::{peers, route};

@@ -29,17 +29,19 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use cluster::controller::{CatalogCopy, CatalogLog};
+use daemon_node_base::ShardId;
+use daemon_node_base::limits::CONTROLLER_QUORUM_TIMEOUT;
+use daemon_runtime::data_directory::Progress;
+use daemon_runtime::io::disk::FileDisk;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::catalog::{
     Catalog, CatalogSnapshot, Command, METADATA_TOPIC, NodeRegistration, Planner, Topic, TopicId,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerIds;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
-use runtime::data_directory::Progress;
-use runtime::io::disk::FileDisk;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::LogConfig;
+use storage_journal::options::LogConfig;
 
 pub use self::describe::{Quorum, QuorumMember, describe_quorum};
 use self::jobs::Job;
@@ -50,9 +52,8 @@ pub use self::recovery::{RecoveredPartition, RecoveryReport, describe_recovery, 
 pub(crate) use self::registration::wait_until_listed;
 pub(crate) use self::roles::overflowed_witnesses;
 pub use self::topics::{ensure_internal_topic, ensure_offsets_topic, ensure_partitions};
-use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
 use crate::partition::{LogEngine, Partition, ShardHost};
-use crate::shard::{Shard, ShardId};
+use crate::shard::Shard;
 use crate::{peers, refusals, route};
 
 /// The shard that the controller lives on.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::CopyProgress;
 use cluster::control::{self, Operation, Plan, plan_operation};
+use daemon_runtime::task;
 use kafka_lite::catalog::Command;
 use kafka_lite::error_code::ErrorCode;
-use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 

@@ -4,15 +4,15 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cluster::Leadership;
 use cluster::controller::{AppendFailure, ControllerNode, Request, Response};
+use daemon_runtime::task;
 use kafka_lite::catalog::Applied;
 use kafka_lite::error_code::ErrorCode;
 use replication::NodeId;
-use runtime::task;
 
 use super::{CONTROLLER_SHARD, Controller};
 use crate::append::append_in;
-use crate::partition::Leadership;
 use crate::peers::{self, Call, CallError};
 use crate::shard::Shard;
 
@@ -93,7 +93,7 @@ impl ControllerNode for OnShard<'_> {
             self.shard,
             &self.controller.partition,
             leadership,
-            storage::Urgency::Prompt,
+            storage_journal::flush::Urgency::Prompt,
             batch,
         )
         .await

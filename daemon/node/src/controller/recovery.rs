@@ -9,15 +9,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::control::plan_recovery;
+use daemon_runtime::task;
 use kafka_lite::catalog::{METADATA_TOPIC, Topic, is_internal};
 use kafka_lite::primitive::Uuid;
-use runtime::task;
 use serde::Serialize;
-use storage::LogKey;
+use storage_policy::losses::{Cause, Certainty, Loss, LostFrom, Recipient};
+use storage_segments::log_key::LogKey;
 use tracing::warn;
 
 use super::{Controller, change};
-use crate::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient};
+use crate::losses;
 use crate::peers;
 use crate::shard::Shard;
 

@@ -8,14 +8,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use cluster::control::{NEW_ADDRESS_DELAY, REPLICATED_NODES_MIN, next_protocol_version};
+use daemon_node_base::limits::CONTROLLER_QUORUM_TIMEOUT;
+use daemon_runtime::data_directory::{Origin, Progress};
+use daemon_runtime::task;
 use kafka_lite::catalog::{Catalog, Command, NodeRegistration, NodeState};
-use runtime::data_directory::{Origin, Progress};
-use runtime::task;
 use tracing::{info, warn};
 
 use super::jobs::Job;
 use super::{Controller, PlanContext, change};
-use crate::limits::CONTROLLER_QUORUM_TIMEOUT;
 use crate::peers;
 use crate::shard::Shard;
 
@@ -201,8 +201,8 @@ fn register(catalog: &Catalog, registration: &NodeRegistration) -> Vec<Command> 
     let mut commands = vec![Command::RegisterNode(registration.clone())];
     // A catalog that was restored from a bucket has topics and no node.
     if catalog.view().nodes().is_empty() && catalog.view().topics().next().is_none() {
-        commands.extend(config::Config::new_cluster_commands());
-        commands.push(config::site::recorded_keys::new_site_command());
+        commands.extend(daemon_config::Config::new_cluster_commands());
+        commands.push(daemon_config::site::recorded_keys::new_site_command());
     }
     commands
 }

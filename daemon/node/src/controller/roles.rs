@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::control::{next_protocol_version, plan_roles};
+use daemon_runtime::task;
 use kafka_lite::catalog::{Catalog, CatalogSnapshot, Command, NodeRole};
-use runtime::task;
 use tracing::{info, warn};
 
 use super::{Controller, PlanContext, change};

@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
+use daemon_runtime::task;
 use kafka_lite::catalog::{
     CatalogFault, Command, NewPartitions, NewTopic, OFFSETS_TOPIC, Planner, TopicId,
 };
 use kafka_lite::error_code::ErrorCode;
-use runtime::task;
 
 use super::change;
 use crate::shard::Shard;

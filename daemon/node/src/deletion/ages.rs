@@ -1,12 +1,12 @@
-//! Applies `storage::age` to partitions: for retention in both tiers, and for compaction.
+//! Applies `storage_policy::age` to partitions: for retention in both tiers, and for compaction.
 
 use std::rc::Rc;
 
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use storage::SegmentFacts;
-use storage::age::{Arrivals, ClockHistory};
-use storage::compaction::CompactionRules;
-use storage::retention::WallClock;
+use storage_policy::age::{Arrivals, ClockHistory};
+use storage_segments::compaction::CompactionRules;
+use storage_segments::retention::WallClock;
+use storage_segments::segment::SegmentFacts;
 
 use super::is_sound;
 use crate::clock::with_ages;

@@ -3,7 +3,7 @@
 //! Housekeeping only requests an eviction. The leader's uploader reads the records back from the
 //! bucket, and then moves the local start, which the followers adopt.
 
-use runtime::task;
+use daemon_runtime::task;
 use storage::ChangeError;
 
 use super::holds;

@@ -1,8 +1,8 @@
 //! The holds of a partition's readers, as each kind of deletion needs them.
 
-use storage::disk::Clock;
+use daemon_node_base::limits::{COMPACTED_BACKLOG_BYTES_MIN, COMPACTION_SHORT_SPACE_PARTS};
+use storage_segments::disk::Clock;
 
-use crate::limits::{COMPACTED_BACKLOG_BYTES_MIN, COMPACTION_SHORT_SPACE_PARTS};
 use crate::partition::Partition;
 use crate::shard::Shard;
 
@@ -31,7 +31,7 @@ pub fn compaction_end(shard: &Shard, partition: &Partition) -> Option<i64> {
     let frees_space = || {
         is_short()
             && has_backlog(COMPACTED_BACKLOG_BYTES_MIN)
-            && when_full(shard, partition) != storage::room::Unmirrored::Stays
+            && when_full(shard, partition) != storage_policy::room::Unmirrored::Stays
     };
     let gives_way = config.cleanup_policy.is_compact
         && partition.is_ready()
@@ -56,13 +56,13 @@ pub fn keep_from(shard: &Shard, partition: &Partition) -> Option<i64> {
 }
 
 /// Whether held records may be deleted when nothing else frees disk space.
-pub fn when_full(shard: &Shard, partition: &Partition) -> storage::room::Unmirrored {
+pub fn when_full(shard: &Shard, partition: &Partition) -> storage_policy::room::Unmirrored {
     // Asking wakes the uploader, so it must be no part of the holds, which the uploader reads.
     let remote = crate::partition::remote_log(shard).filter(|_| partition.tier_state().is_some());
     match remote.is_some_and(|remote| remote.is_uploading(partition))
         && !super::eviction::is_stalling(shard)
     {
-        true => storage::room::Unmirrored::Stays,
+        true => storage_policy::room::Unmirrored::Stays,
         false => partition.holds(shard).when_full(),
     }
 }

@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use runtime::notify::Notify;
-use runtime::task;
-use storage::LogKey;
-use storage::disk::Clock;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
-use crate::partition::{Partition, ReadSignal};
+use crate::partition::Partition;
 use crate::shard::Shard;
 
 /// The highest log start that followers have requested for each partition of a shard.

@@ -3,17 +3,20 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use daemon_node_base::limits::{LOSS_ESTIMATE_DELAY, LOSS_POSITIONS_PAUSE, LOSS_POSITIONS_TIMEOUT};
+use daemon_runtime::task;
 use kafka_lite::catalog::{Applied, MQTT_SESSIONS_TOPIC, Topic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
-use runtime::task;
-use storage::readers::ReaderKind;
-use storage::{LogKey, OnCorruption, join_parts};
+use storage::join_parts;
+use storage_journal::options::OnCorruption;
+use storage_policy::losses::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
+use storage_policy::readers::ReaderKind;
+use storage_segments::log_key::LogKey;
 
-use super::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind, flush, locked, record};
+use super::{flush, locked, record};
 use crate::dead_letter::TOPIC_SUFFIX;
-use crate::limits::{LOSS_ESTIMATE_DELAY, LOSS_POSITIONS_PAUSE, LOSS_POSITIONS_TIMEOUT};
 use crate::partition::Partition;
 use crate::shard::Shard;
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use storage_policy::losses::Report;
 
-use super::{Report, report};
+use super::report;
 use crate::shard::Shard;
 
 pub(super) fn register(zero: &Rc<Shard>) {

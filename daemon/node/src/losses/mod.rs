@@ -6,7 +6,7 @@
 //! Invariants        1. a deletion is recorded, and waits for [`flush`], before it happens.
 //!                   2. a reader that finds records missing reports that too, so a deletion that
 //!                      knew nothing of the reader is not overlooked.
-//! Reading order     `deletion`, `store`, `metrics`. The rules are [`storage::losses`].
+//! Reading order     `deletion`, `store`, `metrics`. The rules are [`storage_policy::losses`].
 
 mod deletion;
 mod metrics;
@@ -19,12 +19,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use daemon_runtime::event_rate::WARNING_INTERVAL;
+use daemon_runtime::lock::lock;
 use kafka_lite::primitive::Uuid;
-use runtime::lock::lock;
-use storage::LogKey;
-use storage::disk::Clock;
-use storage::losses::Ledger;
-pub use storage::losses::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind, Report};
+use storage_policy::losses::{
+    Cause, Certainty, Ledger, Loss, LostFrom, Recipient, RecipientKind, Report,
+};
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 use tracing::warn;
 
 pub(crate) use self::deletion::{
@@ -33,7 +35,6 @@ pub(crate) use self::deletion::{
 pub(crate) use self::store::{Signals, start};
 pub use self::store::{flush, store_last_refusals};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limit_events::WARNING_INTERVAL;
 use crate::shard::Shard;
 
 /// The loss list of a process.

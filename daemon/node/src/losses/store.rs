@@ -6,18 +6,18 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use runtime::notify::Notify;
-use runtime::task;
+use daemon_node_base::limits::{
+    LOSS_COPY_INTERVAL, LOSS_COPY_PAUSE, LOSS_COPY_TIMEOUT, LOSS_FLUSH_TIMEOUT,
+    LOSS_REFUSALS_INTERVAL,
+};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::losses::{CURSOR_PREFIX, Ledger, Versions};
+use storage_policy::losses::{CURSOR_PREFIX, Ledger, Versions};
 use tracing::warn;
 
 use super::{handle_changed, locked, metrics, record, running_ms};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limits::{
-    LOSS_COPY_INTERVAL, LOSS_COPY_PAUSE, LOSS_COPY_TIMEOUT, LOSS_FLUSH_TIMEOUT,
-    LOSS_REFUSALS_INTERVAL,
-};
 use crate::peers::{self, Call};
 use crate::shard::Shard;
 use crate::shard::long_work::Coalesced;

@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::pool::forwarding::{Demand, budget_bytes, fitting_counts};
-use config::pool::{Kind, prices};
+use daemon_config::pool::forwarding::{Demand, budget_bytes, fitting_counts};
+use daemon_config::pool::{Kind, prices};
+use daemon_runtime::lock::lock;
 use kafka_lite::catalog::{CatalogSnapshot, Topic, TopicId};
-use runtime::lock::lock;
+use storage_policy::readers::{Reader, ReaderKind};
 use tracing::{info, warn};
 
 use crate::controller;
-use crate::readers::{Reader, ReaderKind};
 use crate::route::{self, Route};
 use crate::shard::Shard;
 

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use config::pool::Kind;
-use config::pool::record::{Clients, HomeRecord, KEY, SPACE};
-use runtime::task;
-use storage::disk::Clock;
+use daemon_config::pool::Kind;
+use daemon_config::pool::record::{Clients, HomeRecord, KEY, SPACE};
+use daemon_runtime::task;
+use storage_segments::disk::Clock;
 use tracing::debug;
 
 use crate::entries;

@@ -2,7 +2,7 @@
 //!
 //! Shard 0 charges for all partitions of the node. In a cluster it counts them as if it led every
 //! replica and ran the bridges, so that a failover needs no more. Connections, MQTT and transforms
-//! charge for their own objects. The rules and the prices are in [`config::pool`].
+//! charge for their own objects. The rules and the prices are in [`daemon_config::pool`].
 
 mod forwarding;
 mod home;
@@ -13,18 +13,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use config::Config;
-use config::pool::ByKind;
-pub use config::pool::{Kind, prices};
+use daemon_config::Config;
+use daemon_config::pool::{ByKind, Kind, prices};
+use daemon_node_base::pool::Pool;
+use daemon_runtime::task;
 use health::text::size;
 use kafka_lite::catalog::{Applied, Command, NodeState, Topic};
-pub use node_base::pool::{Charge, Pool};
-use runtime::task;
+use storage_policy::readers::ReaderKind;
 
 pub use self::forwarding::{LeftOut, left_out};
 pub use self::home::record_mqtt_home;
 use crate::controller::{self, CONTROLLER_SHARD};
-use crate::readers::ReaderKind;
 use crate::shard::Shard;
 
 /// Time between two reviews of what fits. The first ones after a start come sooner, because the
@@ -70,7 +69,7 @@ impl NodeMemory {
     /// For a process with this limit, before anything is loaded.
     pub fn new(memory_bytes: u64, shard_count: u16) -> Self {
         Self {
-            pool: Pool::new(config::plan::pool_bytes(memory_bytes, shard_count)),
+            pool: Pool::new(daemon_config::plan::pool_bytes(memory_bytes, shard_count)),
             replica_count: AtomicU64::new(0),
             left_out: Mutex::default(),
         }

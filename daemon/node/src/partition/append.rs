@@ -22,19 +22,19 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use cluster::{Admission, Conditions, Refusal};
+use daemon_node_base::append::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
+use daemon_runtime::promise::promise;
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
     set_clock_tag, set_max_timestamp,
 };
 use kafka_lite::wall_clock::{ClockTag, UNCONFIRMED_LAG_MAX_MS};
-use node_base::append::{
-    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
-};
-use runtime::promise::promise;
-use runtime::task;
 use storage::AppendError;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::Partition;
 use super::codec::Prepared;

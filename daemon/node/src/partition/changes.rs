@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use super::Partition;
 use crate::shard::Shard;

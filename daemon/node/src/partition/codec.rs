@@ -6,14 +6,14 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use daemon_node_base::append::{AppendRequest, Author};
+use daemon_runtime::limits::INLINE_WORK_BYTES_MAX;
 use kafka_lite::record_batch::{
     AppendRules, BatchHeader, BatchSummary, BatchView, Compression, ProduceFault, RecordWalk,
     TargetCompression, check_produced, recompress,
 };
-use runtime::limits::INLINE_WORK_BYTES_MAX;
 
 use super::Partition;
-use super::{AppendRequest, Author};
 
 /// A valid batch.
 pub(super) struct Prepared {

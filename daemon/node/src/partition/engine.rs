@@ -5,12 +5,12 @@
 use std::rc::Rc;
 
 use cluster::StateReplica;
+use daemon_runtime::task;
 use kafka_lite::producer::{
     AbortedTransaction, OpenTransaction, ProducerCheck, ProducerDescription, Watermark,
 };
 use kafka_lite::record_batch::BatchHeader;
 use replication::{NodeId, TransferError};
-use runtime::task;
 use storage::ReadError;
 
 use super::{Partition, Replica};

@@ -19,18 +19,20 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::JoinedBatch;
+use daemon_node_base::append::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
+use daemon_node_base::limits::{JOINED_BATCH_BYTES, JOINED_STATE_BATCH_BYTES};
+use daemon_runtime::task;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{AppendRules, BatchView, RecordWalk, TimestampType, check_produced};
-use runtime::task;
-use storage::journal::Collector;
-use storage::{LogKey, Urgency};
+use storage_journal::flush::Urgency;
+use storage_journal::journal::Collector;
+use storage_segments::log_key::LogKey;
 
 use super::Partition;
 use super::queue::QueuedAppend;
-use super::{AppendFault, AppendObserver, AppendResult};
-use super::{AppendRequest, AppendedBatch, Author};
-use crate::limits::{JOINED_BATCH_BYTES, JOINED_STATE_BATCH_BYTES};
 use crate::shard::Shard;
 use crate::shared_settings;
 

@@ -2,10 +2,12 @@
 
 use std::rc::Rc;
 
+use cluster::Leadership;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
-use runtime::task;
 
-use super::{Leadership, Partition, ReadSignal};
+use super::Partition;
 use crate::shard::Shard;
 use crate::shard::service::Loading;
 

@@ -5,16 +5,15 @@
 
 use std::rc::Rc;
 
+use daemon_runtime::io::clock::ShardClock;
+use daemon_runtime::task;
 use kafka_lite::producer::AbortedTransaction;
 use kafka_lite::record_batch::BatchView;
-use runtime::io::clock::ShardClock;
-use runtime::task;
-use storage::cache::LogSlot;
-use storage::compaction::{CompactionFigures, CompactionPlan, Pace};
-use storage::segment::ClosedSegment;
-use storage::{
-    ChangeError, CompactionRequest, LogKey, PackOutcome, ReadError, SegmentFacts, join_parts,
-};
+use storage::{ChangeError, CompactionRequest, PackOutcome, ReadError, join_parts};
+use storage_segments::cache::LogSlot;
+use storage_segments::compaction::{CompactionFigures, CompactionPlan, Pace};
+use storage_segments::log_key::LogKey;
+use storage_segments::segment::{ClosedSegment, SegmentFacts};
 
 use super::{Log, Partition, ShardHost};
 

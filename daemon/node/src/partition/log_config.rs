@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kafka_lite::catalog::{is_bookkeeping, is_internal};
 use kafka_lite::topic_config::TopicConfig;
-use storage::LogConfig;
+use storage_journal::options::LogConfig;
 
 /// The part of a topic's configuration that the log follows. What the broker keeps for itself is
 /// always flushed before it counts.

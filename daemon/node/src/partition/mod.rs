@@ -27,20 +27,19 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use cluster::Leadership;
-use cluster::{DeleteError, Event, Observer};
+use backpressure::memory_budget::MemoryBudget;
+use cluster::{DeleteError, Event, Leadership, Observer};
+use daemon_node_base::append::AppendFault;
+use daemon_runtime::io::clock::ShardClock;
+use daemon_runtime::io::disk::FileDisk;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::DecompressLimits;
 use kafka_lite::topic_config::TopicConfig;
-pub use node_base::append::{
-    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
-};
-use runtime::io::clock::ShardClock;
-use runtime::io::disk::FileDisk;
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
 use storage::{AppendError, ChangeError};
+use storage_policy::losses::Cause;
 
 pub use self::changes::changed_since;
 pub use self::local_log::{CompactionPermit, LocalLog};
@@ -50,12 +49,10 @@ use self::queue::WaitingAppend;
 pub use self::read::{DownloadPause, Isolation, Records};
 pub use self::search::SearchError;
 pub use self::tiered::{RemoteRead, remote_log};
-use crate::losses::Cause;
 use crate::readers::PartitionReaders;
 use crate::repair;
 use crate::shard::Shard;
 use crate::traffic::TopicTraffic;
-pub use runtime::remote_waits::{ReadSignal, RemoteWaits};
 
 /// The log engine of this process.
 pub(crate) type LogEngine = storage::Engine<FileDisk, ShardClock>;
@@ -129,8 +126,9 @@ impl Observer for Partition {
         &self,
         node: replication::NodeId,
         request: cluster::BatchRequest,
-    ) -> std::pin::Pin<Box<dyn Future<Output = Result<storage::Holding, cluster::NoResponse>>>>
-    {
+    ) -> std::pin::Pin<
+        Box<dyn Future<Output = Result<storage_segments::segment::Holding, cluster::NoResponse>>>,
+    > {
         let (shard, key) = (self.shard.clone(), self.log().key());
         Box::pin(repair::request_batches(
             shard,
@@ -220,7 +218,7 @@ impl Partition {
         partition.set_empty(partition.log().log_end_offset() == 0);
         if let Some(term) = partition
             .log()
-            .with_side_table(storage::SideTable::last_term)
+            .with_side_table(storage_journal::side_table::SideTable::last_term)
         {
             crate::peers::handle_stored_term(shard, partition.log().key(), term);
         }

@@ -4,11 +4,11 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use cluster::{Host, Outcome};
+use daemon_node_base::append::{AppendFault, AppendObserver, AppendedBatch};
+use daemon_runtime::io::clock::ShardClock;
+use daemon_runtime::io::disk::FileDisk;
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
-use node_base::append::{AppendFault, AppendObserver, AppendedBatch};
-use runtime::io::clock::ShardClock;
-use runtime::io::disk::FileDisk;
-use runtime::task;
 
 /// Runs replicas on a shard.
 #[derive(Debug)]

@@ -9,16 +9,15 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
+use daemon_node_base::append::{AppendFault, AppendObserver, AppendRequest, Author};
+use daemon_node_base::limits::MQTT_ROOM_PATIENCE;
+use daemon_runtime::task;
 use kafka_lite::record_batch::ProduceFault;
-use runtime::memory_budget::Reservation;
-use runtime::task;
 
 use super::Partition;
 use super::codec::Prepared;
-use super::{AppendFault, AppendObserver};
-use super::{AppendRequest, Author};
-use crate::limits::MQTT_ROOM_PATIENCE;
 use crate::refusals;
 
 /// An append and who hears of it.

@@ -11,14 +11,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node_base::limits::{DOWNLOAD_PAUSE, TIER_READ_TIMEOUT};
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use kafka_lite::producer::{AbortedTransaction, batch_headers, without_aborted};
-use runtime::task;
-use storage::disk::Operation;
-use storage::lost::placeholder;
-use storage::{DiskError, LogRead, ReadError, join_parts};
+use storage::{LogRead, ReadError, join_parts};
+use storage_segments::disk::{DiskError, Operation};
+use storage_segments::lost::placeholder;
 
-use super::{Partition, ReadSignal, RemoteRead};
-use crate::limits::{DOWNLOAD_PAUSE, TIER_READ_TIMEOUT};
+use super::{Partition, RemoteRead};
 
 /// Which records a reader may see (KIP-98).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

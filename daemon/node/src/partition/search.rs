@@ -3,15 +3,15 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node_base::limits::{TRUE_TIME_READ_BYTES, TRUE_TIME_SCAN_BYTES_MAX};
+use daemon_runtime::task;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, TimestampedOffset};
 use kafka_lite::wall_clock::Corrections;
-use runtime::task;
 use storage::ReadError;
 use tier::TierError;
 
 use super::{Isolation, Partition};
-use crate::limits::{TRUE_TIME_READ_BYTES, TRUE_TIME_SCAN_BYTES_MAX};
 use crate::shard::service::TimeSearch;
 
 /// Why a search by time has no result.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use cluster::Settings;
+use daemon_node_base::ShardId;
 use kafka_lite::primitive::Uuid;
 use replication::NodeId;
 use storage::{AppendError, LogEvents};
@@ -13,7 +14,7 @@ use tracing::error;
 
 use super::changes::Changes;
 use super::{Groups, Partition, Replica, ShardHost};
-use crate::shard::{Process, Shard, ShardId};
+use crate::shard::{Process, Shard};
 
 /// Topic id and partition number.
 type Name = ([u8; 16], i32);

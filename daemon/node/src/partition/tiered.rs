@@ -8,15 +8,15 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use cluster::Refusal;
+use cluster::{Leadership, Refusal};
+use daemon_runtime::task;
 use kafka_lite::producer::{AbortedTransaction, aborted_among};
 use kafka_lite::record_batch::TimestampedOffset;
-use runtime::task;
 use tier::extent::Batches;
 use tier::footer::{Aborted, ObjectRef};
 use tier::{State, TierError};
 
-use super::{Leadership, Partition};
+use super::Partition;
 use crate::shard::Shard;
 use crate::shard::service::{RemoteLog, Service, TimeSearch};
 
@@ -104,7 +104,7 @@ impl Partition {
             .is_some_and(|state| state.series == series)
         {
             let expired = self.first_offset()..log_start;
-            self.record_deletion(expired, crate::losses::Cause::Retention)
+            self.record_deletion(expired, storage_policy::losses::Cause::Retention)
                 .await;
         }
         let Some(committed) = self.tier_state().filter(|state| state.series == series) else {

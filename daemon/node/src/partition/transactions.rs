@@ -5,16 +5,16 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::Refusal;
+use daemon_node_base::append::{AppendFault, AppendResult, AppendedBatch};
+use daemon_node_base::limits::{MARKER_ATTEMPTS, MARKER_RETRY_PAUSE};
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::{AbortedTransaction, Marker, OpenTransaction};
-use runtime::task;
 use storage::{AppendError, ReadError};
 
+use super::Partition;
 use super::observe::CommitWaiter;
-use super::{AppendFault, AppendResult};
-use super::{AppendedBatch, Partition};
 use crate::append::Callback;
-use crate::limits::{MARKER_ATTEMPTS, MARKER_RETRY_PAUSE};
 
 impl Partition {
     /// Ends a transaction here, ahead of the appends that wait for space. `done` gets whether a

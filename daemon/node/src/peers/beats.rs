@@ -17,11 +17,12 @@ use std::time::Duration;
 use cluster::control::{GreetingAppendix, MemberRelease};
 use cluster::link::{Beat, FrameLimits, Lane, NodeCard};
 use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
-use config::HostPort;
+use daemon_config::HostPort;
+use daemon_node_base::ShardId;
+use daemon_runtime::notify::{Notify, Step};
+use daemon_runtime::task;
 use kafka_lite::backoff::Backoff;
-use runtime::notify::{Notify, Step};
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::{debug, info, warn};
 
 use super::dial::{DialError, dial};
@@ -34,7 +35,7 @@ use super::resolver::needs_name_server;
 use super::time::Clocks;
 use super::{Endpoint, leaders, raft_id, session, until, within};
 use crate::health;
-use crate::shard::{Shard, ShardId};
+use crate::shard::Shard;
 
 /// The shard that sends and receives the beats of the node.
 pub(super) const SHARD: ShardId = 0;

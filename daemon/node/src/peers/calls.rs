@@ -15,8 +15,8 @@ use cluster::link::{
     CallId, FrameLimits, PREFIX_BYTES, RequestHeader, ResponseHeader, decode, decode_first,
     encode_frame,
 };
-use runtime::notify::Step;
-use runtime::task;
+use daemon_runtime::notify::Step;
+use daemon_runtime::task;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;

@@ -12,9 +12,9 @@ use cluster::control::{
     yield_to_older_cluster,
 };
 use cluster::link::Refusal;
-use config::HostPort;
+use daemon_config::HostPort;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
-use runtime::task;
 use tracing::error;
 
 use super::{Endpoint, is_up, nodes_up, session};

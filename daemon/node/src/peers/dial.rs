@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::control::{Claimant, Credentials, GreetingAppendix, MembershipRefusal, Rejection};
 use cluster::link::{Greeting, GreetingResponse, Lane, NodeCard, Preamble, Refusal};
-use config::HostPort;
-use runtime::net::TcpStream;
-use runtime::stream::Stream;
-use runtime::sys::socket;
+use daemon_config::HostPort;
+use daemon_runtime::net::TcpStream;
+use daemon_runtime::stream::Stream;
+use daemon_runtime::sys::socket;
 use thiserror::Error;
 use tracing::warn;
 

@@ -11,16 +11,16 @@ use cluster::control::{Claimant, Credentials, Rejection, offered_versions};
 use cluster::leaders::LeaderTable;
 use cluster::link::{NodeCard, VERSIONS, Versions};
 use cluster::reported_epochs::ReportedEpochs;
-use config::cluster::{ClusterConfig, ClusterSecrets, is_unspecified};
-use config::{HostPort, machine_name};
-use runtime::data_directory::{Identity, Origin, Progress};
-use runtime::lock::lock;
+use daemon_config::cluster::{ClusterConfig, ClusterSecrets, is_unspecified};
+use daemon_config::{HostPort, machine_name};
+use daemon_node_base::admission::Admission;
+use daemon_runtime::data_directory::{Identity, Origin, Progress};
+use daemon_runtime::lock::lock;
 
 use super::listener::Handshakes;
 use super::resolver::{Resolver, is_own, lookup_wait, needs_name_server};
 use super::time::SharedTime;
 use super::tls::Tls;
-use crate::admission::Admission;
 use crate::shard::Shard;
 
 /// A bound RPC port with the keys of the cluster. It exists before the node has an identity.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::reported_epochs::{CURSOR_PREFIX, ReportedEpochs};
+use daemon_runtime::lock::lock;
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
-use runtime::lock::lock;
-use runtime::task;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use super::{Endpoint, beats};
 use crate::route::{self, Leadership};

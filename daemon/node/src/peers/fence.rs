@@ -8,9 +8,9 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-pub use cluster::forward::Sequence;
+use cluster::forward::Sequence;
+use daemon_node_base::append::Author;
 
-use crate::partition::Author;
 use crate::shard::Shard;
 
 /// The batches that a batch must not overtake.

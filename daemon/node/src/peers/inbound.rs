@@ -21,10 +21,11 @@ use cluster::link::{
     ControlMessage, FrameLimits, Greeting, Lane, RequestHeader, ResponseHeader, decode,
     decode_first,
 };
-use runtime::frame_pool;
-use runtime::notify::Step;
-use runtime::task;
-use storage::LogKey;
+use daemon_node_base::ShardId;
+use daemon_runtime::frame_pool;
+use daemon_runtime::notify::Step;
+use daemon_runtime::task;
+use storage_segments::log_key::LogKey;
 
 use super::limits::{FRAME_OVERHEAD_BYTES, LINK_SETUP_WAIT, POLL_INTERVAL, WRITE_BYTES_MAX};
 use super::link::{FrameReader, Link};
@@ -33,7 +34,7 @@ use super::session::Session;
 use super::{Endpoint, calls, poll_until, raft_id, until};
 use crate::controller::{self, CONTROLLER_SHARD};
 use crate::route::CONTROLLER_KEY;
-use crate::shard::{Shard, ShardId};
+use crate::shard::Shard;
 
 /// Bytes of batches that the data links of one shard have received and that are still in use. They
 /// may be freed on any shard, which is why this is not a `MemoryBudget`.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use cluster::LeaderStatus;
 use cluster::leaders::{Announcement, Claim, InSync, Source};
 use kafka_lite::catalog::CatalogSnapshot;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use super::Endpoint;
 use crate::route::CONTROLLER_KEY;

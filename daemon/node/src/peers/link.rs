@@ -10,11 +10,11 @@ use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
 use cluster::link::{FrameLimits, FrameSize, PREFIX_BYTES, decode, decode_first, encode_frame};
-use runtime::frame_pool;
-use runtime::limits::TLS_CHUNK_BYTES;
-use runtime::net::SliceMut;
-use runtime::stream::{Reader, Stream, Writer};
-use runtime::sys::socket;
+use daemon_runtime::frame_pool;
+use daemon_runtime::limits::TLS_CHUNK_BYTES;
+use daemon_runtime::net::SliceMut;
+use daemon_runtime::stream::{Reader, Stream, Writer};
+use daemon_runtime::sys::socket;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

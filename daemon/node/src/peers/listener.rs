@@ -20,11 +20,12 @@ use cluster::link::{
     FrameLimits, Greeting, GreetingResponse, Lane, NodeCard, PREAMBLE_BYTES, Preamble, Refusal,
     WireError,
 };
+use daemon_node_base::admission::{Admission, Applicant};
+use daemon_runtime::net::{AsyncReadRent, SliceMut, TcpListener, TcpStream};
+use daemon_runtime::stream::Stream;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use runtime::net::{AsyncReadRent, SliceMut, TcpListener, TcpStream};
-use runtime::stream::Stream;
-use runtime::sys::socket;
-use runtime::task;
 use tracing::warn;
 
 use super::limits::{
@@ -34,7 +35,6 @@ use super::link::Link;
 use super::rejections::{self, invalid};
 use super::session::Session;
 use super::{Endpoint, beats, claimants, inbound, poll_until, tls, tunnel, within};
-use crate::admission::{Admission, Applicant};
 use crate::route::CONTROLLER_KEY;
 use crate::shard::Shard;
 
@@ -59,7 +59,7 @@ struct Handshake(Rc<Shard>, Cell<Option<Applicant>>);
 /// Registers the RPC port with this shard's runtime.
 pub(super) fn open(endpoint: &Endpoint) -> io::Result<TcpListener> {
     let listener = endpoint.listener().try_clone()?;
-    listener.set_nonblocking(runtime::net::uses_epoll())?;
+    listener.set_nonblocking(daemon_runtime::net::uses_epoll())?;
     TcpListener::from_std(listener)
 }
 
@@ -116,7 +116,7 @@ async fn identify(
     let preamble = or_shut_down(descriptor, read_preamble(&mut socket)).await?;
     if !matches!(preamble, Preamble::Tunnel { .. }) {
         // A tunnel gets the receive queue of its client instead.
-        runtime::sys::receive_queue::end_small_start(descriptor);
+        daemon_runtime::sys::receive_queue::end_small_start(descriptor);
     }
     let (Preamble::Link { shard: sender } | Preamble::Tunnel { shard: sender }) = preamble else {
         return answer_visit(&shard, secure(&handshake, &endpoint, socket).await?).await;

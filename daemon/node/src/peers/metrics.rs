@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::metrics::{Collector, Family, Kind};
 
 use super::{beats, status};
 use crate::shard::Shard;

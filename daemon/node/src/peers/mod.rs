@@ -38,10 +38,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use config::tls::cluster as tls;
+use daemon_config::tls::cluster as tls;
+use daemon_runtime::notify::Step;
+use daemon_runtime::task;
 use replication::NodeId;
-use runtime::notify::Step;
-use runtime::task;
 use tracing::{info, warn};
 
 use self::beats::Watch;
@@ -52,7 +52,7 @@ use self::claimants::FirstClaims;
 pub(crate) use self::claimants::{judge_self, judge_visitor, linked_peers, stop_rejected};
 pub use self::endpoint::Endpoint;
 pub use self::epochs::report_leaders;
-pub use self::fence::{FencedWriter, OnAccepted, Order, Sequence, current_fence};
+pub use self::fence::{FencedWriter, OnAccepted, Order, current_fence};
 use self::forward::Forwards;
 pub(crate) use self::forward::send_deferred;
 pub use self::forward::{append_fenced, append_to_leader};

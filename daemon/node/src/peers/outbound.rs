@@ -11,10 +11,10 @@ use std::io;
 use std::rc::Rc;
 
 use cluster::link::{ControlMessage, Lane, Refusal};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::backoff::Backoff;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use tracing::debug;
 
 use super::calls::PendingCall;

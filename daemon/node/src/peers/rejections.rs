@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::io;
 
 use cluster::link::{NodeCard, Refusal};
+use daemon_node_base::limit_events::Limit;
 use tracing::debug;
 
 use super::tls;
-use crate::limit_events::Limit;
 
 static WRONG_SECRET: Limit = Limit::new(
     "peer_secret",

@@ -10,11 +10,11 @@ use std::thread;
 use std::time::Duration;
 
 use cluster::addresses::{AddressBook, Subject};
-use config::HostPort;
-use runtime::data_directory::{read_addresses, write_addresses};
-use runtime::limits::RESOLVER_STACK_BYTES;
-use runtime::lock::lock;
-use runtime::lookups::{Lookup, Lookups};
+use daemon_config::HostPort;
+use daemon_runtime::data_directory::{read_addresses, write_addresses};
+use daemon_runtime::limits::RESOLVER_STACK_BYTES;
+use daemon_runtime::lock::lock;
+use daemon_runtime::lookups::{Lookup, Lookups};
 use tracing::warn;
 
 use super::limits::{ADDRESSES_RETRY_PAUSE, LOOKUP_WAIT, LOOKUP_WAIT_MAX};

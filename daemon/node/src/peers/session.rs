@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
+use backpressure::memory_budget::Reservation;
 use cluster::link::{Lane, NodeCard};
-use config::HostPort;
+use daemon_config::HostPort;
+use daemon_runtime::notify::{Notify, Step};
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
-use runtime::memory_budget::Reservation;
-use runtime::notify::{Notify, Step};
-use runtime::sys::socket;
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::link::Encoded;
 use super::outbound::{self, Outbound};

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use config::HostPort;
-use health::cluster::Problem;
-pub(super) use health::cluster::list_nodes as list;
+use daemon_config::HostPort;
+use health::cluster::{Problem, list_nodes as list};
 use kafka_lite::catalog::{Availability, CatalogSnapshot, NodeRole};
 use kafka_lite::order::CollectByInsert;
 use serde::Serialize;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::limits::LISTED_PARTITIONS_MAX;
 pub use super::survival::Survival;

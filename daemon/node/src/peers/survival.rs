@@ -1,11 +1,12 @@
 //! What the cluster survives in its present state, for `/cluster`.
 
 use cluster::control::{Group, Tolerance};
+use health::cluster::list_nodes as list;
 use kafka_lite::catalog::{CatalogSnapshot, NodeRole};
 use serde::Serialize;
 
 use super::is_up;
-use super::status::{controller_voters, list};
+use super::status::controller_voters;
 use crate::controller::overflowed_witnesses;
 use crate::route::{self, CONTROLLER_KEY};
 use crate::shard::Shard;

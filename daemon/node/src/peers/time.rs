@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster::time::{Agreement, ClusterTime, LocalTime, Nodes};
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::{info, warn};
 
 use super::Endpoint;

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use cluster::link::{
     FrameLimits, FrameSize, NodeCard, PREFIX_BYTES, Preamble, decode, encode_frame,
 };
-use runtime::stream::Stream;
-use runtime::sys::socket;
-use runtime::task;
+use daemon_runtime::stream::Stream;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

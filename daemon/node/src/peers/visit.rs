@@ -11,7 +11,7 @@ use cluster::link::{
     FrameLimits, FrameSize, Greeting, NodeCard, PREAMBLE_BYTES, PREFIX_BYTES, Preamble, decode,
     encode_frame,
 };
-use config::HostPort;
+use daemon_config::HostPort;
 use rustls::{ClientConnection, ServerConnection, StreamOwned};
 
 use super::limits::VISITORS_MAX;

@@ -6,16 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node_base::limits::POSITIONS_CALL_TIMEOUT;
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::serialize::to_postcard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
+use storage_policy::losses::Cause;
+use storage_policy::readers::{Reader, ReaderKind};
 use tracing::{info, warn};
 
 use super::load::{StoreRequest, call_store, reload};
-use super::{Reader, ReaderKind, store_of, stores};
-use crate::limits::POSITIONS_CALL_TIMEOUT;
-use crate::losses::{self, Cause};
+use super::{store_of, stores};
+use crate::losses;
 use crate::partition::Partition;
 use crate::peers::{self, Call};
 use crate::route;

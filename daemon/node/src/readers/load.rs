@@ -5,21 +5,22 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::catalog::CatalogSnapshot;
-use kafka_lite::order::StableSort;
-use kafka_lite::primitive::Uuid;
-use runtime::task;
-use serde::{Deserialize, Serialize};
-use storage::LogKey;
-use storage::disk::Clock;
-use tracing::warn;
-
-use super::{PositionStore, Reader, ReaderKind, StoredPosition, report, stores};
-use crate::leader_call::{Answered, LeaderCall, call_leader, serve_leader};
-use crate::limits::{
+use daemon_node_base::limits::{
     POSITIONS_CALL_TIMEOUT, POSITIONS_LOAD_OVERDUE, POSITIONS_PER_CALL, POSITIONS_REFRESH_INTERVAL,
     POSITIONS_RETRY_PAUSE,
 };
+use daemon_runtime::task;
+use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::order::StableSort;
+use kafka_lite::primitive::Uuid;
+use serde::{Deserialize, Serialize};
+use storage_policy::readers::{Reader, ReaderKind, StoredPosition};
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
+use tracing::warn;
+
+use super::{PositionStore, report, stores};
+use crate::leader_call::{Answered, LeaderCall, call_leader, serve_leader};
 use crate::partition::Partition;
 use crate::peers::{self, Call};
 use crate::shard::Shard;

@@ -2,7 +2,7 @@
 //!
 //! Each service stores its positions in its own state topic, with what else it needs to continue.
 //! Every partition [loads](load) them, whether or not the settings name the service. Holds and
-//! [lag](report) follow from these positions and the log, by the rules of [`storage::readers`].
+//! [lag](report) follow from these positions and the log, by the rules of [`storage_policy::readers`].
 
 mod forget;
 mod load;
@@ -16,16 +16,15 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::catalog::{AUDIT_TOPIC, METADATA_TOPIC, is_internal};
-use runtime::notify::Notify;
-use runtime::task;
-use storage::LogKey;
-use storage::readers::{Backlog, Holds, Positions, Role};
-pub use storage::readers::{
-    Lag, LocalHold, Position, Reader, ReaderKind, ReaderState, Report, Selection, StoredPosition,
-    Summary, positions_in,
+use storage_policy::readers::{
+    Backlog, Holds, LocalHold, Position, Positions, Reader, ReaderKind, ReaderState, Report, Role,
+    Selection, StoredPosition,
 };
-use storage::room::Unmirrored;
+use storage_policy::room::Unmirrored;
+use storage_segments::log_key::LogKey;
 
 pub use self::forget::{ForgetError, forget};
 pub use self::load::{announce, refresh, reload};

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node_base::limits::POSITIONS_RETRY_PAUSE;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
-use mirror::MirrorNames;
-use runtime::task;
+use mirror_state::MirrorNames;
 use tracing::warn;
 
 use crate::entries;
-use crate::limits::POSITIONS_RETRY_PAUSE;
 use crate::shard::Shard;
 
 const KEY: &str = "all";

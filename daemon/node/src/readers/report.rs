@@ -3,19 +3,19 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node_base::limits::{BACKLOG_READ_TIMEOUT, PARTITIONS_PER_STEP, READERS_REPORT_TIMEOUT};
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use daemon_runtime::task;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use kafka_lite::serialize::to_postcard;
 use kafka_lite::wall_clock::{Arrival, ClockTag, arrival_ms};
-use runtime::metrics::{Collector, Family, Kind};
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
-use storage::readers::Backlog;
+use storage_policy::readers::{Backlog, Lag, ReaderState, Report};
+use storage_segments::disk::Clock;
 
 use super::load::is_overdue;
-use super::{Lag, ReaderState, Report, store_of, stores};
+use super::{store_of, stores};
 use crate::deletion::ages;
-use crate::limits::{BACKLOG_READ_TIMEOUT, PARTITIONS_PER_STEP, READERS_REPORT_TIMEOUT};
 use crate::partition::{Isolation, Partition};
 use crate::peers::{self, Call};
 use crate::shard::Shard;

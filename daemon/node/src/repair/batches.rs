@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::{BatchRequest, NoResponse};
 use serde::{Deserialize, Serialize};
-use storage::disk::Clock;
-use storage::{Holding, LogKey};
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
+use storage_segments::segment::Holding;
 
 use crate::peers::{self, Call, CallError};
 use crate::shard::Shard;

@@ -2,16 +2,17 @@
 
 use std::rc::Rc;
 
+use daemon_node_base::limits::SCRUB_STEP_BYTES;
+use daemon_runtime::task;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::primitive::Uuid;
-use runtime::task;
-use storage::scrub::ScrubStep;
-use storage::{ChangeError, LogKey};
+use storage::ChangeError;
+use storage_segments::log_key::LogKey;
+use storage_segments::scrub::ScrubStep;
 use tracing::{error, warn};
 
 use crate::cursors::{Cursor, DAMAGED};
 use crate::deletion::is_kept_whole;
-use crate::limits::SCRUB_STEP_BYTES;
 use crate::partition::Partition;
 use crate::shard::Shard;
 

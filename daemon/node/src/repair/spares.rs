@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::SpareLogs;
-use runtime::task;
-use storage::disk::{Disk, DiskError};
+use daemon_runtime::task;
+use storage_segments::disk::{Disk, DiskError};
 use tracing::{info, warn};
 
 use crate::controller::CONTROLLER_SHARD;

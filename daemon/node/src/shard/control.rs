@@ -7,14 +7,15 @@ use std::rc::Rc;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use runtime::lock::lock;
-use runtime::mail::{MailSender, TooManySenders};
-use runtime::task;
+use daemon_node_base::ShardId;
+use daemon_node_base::limits::SHARD_ANSWER_TIMEOUT;
+use daemon_runtime::lock::lock;
+use daemon_runtime::mail::{MailSender, TooManySenders};
+use daemon_runtime::task;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use super::{Message, Process, Shard, ShardId};
-use crate::limits::SHARD_ANSWER_TIMEOUT;
+use super::{Message, Process, Shard};
 
 /// Pause before a message that did not fit a shard's ring is tried again.
 const FULL_RING_PAUSE: Duration = Duration::from_millis(1);

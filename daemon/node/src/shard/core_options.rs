@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use config::engine_plan::{EngineFacts, engine_sizes};
+use daemon_config::engine_plan::{EngineFacts, engine_sizes};
 use kafka_lite::catalog::Catalog;
 use kafka_lite::topic_config::ConfigMap;
-use storage::{CommitInterval, Options};
+use storage_journal::options::{CommitInterval, Options};
 
 use super::Shard;
 

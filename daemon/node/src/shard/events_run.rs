@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use runtime::notify::Notify;
+use daemon_runtime::notify::Notify;
 
 /// Used on shard 0.
 #[derive(Default)]

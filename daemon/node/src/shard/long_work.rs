@@ -8,10 +8,10 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Instant;
 
-use runtime::memory_budget::MemoryBudget;
+use backpressure::memory_budget::MemoryBudget;
+use daemon_node_base::limits::TIME_SLICE;
 
 use super::Shard;
-use crate::limits::TIME_SLICE;
 
 /// The time slice of a shard, and the tasks that wait for the next ones.
 pub(super) struct TimeSlice {

@@ -27,25 +27,25 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use config::{Config, HostPort};
+use daemon_config::{Config, HostPort};
+use daemon_node_base::ShardId;
+use daemon_node_base::budgets::ShardBudgets;
+use daemon_runtime::data_directory::Identity;
+use daemon_runtime::failure::Failure;
+use daemon_runtime::io::clock::ShardClock;
+use daemon_runtime::io::disk::FileDisk;
+use daemon_runtime::io::helper_thread::{Completion, Helper};
+use daemon_runtime::mail::{MailSender, Mailbox, TooManySenders};
+use daemon_runtime::metrics::shard_metrics::ShardMetrics;
+use daemon_runtime::metrics::{Collector, Family, Kind, Sample};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::promise::{Fulfil, Promise, promise};
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::topic_config::ConfigMap;
-pub use node_base::{ShardId, budgets};
-use runtime::data_directory::Identity;
-use runtime::failure::Failure;
-use runtime::io::clock::ShardClock;
-use runtime::io::disk::FileDisk;
-use runtime::io::helper_thread::{Completion, Helper};
-use runtime::mail::{MailSender, Mailbox, TooManySenders};
-use runtime::metrics::shard_metrics::ShardMetrics;
-use runtime::metrics::{Collector, Family, Kind, Sample};
-use runtime::notify::Notify;
-use runtime::promise::{Fulfil, Promise, promise};
-use runtime::sys::socket;
-use runtime::task;
-use storage::disk_budget::DiskUse;
+use storage_segments::disk_budget::DiskUse;
 
-use self::budgets::ShardBudgets;
 use self::pressure::Pressure;
 use self::service::{Service, Services};
 use crate::controller::Controller;
@@ -99,7 +99,7 @@ pub struct Process {
     /// The member's last run kept journal heads.
     pub had_heads: bool,
     /// The damage in the marker or its copy that this start has repaired.
-    pub repaired_marker: Option<storage::error::Corrupt>,
+    pub repaired_marker: Option<storage_segments::error::Corrupt>,
     /// The RPC listener and what the links of all shards share; `None` on a single node.
     pub endpoint: Option<Arc<Endpoint>>,
     /// One mailbox per shard, in the order of their ids.
@@ -119,11 +119,11 @@ pub struct Process {
     /// `storage.flash`, with `auto` resolved for that disk.
     pub is_on_flash: bool,
     /// The device whose wear is reported.
-    pub flash: Option<runtime::io::flash::Flash>,
+    pub flash: Option<daemon_runtime::io::flash::Flash>,
     /// Bytes that the segments of all shards take.
     pub disk_use: DiskUse,
     /// Lets the shards pace each other on a slow disk.
-    pub shared_disk: storage::SharedDisk,
+    pub shared_disk: storage_segments::shared_disk::SharedDisk,
     /// Descriptors that the process may open.
     pub open_files: u64,
     /// The pool for everything that stays.
@@ -530,7 +530,7 @@ impl Shard {
         task::boxed(async move { self.collect(&readers::of_shard(&self).await).await })
     }
 
-    async fn collect(&self, lags: &readers::Report) -> Vec<Sample> {
+    async fn collect(&self, lags: &storage_policy::readers::Report) -> Vec<Sample> {
         let mut collector = Collector::new(Some(self.id));
         readers::collect(lags, &mut collector);
         for service in self.services() {
@@ -647,7 +647,7 @@ impl<T: Send + 'static> CallAnswer<T> {
 impl Process {
     /// As [`Shard::settings`], for other threads.
     pub fn settings(&self) -> Arc<Config> {
-        Arc::clone(&runtime::lock::lock(&self.settings))
+        Arc::clone(&daemon_runtime::lock::lock(&self.settings))
     }
 
     /// The host names that are known to mean this machine.
@@ -662,7 +662,7 @@ impl Process {
             .chain(&config.mqtt_websocket_listen)
             .chain([&self.advertised]);
         let hosts = addresses.map(|address| address.host.clone());
-        hosts.chain([config::machine_name()]).collect()
+        hosts.chain([daemon_config::machine_name()]).collect()
     }
 
     /// Open connections of a protocol, per shard.

@@ -10,16 +10,16 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use runtime::frame_pool::free_kept_frames;
-use runtime::sys::memory::{self, ResidentMemory};
-use storage::disk::Clock;
-
-use super::Shard;
-use crate::limits::{
+use daemon_config::pool::{Kind, prices};
+use daemon_node_base::limits::{
     IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
     PRESSURE_WITH_SOCKETS_PERCENT,
 };
-use crate::memory::{Kind, prices};
+use daemon_runtime::frame_pool::free_kept_frames;
+use daemon_runtime::sys::memory::{self, ResidentMemory};
+use storage_segments::disk::Clock;
+
+use super::Shard;
 
 /// The looks of one shard.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl Shard {
         let beside_sockets =
             share(PRESSURE_WITH_SOCKETS_PERCENT).saturating_sub(self.socket_bytes());
         let mark_bytes = share(PRESSURE_PERCENT).min(beside_sockets);
-        let mark_bytes = mark_bytes.saturating_sub(runtime::sandbox::resident_bytes());
+        let mark_bytes = mark_bytes.saturating_sub(daemon_runtime::sandbox::resident_bytes());
         let resident_bytes = pressure.resident.bytes();
         let is_near = resident_bytes > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
@@ -82,7 +82,7 @@ impl Shard {
             partition.shrink_queues();
         }
         free_kept_frames();
-        storage::free_kept_buffers();
+        storage_segments::transfer_buffers::free_kept_buffers();
         memory::give_back_freed_memory();
     }
 }

@@ -12,19 +12,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Config;
+use cluster::Leadership;
+use daemon_config::Config;
+use daemon_runtime::metrics::Collector;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::record_batch::TimestampedOffset;
-use runtime::metrics::Collector;
+use routes::TransformList;
 use security::kafka::publish::SubscribedTopic;
+use storage_policy::readers::Report;
 use tier::extent::Batches;
 use tier::{State, TierError};
 
 use super::Shard;
 use crate::ingest::{Incoming, TopicTransform};
-use crate::partition::{Leadership, Partition};
-use crate::readers::{PositionStore, Report};
-use crate::site::routes::TransformList;
+use crate::partition::Partition;
+use crate::readers::PositionStore;
 
 /// Loading that must finish before the shard continues to open or to apply a catalog change.
 pub type Loading = Pin<Box<dyn Future<Output = ()>>>;

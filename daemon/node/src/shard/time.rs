@@ -4,8 +4,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster::time::LocalTime;
 use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, ExpiryClock};
-use storage::age::ClockHistory;
-use storage::disk::Clock;
+use storage_policy::age::ClockHistory;
+use storage_segments::disk::Clock;
 
 use super::Shard;
 use crate::clock;

@@ -6,9 +6,10 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use runtime::notify::Notify;
+use daemon_node_base::ShardId;
+use daemon_runtime::notify::Notify;
 
-use super::{Shard, ShardId};
+use super::Shard;
 
 /// The wake-ups that one shard owes.
 #[derive(Default)]

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use daemon_runtime::task;
 use kafka_lite::order::CollectByInsert;
-use runtime::task;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use tracing::warn;
 
 use super::ShardState;

@@ -14,11 +14,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::HostPort;
+use daemon_config::HostPort;
+use daemon_runtime::notify::Step;
+use daemon_runtime::remote_waits::RemoteWaits;
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
 use kafka_lite::topic_config::ConfigMap;
-use runtime::notify::Step;
-use runtime::task;
 use storage::{Engine, OpenError};
 use tracing::warn;
 
@@ -30,7 +31,7 @@ use crate::deletion::log_start_requests::LogStartRequests;
 use crate::health;
 use crate::partition::join::{self, OpenBatches};
 use crate::partition::set::PartitionSet;
-use crate::partition::{Groups, LogEngine, RemoteWaits};
+use crate::partition::{Groups, LogEngine};
 use crate::shard::Shard;
 use crate::shard::core_options::engine_options;
 use crate::{losses, shared_settings};
@@ -48,7 +49,7 @@ pub struct ShardState {
     loss_signals: losses::Signals,
     moves: moves::Moves,
     /// Logs that are yet to be deleted. A task works on them while there are any.
-    deleting: RefCell<BTreeSet<storage::LogKey>>,
+    deleting: RefCell<BTreeSet<storage_segments::log_key::LogKey>>,
     engine: OnceCell<LogEngine>,
     controller: OnceCell<Rc<Controller>>,
     catalog: RefCell<Option<Arc<CatalogSnapshot>>>,
@@ -127,7 +128,8 @@ impl ShardState {
     pub fn open(shard: &Rc<Shard>) -> impl Future<Output = Result<(), NotOpened>> {
         task::boxed(async move {
             let state = shard.state();
-            let continues = shard.config().storage_on_corruption == storage::OnCorruption::Continue;
+            let continues = shard.config().storage_on_corruption
+                == storage_journal::options::OnCorruption::Continue;
             shard.disk().set_retries_reads(continues);
             state.lay_out(shard).await?;
             let events = Rc::clone(&state.partitions) as Rc<dyn storage::LogEvents>;

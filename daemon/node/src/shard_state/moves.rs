@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use cluster::control::replaced_peers;
 use cluster::voters_version;
+use daemon_runtime::task;
 use kafka_lite::catalog::{
     Applied, Availability, Catalog, CatalogSnapshot, Command, FinishedMove, Topic, TopicId,
 };
 use kafka_lite::primitive::Uuid;
 use replication::NodeId;
-use runtime::task;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use tracing::info;
 
 use super::ShardState;

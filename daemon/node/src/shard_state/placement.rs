@@ -15,7 +15,8 @@ use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigMap, TopicConfig};
 use replication::NodeId;
-use storage::{LogConfig, LogKey};
+use storage_journal::options::LogConfig;
+use storage_segments::log_key::LogKey;
 use tracing::{error, info, warn};
 
 use super::ShardState;

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use storage::disk_budget::DiskBudget;
-use storage::segment::ClosedSegment;
-use storage::{EngineStats, LogKey, LogLosses};
+use storage::{EngineStats, LogLosses};
+use storage_segments::disk_budget::DiskBudget;
+use storage_segments::log_key::LogKey;
+use storage_segments::segment::ClosedSegment;
 
 use crate::partition::LogEngine;
 use crate::shard::Shard;

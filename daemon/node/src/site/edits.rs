@@ -1,8 +1,8 @@
-//! Applied settings with the edits of this node's files. The rules are in [`config::site::edits`].
+//! Applied settings with the edits of this node's files. The rules are in [`daemon_config::site::edits`].
 
-use config::Config;
-use config::site::edits::Base;
-use config::site::parse_stored;
+use daemon_config::Config;
+use daemon_config::site::edits::Base;
+use daemon_config::site::parse_stored;
 use kafka_lite::catalog::CatalogSnapshot;
 use tracing::warn;
 

@@ -5,15 +5,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use fleet::OrderHold;
+use daemon_runtime::task;
+use fleet::OrderHold;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::DecompressLimits;
-pub use routes::{ReadRedaction, Redaction};
-use runtime::task;
+use routes::{Destination, ReadRedaction, Routes};
+use storage_policy::losses::{LostFrom, Recipient, RecipientKind};
 use thiserror::Error;
+use transform::Redaction;
 
-use super::routes::{Destination, Routes, current};
-use crate::losses::{self, LostFrom, Recipient, RecipientKind};
+use super::routes::current;
+use crate::losses;
 use crate::partition::Partition;
 use crate::shard::Shard;
 

@@ -17,16 +17,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use config::Config;
-use config::site::edits::SPACE as BASES_SPACE;
-use config::site::history::History;
-use config::site::recorded_keys::version as recorded_keys_version;
+use daemon_config::Config;
+use daemon_config::site::edits::SPACE as BASES_SPACE;
+use daemon_config::site::history::History;
+use daemon_config::site::recorded_keys::version as recorded_keys_version;
+use daemon_runtime::lock::lock;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::StableSort;
-use runtime::lock::lock;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::error;
 
 use crate::controller::CONTROLLER_SHARD;
@@ -114,7 +114,7 @@ impl SiteState {
         Self {
             root: root.to_owned(),
             // That release was also the first to write this file.
-            may_predate_baselines: runtime::data_directory::read_settings(root).is_none(),
+            may_predate_baselines: daemon_runtime::data_directory::read_settings(root).is_none(),
             ..Self::default()
         }
     }

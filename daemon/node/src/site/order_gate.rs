@@ -5,14 +5,14 @@
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use daemon_runtime::data_directory::{is_marked_awaiting_orders, mark_awaiting_orders};
+use daemon_runtime::lock::lock;
 use fleet::{Gate, OrderHold};
 use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC};
-use runtime::data_directory::{is_marked_awaiting_orders, mark_awaiting_orders};
-use runtime::lock::lock;
+use routes::Destination;
 use tracing::{info, warn};
 
 use super::SiteState;
-use super::routes::Destination;
 use crate::shard::Process;
 
 /// How often a destination that waits asks again.

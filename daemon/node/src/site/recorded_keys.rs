@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use config::Config;
-use config::site::recorded_keys::{self, ENTRY, RecordedKeys, SPACE};
+use daemon_config::Config;
+use daemon_config::site::recorded_keys::{self, ENTRY, RecordedKeys, SPACE};
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
-use runtime::task;
 use tracing::debug;
 
 use super::routes::lacks_destinations;
@@ -34,7 +34,7 @@ impl Process {
     /// The host name, or in a cluster that of its first node.
     fn older_default_site(&self) -> String {
         let of_cluster = self.identity.site.clone();
-        of_cluster.unwrap_or_else(config::machine_name)
+        of_cluster.unwrap_or_else(daemon_config::machine_name)
     }
 }
 

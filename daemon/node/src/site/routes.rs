@@ -9,16 +9,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Config;
+use daemon_config::Config;
+use daemon_runtime::lock::lock;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use health::Finding;
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
-use routes::{Baseline, SPACE, Settings, Site, Subscription, Uplink, Warning};
-pub use routes::{Destination, Review, Route, Routes, TransformList};
-use runtime::lock::lock;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::LogKey;
+use routes::{
+    Baseline, Destination, Review, Routes, SPACE, Settings, Site, Subscription, TransformList,
+    Uplink, Warning,
+};
+use storage_segments::log_key::LogKey;
 use tracing::{debug, warn};
 
 use super::exit::Hold;
@@ -380,7 +382,7 @@ pub fn accept(
             let routes = for_owner(shard)?;
             let (baseline, accepted) = routes.accept(topic.as_deref());
             if let Some(topic) = topic.as_deref().filter(|_| accepted.is_empty()) {
-                let topic = config::value::printable(topic);
+                let topic = health::text::printable(topic);
                 let reason = format!("no change has left readings behind in topic {topic}");
                 return Err(Refusal::Invalid(reason));
             }

@@ -10,8 +10,8 @@ use std::io::{self, Read, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use config::HostPort;
-use config::route::Route;
+use daemon_config::HostPort;
+use daemon_config::route::Route;
 use thiserror::Error;
 
 use crate::blocking::BlockingStream;

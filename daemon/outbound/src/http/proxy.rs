@@ -4,8 +4,8 @@
 
 use std::io;
 
-use config::HostPort;
-use config::proxy::Proxy;
+use daemon_config::HostPort;
+use daemon_config::proxy::Proxy;
 
 use super::reader::Head;
 use super::{authority, basic_authorization};

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
 use fleet::modules::PARTITION;
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_outcome::FetchOutcome;
-use mirror::fetched::visit_records;
+use mirror_client::fetched::visit_records;
 
 use super::view::Silence;
 use super::{NAMED_VERSION, OrderTopic, WITHHELD_WAIT_MS};

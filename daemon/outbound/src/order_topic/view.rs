@@ -3,7 +3,7 @@
 //! A broker that is cut off from its controller keeps its old metadata and log, and responds as the
 //! leader. So its word alone never shows that the topic is missing, is another one, or is shorter.
 
-use config::HostPort;
+use daemon_config::HostPort;
 use kafka_lite::api::metadata::MetadataResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;

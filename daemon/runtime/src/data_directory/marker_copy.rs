@@ -9,7 +9,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use storage::error::Corrupt;
+use storage_segments::error::Corrupt;
 use tracing::warn;
 
 use super::identity::corruption;

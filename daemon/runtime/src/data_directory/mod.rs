@@ -62,7 +62,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock, syncfs};
 use rustix::io::Errno;
-use storage::error::Corrupt;
+use storage_segments::error::Corrupt;
 use thiserror::Error;
 use tracing::warn;
 use uuid::Uuid;

@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use storage::disk_budget::DeviceSpace;
+use storage_segments::disk_budget::DeviceSpace;
 
 use super::identity::corruption;
 use super::member::is_first_start;

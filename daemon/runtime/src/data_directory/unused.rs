@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
-use storage::journal::appends_in;
+use storage_journal::journal::appends_in;
 
 use super::files::may_precede_marker;
 use super::set_aside::ignore_missing;

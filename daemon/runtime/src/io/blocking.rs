@@ -23,8 +23,8 @@ use rustix::fs::{
     fadvise, fallocate, flock, futimens,
 };
 use rustix::io::Errno;
-use storage::aligned_buffer::{AlignedBuffer, MEMORY_ALIGNMENT_BYTES};
-use storage::disk::{DirectoryEntry, DiskError, OpenMode, Operation, Resize, Shortage};
+use storage_segments::aligned_buffer::{AlignedBuffer, MEMORY_ALIGNMENT_BYTES};
+use storage_segments::disk::{DirectoryEntry, DiskError, OpenMode, Operation, Resize, Shortage};
 
 use crate::limits::{
     EARLIER_WRITERS_PAUSE, EARLIER_WRITERS_TIMEOUT, FLASH_PAGE_BYTES, OWN_PAGES_UNIT_BYTES,
@@ -420,7 +420,7 @@ mod tests {
     use std::time::Duration;
 
     use rustix::fs::{FlockOperation, OFlags, flock};
-    use storage::disk::OpenMode;
+    use storage_segments::disk::OpenMode;
 
     use super::{HELD, open, remove, rename, write_zeros_up_to};
     use crate::test_directory::TestDirectory;

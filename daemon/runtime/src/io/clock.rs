@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use crate::task;
 

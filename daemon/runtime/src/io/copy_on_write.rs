@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
-use storage::journal::scan::ring_index;
+use storage_journal::journal::scan::ring_index;
 use tracing::warn;
 
 use super::file_system::FileSystem;

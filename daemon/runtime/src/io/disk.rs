@@ -1,4 +1,4 @@
-//! The disk of one shard: [`storage::disk::Disk`] over io_uring or over helper threads.
+//! The disk of one shard: [`storage_segments::disk::Disk`] over io_uring or over helper threads.
 //!
 //! What it is        the choice between the two ways, the flags a file is opened with, and the
 //!                   counters.
@@ -21,8 +21,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rustix::fs::OFlags;
-use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{DirectoryEntry, Disk, DiskError, OpenMode, Operation, Resize, Returned};
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{
+    DirectoryEntry, Disk, DiskError, OpenMode, Operation, Resize, Returned,
+};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::blocking::{self, disk_error, offset_of};

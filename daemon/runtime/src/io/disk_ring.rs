@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-use storage::aligned_buffer::AlignedBuffer;
+use storage_segments::aligned_buffer::AlignedBuffer;
 
 use super::blocking::{Flush, ends_inside_block, offset_of};
 use crate::limits::RING_RETRY_INTERVAL;

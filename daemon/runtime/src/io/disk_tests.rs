@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{Disk, DiskError, OpenMode, Resize};
-use storage::notify::unless;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OpenMode, Resize};
+use storage_segments::notify::unless;
 
 use super::blocking::Flush;
 use super::disk::{FileDisk, FileDriver};

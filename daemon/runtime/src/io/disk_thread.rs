@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-use storage::aligned_buffer::AlignedBuffer;
+use storage_segments::aligned_buffer::AlignedBuffer;
 
 use super::blocking::{self, Flush};
 use super::helper_thread::Helper;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags, openat, statvfs};
 use rustix::io::Errno;
-use storage::disk_budget::DeviceSpace;
+use storage_segments::disk_budget::DeviceSpace;
 
 /// One line of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
-use storage::aligned_buffer::AlignedBuffer;
+use storage_segments::aligned_buffer::AlignedBuffer;
 
 use super::blocking::{Flush, is_full};
 use super::device::block_device;

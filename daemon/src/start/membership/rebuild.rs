@@ -10,8 +10,8 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster::control::{Rebuild, RebuildRequest, Rejection, RejectionAction, Visit, VisitResponse};
-use node::shard::Process;
-use runtime::data_directory::{CorruptDirectory, Identity, mark_outdated, mark_refused};
+use daemon_node::shard::Process;
+use daemon_runtime::data_directory::{CorruptDirectory, Identity, mark_outdated, mark_refused};
 use tracing::{error, warn};
 
 use super::unusable;
@@ -105,7 +105,7 @@ impl Visitor<'_> {
         };
         let kept_topics = kept_topics.filter(|_| !corrupt.has_diverged);
         let extracted = with_disk(&self.config.data_dir, false, async |disk| {
-            Ok(node::offline::extract_journals(&disk).await?)
+            Ok(daemon_node::offline::extract_journals(&disk).await?)
         });
         if let Err(error) = &extracted {
             warn!(%error, "failed to copy the records of the old journal; it is kept");

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use cluster::control::{NODES_MAX, Visit, VisitResponse};
 use cluster::link::NodeCard;
-use config::HostPort;
-use node::peers::Endpoint;
+use daemon_config::HostPort;
+use daemon_node::peers::Endpoint;
 use tracing::debug;
 
 use super::visitor::STATUS_TIMEOUT;

@@ -7,12 +7,12 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use admin::degraded::Background;
 use cluster::control::{Absence, Claimant, NoResponse, Seed, Visit, VisitResponse};
-use config::cluster::ClusterConfig;
-use config::{Config, HostPort};
-use node::peers::Endpoint;
-use runtime::sys::process::StopSignals;
+use daemon_admin::degraded::Background;
+use daemon_config::cluster::ClusterConfig;
+use daemon_config::{Config, HostPort};
+use daemon_node::peers::Endpoint;
+use daemon_runtime::sys::process::StopSignals;
 use tracing::{info, warn};
 
 use super::responder::{Callers, Responder};

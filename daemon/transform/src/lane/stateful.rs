@@ -5,8 +5,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use node::partition::Isolation;
-use runtime::task;
+use daemon_node::partition::Isolation;
+use daemon_runtime::task;
 use transform::delivery::{Delivery, Stream};
 use transform::state::Checkpoint;
 use transform::stateful::{Action, PartitionState};

@@ -251,9 +251,10 @@ mod tests {
     use kafka_lite::header::RequestHeader;
     use kafka_lite::random::Random;
     use kafka_lite::sasl::{Credentials, Mechanism};
+    use mirror_policy::brokers::Address;
 
     use super::{Duration, Link, Login, Now};
-    use crate::{Address, ConnectionId, LinkOutput};
+    use crate::{ConnectionId, LinkOutput};
 
     const ID: ConnectionId = ConnectionId(0);
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use kafka_lite::api::metadata::MetadataResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::random::Random;
-use mirror_policy::brokers::KnownBrokers;
+use mirror_policy::brokers::{Address, KnownBrokers};
 use mirror_policy::limits::{
     IDLE_SPARE_INTERVAL, KNOWN_BROKERS_MAX, METADATA_AGE_DEFAULT, SPARE_BURST, SPARE_CHECK_BYTES,
     SPARE_PATIENCE, SPARE_PAUSE, URGENT_SPARE_INTERVAL,
@@ -23,7 +23,7 @@ use mirror_policy::time::Now;
 
 use super::metadata::CrossCheck;
 use super::{Connection, Dial, Link};
-use crate::{Address, ConnectionId};
+use crate::ConnectionId;
 
 /// What a request requires of its broker.
 #[derive(Debug, Default)]

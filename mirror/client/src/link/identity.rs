@@ -9,11 +9,12 @@
 
 use kafka_lite::api::ApiKey;
 use kafka_lite::api::metadata::{MetadataRequest, MetadataResponse};
+use mirror_policy::brokers::Address;
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
 
 use super::{Link, Purpose};
-use crate::{Address, ConnectionId};
+use crate::ConnectionId;
 
 /// The cluster ids that a broker's is compared with.
 #[derive(Debug, Default)]

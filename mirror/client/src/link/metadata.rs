@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_lite::order::CollectByInsert;
+use mirror_policy::brokers::Address;
 use mirror_policy::fault::Fault;
 use mirror_policy::limits::EXCHANGE_BYTES;
 use mirror_policy::time::Now;
 
 use super::creation::Creation;
-use crate::{Address, ConnectionId};
+use crate::ConnectionId;
 
 mod cross_check;
 mod requests;

@@ -1,12 +1,13 @@
 //! Connections that the centre refuses after they have cost a handshake.
 
 use kafka_lite::api::ApiKey;
+use mirror_policy::brokers::Address;
 use mirror_policy::limits::{DROPPED_PRODUCES_MAX, EXCHANGE_BYTES, HANDSHAKE_BYTES};
 use mirror_policy::refusal::Streak;
 use mirror_policy::time::Now;
 
 use super::{Connection, Link, RequestKind};
-use crate::{Address, CloseCause, ConnectionId};
+use crate::{CloseCause, ConnectionId};
 
 /// The refusals of one address.
 #[derive(Debug, Default)]

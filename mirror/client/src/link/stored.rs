@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
+use mirror_policy::brokers::Address;
 use mirror_policy::time::Now;
 
 use super::{Connection, Link};
-use crate::{Address, ConnectionId};
+use crate::ConnectionId;
 
 impl<P> Link<P> {
     /// Whether the address is known only from an earlier run.

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use mirror_policy::brokers::Address;
 use mirror_policy::time::Now;
 
 use super::Link;
 use crate::fetched::throttle_time;
-use crate::{Address, ConnectionId, LinkOutput};
+use crate::{ConnectionId, LinkOutput};
 
 impl<P> Link<P> {
     /// A response has asked for a pause.

@@ -13,8 +13,8 @@ use kafka_lite::api::offset_fetch::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use mirror_client::Address;
 use mirror_downlink::repeats::Position;
+use mirror_policy::brokers::Address;
 
 use super::PartitionKey;
 use crate::purpose::Answer;

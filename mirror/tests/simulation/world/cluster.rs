@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::api::ApiKey;
 use kafka_lite::header::RequestHeader;
-use mirror::{Address, ConnectionId};
+use mirror_client::ConnectionId;
+use mirror_policy::brokers::Address;
 
 use super::{Event, Weather, World};
 use crate::centre::brokers::{Leader, View, host_of};

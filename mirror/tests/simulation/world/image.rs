@@ -31,7 +31,7 @@ impl Image {
         let (stored, _) = self.sources.get_mut(&0).expect("a partition");
         let found = stored.batches.iter_mut().find(|(_, end, _)| offset < *end);
         let (base, end, bytes) = found.expect("a batch");
-        *bytes = storage::lost::placeholder(*base..*end, 1);
+        *bytes = storage_segments::lost::placeholder(*base..*end, 1);
         *base..*end
     }
 }

@@ -4,10 +4,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, Options, PartitionLog, SideKind,
-    join_parts,
-};
+use storage::{AppendError, Engine, Entry, LogEvents, PartitionLog, join_parts};
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::SideKind;
+use storage_segments::log_key::LogKey;
 use test_sim::disk::SimDisk;
 use test_sim::executor::Executor;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::record_batch::BatchView;
-use mirror::schemas::Mapping;
 use mirror::translation::{SchemaOutput, Wanted};
+use mirror_state::schemas::Mapping;
 
 use super::{Event, TOPIC, World};
 
@@ -34,7 +34,7 @@ pub(super) enum Step {
     Listed(BTreeSet<i32>),
     Loaded(Wanted, Vec<u8>),
     Registered(Wanted, Result<i32, String>),
-    Kept(Wanted, mirror::StateRecord),
+    Kept(Wanted, mirror_state::progress::StateRecord),
 }
 
 impl World {

@@ -5,8 +5,9 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchProducer, BatchView, Compression, DecompressLimits,
     RecordHeader,
 };
-use mirror::schemas::Binary;
-use mirror::{Draft, LaneKey};
+use mirror::Draft;
+use mirror_state::progress::LaneKey;
+use mirror_state::schemas::Binary;
 
 use super::{Event, WALL_START_MS, World};
 

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use mirror::{ConnectionId, Options};
+use mirror::Options;
+use mirror_client::ConnectionId;
 
 use super::{Event, World};
 use crate::centre::Faults;
@@ -68,7 +69,7 @@ impl World {
         for connection in std::mem::take(&mut self.open) {
             self.drop_rest(self.life, connection);
             self.mirror
-                .handle_closed(&now, connection, mirror::CloseCause::Other, "cut");
+                .handle_closed(&now, connection, mirror_client::CloseCause::Other, "cut");
         }
         self.carry_out();
     }

@@ -1,7 +1,7 @@
 //! The site's loss list.
 
 use maud::html;
-use storage::losses::Report;
+use storage_policy::losses::Report;
 
 use super::{Context, REFRESH_SECONDS, empty, table};
 use crate::display::shortened;

@@ -1,9 +1,10 @@
 //! The redactions that mirrors and bridges apply as they read.
 
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
+use transform::Redaction;
 
 use super::{Gateway, Wanted, mirror, redacting};
-use crate::{Destination, Redaction, Routes};
+use crate::{Destination, Routes};
 
 const ORIGINAL: &str = r#"{"bar":3,"ssn":1}"#;
 const REDACTED: &str = r#"{"bar":3,"ssn":null}"#;

@@ -8,10 +8,9 @@ use std::collections::BTreeSet;
 use kafka_lite::catalog::Command;
 use mqtt_mapping::mapping::{Mapping, Publisher};
 use transform::redaction::Lineage;
-use transform::{Builtin, Definition, Place};
+use transform::{Builtin, Definition, Place, Redaction};
 
 use super::{Bug, Destination, Gateway, PLANTED, Routes, Wanted, mirror, redacting};
-use crate::Redaction;
 use crate::site::is_uploaded;
 
 const SEEDS: u64 = 60;

@@ -2,11 +2,12 @@
 //!
 //! Source            MQTT 5.0 §3.1.2.10, §3.14, §4.13.
 
+use mqtt_wire::encode;
+use mqtt_wire::packet::Disconnect;
+use mqtt_wire::reason::{ReasonCode, Response};
+
 use super::{Closing, Connection, Output, State};
-use crate::encode;
 use crate::limits::WAITING_PUBLISHES_MAX;
-use crate::packet::Disconnect;
-use crate::reason::{ReasonCode, Response};
 
 impl Connection {
     pub(super) fn handle_disconnect(&mut self, disconnect: Disconnect) {

@@ -22,27 +22,28 @@ mod waiting;
 
 use std::sync::Arc;
 
+use mqtt_wire::encode;
+use mqtt_wire::encode::{Acknowledgement, Delivery};
+use mqtt_wire::framing::{
+    CONNECT, FrameStatus, FramingError, NO_CONNECT, check_connect_flags, decode, poll_frame,
+    version_of_connect, without_bridge_sign,
+};
+use mqtt_wire::message::{Message, Qos};
+use mqtt_wire::packet::{Connect, Incoming, Subscribe, Unsubscribe, Version};
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::view::PublishView;
 use smallvec::SmallVec;
 
 pub use self::publish::Accepted;
 pub use self::unstorable::Dropped;
 use self::unstorable::Skipped;
 pub use self::waiting::{Obtained, Wait, WaitState};
-use crate::encode::{self, Acknowledgement, Delivery};
-use crate::framing::{
-    CONNECT, FrameStatus, FramingError, NO_CONNECT, check_connect_flags, decode, poll_frame,
-    version_of_connect, without_bridge_sign,
-};
 use crate::inbound::{Inbound, PublishToken};
 use crate::limits::{
     CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, RECEIVED_IDS_MAX, STALLED_PUBLISHES_MAX,
     WAITING_PUBLISHES_MAX,
 };
-use crate::message::{Message, Qos};
 use crate::outbound::ReceiveLimits;
-use crate::packet::{Connect, Incoming, Subscribe, Unsubscribe, Version};
-use crate::reason::ReasonCode;
-use crate::view::PublishView;
 use crate::window_size::Requests;
 
 /// What a connection may be told once.

@@ -6,12 +6,14 @@
 
 use std::sync::Arc;
 
+use mqtt_wire::encode;
+use mqtt_wire::encode::ConnackProperties;
+use mqtt_wire::packet::{Connect, Version};
+use mqtt_wire::reason::ReasonCode;
+
 use super::{Connection, OpenedSession, Output, State};
-use crate::encode::{self, ConnackProperties};
 use crate::inbound::Inbound;
 use crate::limits::{ASSIGNED_CLIENT_ID_BYTES, CLIENT_ID_BYTES_MAX, RECEIVE_MAXIMUM};
-use crate::packet::{Connect, Version};
-use crate::reason::ReasonCode;
 use crate::sys::is_reserved;
 
 impl Connection {

@@ -3,11 +3,12 @@
 //! The client's earlier messages have taken effect, so a reaction to them may be on its way. The
 //! client cannot observe the changed order, because no filter matches a message that is passed.
 
+use mqtt_wire::filter::{matches, split_shared};
+use mqtt_wire::framing::{FrameStatus, decode};
+use mqtt_wire::packet::{Incoming, Subscribe};
+use mqtt_wire::view::PublishView;
+
 use super::Connection;
-use crate::filter::{matches, split_shared};
-use crate::framing::{FrameStatus, decode};
-use crate::packet::{Incoming, Subscribe};
-use crate::view::PublishView;
 
 /// The packet types from PUBACK to PUBCOMP.
 const ACKNOWLEDGEMENTS: std::ops::RangeInclusive<u8> = 4..=7;

@@ -8,16 +8,18 @@
 
 use std::sync::Arc;
 
+use mqtt_wire::encode;
+use mqtt_wire::encode::Acknowledgement;
+use mqtt_wire::framing::FramingError;
+use mqtt_wire::message::Qos;
+use mqtt_wire::packet::Version;
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::view::{MessageView, PublishView};
+
 use super::{Connection, Output, State};
-use crate::encode::{self, Acknowledgement};
-use crate::framing::FramingError;
 use crate::inbound::{Admission, PublishToken};
 use crate::limits::{CONFIRMATION_TIMEOUT_MS, TOPIC_ALIAS_BYTES, TOPIC_ALIAS_MAX};
-use crate::message::Qos;
-use crate::packet::Version;
-use crate::reason::ReasonCode;
 use crate::sys::is_reserved;
-use crate::view::{MessageView, PublishView};
 
 /// An [`Output::Publish`] that borrows from its frame.
 #[derive(Debug)]

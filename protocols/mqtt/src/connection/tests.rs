@@ -1,16 +1,16 @@
 //! Scripts of a connection: frames in, bytes and orders out.
 
 use super::{Connection, ConnectionOptions, OpenedSession, Output};
-use crate::framing::FrameStatus;
 use crate::inbound::PublishToken;
 use crate::limits::{
     CONFIRMATION_TIMEOUT_MS, CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM, RECEIVED_IDS_MAX,
     TOPIC_ALIAS_MAX, WAITING_PUBLISHES_MAX,
 };
-use crate::message::Qos;
-use crate::packet::{Connect, Version};
-use crate::reason::ReasonCode;
 use mqtt_proto::{Pid, QosPid, TopicName, v3, v5};
+use mqtt_wire::framing::FrameStatus;
+use mqtt_wire::message::Qos;
+use mqtt_wire::packet::{Connect, Version};
+use mqtt_wire::reason::ReasonCode;
 
 const OPTIONS: ConnectionOptions = ConnectionOptions {
     packet_bytes_max: 1000,

@@ -5,12 +5,13 @@
 //! otherwise an acknowledgement, as [MQTT-3.3.5-2] of 3.1.1 allows for a denied one. If it violates
 //! the protocol, the connection closes after that response.
 
+use mqtt_wire::framing::{FramingError, header_bytes, poll_frame};
+use mqtt_wire::message::Qos;
+use mqtt_wire::packet::Version;
+use mqtt_wire::reason::ReasonCode;
+
 use super::{Connection, Output, State};
-use crate::framing::{FramingError, header_bytes, poll_frame};
 use crate::limits::SKIPPED_QOS_0_BYTES_MAX;
-use crate::message::Qos;
-use crate::packet::Version;
-use crate::reason::ReasonCode;
 
 /// Bytes of its topic name that are kept for the report.
 const TOPIC_BYTES_KEPT: usize = 128;

@@ -20,12 +20,13 @@ mod tests;
 
 use std::collections::VecDeque;
 
+use mqtt_wire::message::{Message, Qos};
+use mqtt_wire::packet::Subscribe;
+use mqtt_wire::view::MessageView;
+
 use super::{Closing, Connection, Output};
 use crate::inbound::PublishToken;
 use crate::limits::RECEIVED_IDS_MAX;
-use crate::message::{Message, Qos};
-use crate::packet::Subscribe;
-use crate::view::MessageView;
 
 /// The first byte of a DISCONNECT, which has to follow postponed publishes and subscriptions.
 const DISCONNECT: u8 = 0xe0;

@@ -4,12 +4,12 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter_set::FilterSet;
 use smallvec::SmallVec;
 
 use super::{CutId, Fingerprint, ShardId, SharedAnnouncement, Ticket};
-use crate::filter_set::FilterSet;
 use crate::retained;
-use crate::session::PartitionName;
 
 /// Ends each topic in [`Batch::topics`]. No topic name contains it.
 const SEPARATOR: char = '\0';

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
+use mqtt_mapping::record::StoredMessage;
+
 use super::content::{announce_again, fingerprint, is_deliverable};
 use super::{Batch, BatchId, Check, Outcome, Publisher, Shards};
 use crate::limits::{LIVE_ORDER_WAIT_MS, WAITING_PUBLISHES_MAX};
-use crate::record::StoredMessage;
 
 impl<M: From<StoredMessage>> Publisher<M> {
     /// Whether the leader is to report a batch.

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use kafka_lite::order::CollectByInsert;
+use mqtt_mapping::partition::PartitionName;
 
 use super::ticket::{Fingerprint, MessageId, Outcome, Ticket, first_id};
 use crate::gaps::Gap;
 use crate::limits::{LIVE_IDLE_CAPACITY, LIVE_UNKNOWN_BATCHES_MAX};
-use crate::session::PartitionName;
 
 /// What the claims say about a record.
 pub(super) enum Claim {

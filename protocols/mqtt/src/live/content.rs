@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
+use mqtt_mapping::record::{Provenance, RecordParts, StoredMessage};
+use mqtt_wire::message::{Message, Qos};
 
 use super::{Announcement, Fingerprint, Ticket};
 use crate::limits::{LIVE_MESSAGE_BYTES, STREAMED_PAYLOAD_BYTES};
-use crate::message::{Message, Qos};
-use crate::record::{Provenance, RecordParts, StoredMessage};
 
 /// A message that may have to be announced.
 pub struct Candidate<'a> {

@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter_index::FilterIndex;
+
 use super::{LiveQueue, Outcome, Ticket};
-use crate::routing::FilterIndex;
-use crate::session::PartitionName;
 
 /// The number of a cut. A later cut has a higher one.
 pub type CutId = u64;

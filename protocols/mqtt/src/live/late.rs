@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kafka_lite::order::CollectByInsert;
+use mqtt_mapping::partition::PartitionName;
 
 use super::{Announcement, Fate, Interest, LiveQueue, MessageId, Mode, Ticket};
 use crate::gaps::Gap;
-use crate::session::PartitionName;
 
 /// The highest offset that a subscriber has read without a claim, sorted by partition.
 #[derive(Debug, Default)]

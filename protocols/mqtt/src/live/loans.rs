@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mqtt_mapping::partition::PartitionName;
+
 use super::ticket::{Announcement, MessageId};
-use crate::session::PartitionName;
 
 /// `H` names a member.
 #[derive(Debug)]

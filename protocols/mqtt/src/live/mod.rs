@@ -33,6 +33,7 @@ mod ticket;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use mqtt_mapping::partition::PartitionName;
 use smallvec::SmallVec;
 
 pub use self::batch::{Batch, BatchId, Check, Shards};
@@ -48,7 +49,6 @@ pub use self::replay::{Replay, ReplayRequest};
 use self::ticket::Fate;
 pub use self::ticket::{Announcement, Fingerprint, MessageId, Outcome, Ticket};
 use crate::limits::{LIVE_IDLE_CAPACITY, LIVE_LAG_MS_MAX, LIVE_ORDER_WAIT_MS, LIVE_RUN_MAX};
-use crate::session::PartitionName;
 
 /// The space of the catalog that has [`DEFAULT_KEY`].
 pub const SPACE: &str = "mqtt.live";

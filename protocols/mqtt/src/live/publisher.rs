@@ -13,6 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
 use bytes::Bytes;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::{RecordParts, StoredMessage};
+use mqtt_wire::filter_set::FilterSet;
+use mqtt_wire::message::Qos;
 
 use super::batch::{Announced, Batch, BatchId, Check, Records, Shards};
 use super::content::{Candidate, announcement, as_stored, fingerprint};
@@ -21,11 +25,7 @@ use super::{
     Announcement, Boundary, CutId, EarlierBatch, OpenCuts, Outcome, RefusedTopics, ShardId,
     SharedAnnouncement, Ticket,
 };
-use crate::filter_set::FilterSet;
 use crate::limits::LIVE_PARTITIONS_MAX;
-use crate::message::Qos;
-use crate::record::{RecordParts, StoredMessage};
-use crate::session::PartitionName;
 use crate::spares::Spares;
 
 /// What a [`Publisher`] knows of its process.

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::partitioner::murmur2;
+use mqtt_mapping::partition::PartitionName;
 
 use crate::limits::LIVE_REFUSED_TOPICS_MAX;
-use crate::session::PartitionName;
 
 /// The hashes of such topics on one shard.
 #[derive(Debug, Default)]

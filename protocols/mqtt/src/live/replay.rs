@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::filter_set::FilterSet;
+use mqtt_wire::message::Qos;
+
 use super::content::{announce_again, decode};
 use super::{Publisher, ShardId, SharedAnnouncement, Ticket};
-use crate::filter_set::FilterSet;
-use crate::message::Qos;
-use crate::record::StoredMessage;
 
 /// What a subscriber asks each publisher for.
 pub struct ReplayRequest {

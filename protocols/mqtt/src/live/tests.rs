@@ -8,12 +8,14 @@ mod publisher;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
+use mqtt_wire::testing::{Random, offset};
+
 use super::{
     Announcement, CutId, EarlierBatch, Fingerprint, Interest, LiveQueue, Loans, Mode, OpenCuts,
     Outcome, Ticket, Verdict,
 };
 use crate::limits::{LIVE_LAG_MS_MAX, LIVE_ORDER_WAIT_MS};
-use crate::simulation::{Random, offset, partition};
+use crate::simulation::partition;
 
 const PARTITIONS: usize = 3;
 const PUBLISHERS: usize = 4;

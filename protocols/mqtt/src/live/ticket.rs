@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use mqtt_mapping::partition::PartitionName;
+
 use super::CutId;
-use crate::session::PartitionName;
 
 /// The part of a [`MessageId`] that is the index in its batch.
 const INDEX_BITS: u32 = 20;

@@ -12,8 +12,9 @@
 
 use std::cell::RefCell;
 
+use mqtt_wire::reason::ReasonCode;
+
 use super::{Appended, Host, Publication, Turn, complete, new_intent};
-use crate::reason::ReasonCode;
 use crate::session::Intent;
 use crate::store::Intents;
 

@@ -5,8 +5,9 @@
 //! 2. State is dropped only after the connections and wills of its term have ended.
 //! 3. Takeovers and resignations run one at a time, in the order of their turns.
 
+use mqtt_wire::reason::ReasonCode;
+
 use super::Turn;
-use crate::reason::ReasonCode;
 
 /// What one shard knows of its node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

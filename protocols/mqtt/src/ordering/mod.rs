@@ -16,10 +16,11 @@ pub mod wills;
 use std::cell::RefCell;
 
 use kafka_lite::error_code::ErrorCode;
+use mqtt_mapping::partition::PartitionName;
 
 use self::home::Role;
 pub use self::turns::{Turn, Turns};
-use crate::session::{Intent, PartitionName};
+use crate::session::Intent;
 use crate::store::{Change, SessionStore};
 
 /// The logs and the sessions, as one shard reaches them.

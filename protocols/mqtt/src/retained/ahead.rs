@@ -4,9 +4,10 @@
 //! corrected by another write before the ticket is finished, so that no new subscriber sees it.
 //! A crash before the correction leaves the value of a publish that was not acknowledged.
 
+use mqtt_mapping::packed::PackedMessage;
+use mqtt_mapping::partition::PartitionName;
+
 use super::{Retained, Ticket};
-use crate::packed::PackedMessage;
-use crate::session::PartitionName;
 
 /// The early writes of one topic.
 #[derive(Debug, Default)]

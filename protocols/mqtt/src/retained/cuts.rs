@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mqtt_mapping::packed::PackedMessage;
+use mqtt_wire::filter_set::FilterSet;
+
 use super::snapshot::Origin;
 use super::{Retained, Snapshot, Ticket, text};
-use crate::filter_set::FilterSet;
 use crate::live::CutId;
-use crate::packed::PackedMessage;
 
 /// A retained value that takes effect before its commit.
 #[derive(Debug)]

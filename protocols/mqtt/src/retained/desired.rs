@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
+use mqtt_mapping::partition::PartitionName;
+
 use super::{IndexFull, search};
-use crate::session::{Cursor, PartitionName};
+use crate::session::Cursor;
 
 /// The memory of an entry without its name, with the unused space of the tree's nodes.
 const ENTRY_BYTES: usize = 144;

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use mqtt_mapping::partition::PartitionName;
+
 use super::DesiredValue;
-use crate::session::PartitionName;
 
 /// The memory of an entry without its message, with the unused space of the tree's nodes.
 const ENTRY_BYTES: usize = 256;
@@ -183,8 +184,9 @@ impl<T: Clone> DesiredCache<T> {
 mod tests {
     use std::sync::Arc;
 
+    use mqtt_mapping::partition::PartitionName;
+
     use super::{DesiredCache, DesiredValue};
-    use crate::session::PartitionName;
 
     const CACHED_COUNT: usize = 4_000;
     const TABLE_COUNT: usize = 20_000;

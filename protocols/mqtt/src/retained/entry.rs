@@ -11,13 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka_lite::serialize::append_postcard;
 use kafka_lite::wall_clock::ExpiryClock;
+use mqtt_mapping::packed::{PackedMessage, Packer};
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::message::{Message, Qos};
+use mqtt_wire::view::{MessageView, Properties};
 use serde::{Deserialize, Serialize};
 
 use super::Located;
-use crate::message::{Message, Qos};
-use crate::packed::{PackedMessage, Packer};
-use crate::record::StoredMessage;
-use crate::view::{MessageView, Properties};
 
 /// Entries are padded to a multiple of this, as an allocator would do.
 const ALIGNMENT_BYTES: usize = 8;
@@ -172,7 +172,7 @@ impl Entry {
     pub(super) fn located(&self) -> Located {
         let (topic, fields) = (Arc::<str>::from(self.topic()), self.fields());
         let cached = fields.cached.map(|cached| StoredMessage {
-            provenance: crate::record::Provenance::Local,
+            provenance: mqtt_mapping::record::Provenance::Local,
             message: Message {
                 topic: Arc::clone(&topic),
                 payload: Bytes::copy_from_slice(cached.payload),

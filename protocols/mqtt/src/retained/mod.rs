@@ -45,6 +45,9 @@ pub use self::ahead::Undo;
 pub use self::backlog::Backlog;
 use bytes::Bytes;
 use kafka_lite::wall_clock::ExpiryClock;
+use mqtt_mapping::packed::{PackedMessage, Packer};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
 use smallvec::SmallVec;
 
 pub use self::cuts::AcceptedValue;
@@ -61,9 +64,6 @@ pub use self::tickets::{Ticket, Tickets};
 use self::unstored::Unstored;
 use crate::limits::{RETAINED_CACHED_PAYLOAD_BYTES_MAX, RETAINED_ENTRY_BYTES};
 use crate::live::CutId;
-use crate::packed::{PackedMessage, Packer};
-use crate::record::StoredMessage;
-use crate::session::PartitionName;
 
 /// Memory that retained messages may take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use crate::filter::matches;
+use mqtt_wire::filter::matches;
 
 /// Entries that are passed one by one before a seek, which costs about ten of them.
 const SKIPS_BEFORE_SEEK: usize = 4;
@@ -83,8 +83,9 @@ mod tests {
     use std::collections::BTreeSet;
     use std::ops::ControlFlow;
 
+    use mqtt_wire::testing::{Random, random_filter, random_topic};
+
     use super::{matches, step};
-    use crate::simulation::{Random, random_filter, random_topic};
 
     /// All matches, two at most in a step, and how many entries were visited for them.
     fn search<'a>(

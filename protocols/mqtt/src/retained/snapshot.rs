@@ -8,12 +8,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use mqtt_mapping::packed::PackedMessage;
+use mqtt_mapping::record::{Provenance, StoredMessage};
+use mqtt_wire::filter::matches;
+
 use super::entry::{Entry, NO_OFFSET};
 use super::{Located, Page, Ticket, entry_bytes};
-use crate::filter::matches;
 use crate::limits::{RETAINED_REPLACED_BYTES_MAX, RETAINED_UNINDEXED_BYTES_MAX};
-use crate::packed::PackedMessage;
-use crate::record::{Provenance, StoredMessage};
 
 /// The retained messages at one moment. The index keeps replaced values while this exists.
 #[derive(Debug)]

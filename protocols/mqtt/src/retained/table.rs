@@ -126,9 +126,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use bytes::Bytes;
+    use mqtt_wire::testing::Random;
 
     use super::Table;
-    use crate::simulation::Random;
 
     #[test]
     fn it_agrees_with_a_b_tree_and_frees_the_memory_of_a_burst() {

@@ -5,11 +5,13 @@ mod cuts;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use mqtt_mapping::packed::{PackedMessage, Packer};
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::message::MessageProperties;
+use mqtt_wire::testing::{Random, offset};
+
 use super::{IndexFull, PageLimits, Retained, RetainedLimits, Snapshot, Ticket, Undo, entry_bytes};
-use crate::message::MessageProperties;
-use crate::packed::{PackedMessage, Packer};
-use crate::record::StoredMessage;
-use crate::simulation::{Random, offset, partition, retained_message};
+use crate::simulation::{partition, retained_message};
 
 const TOPICS: [&str; 4] = ["a/0", "a/1", "a/2", "a/3"];
 
@@ -32,7 +34,7 @@ fn pack(stored: &StoredMessage) -> PackedMessage {
 
 fn unpack(packed: &PackedMessage) -> StoredMessage {
     StoredMessage {
-        provenance: crate::record::Provenance::Local,
+        provenance: mqtt_mapping::record::Provenance::Local,
         message: packed.view().to_message(),
         client_id: packed.client_id().map(Arc::from),
         timestamp_ms: packed.timestamp_ms,

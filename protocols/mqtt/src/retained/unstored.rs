@@ -8,15 +8,16 @@
 
 use std::collections::BTreeMap;
 
+use mqtt_mapping::packed::PackedMessage;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter_set::FilterSet;
+use mqtt_wire::message::Qos;
+use mqtt_wire::view::{MessageView, Properties};
+
 use super::cuts::AcceptedValue;
 use super::entry::{NO_OFFSET, can_cache};
 use super::{Retained, Ticket};
-use crate::filter_set::FilterSet;
 use crate::limits::RETAINED_UNSTORED_BYTES_MAX;
-use crate::message::Qos;
-use crate::packed::PackedMessage;
-use crate::session::PartitionName;
-use crate::view::{MessageView, Properties};
 
 /// The topics whose value in the log is outdated. Each counts as a further entry of the index.
 #[derive(Debug, Default)]

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use mqtt_mapping::partition::PartitionName;
+
 use crate::limits::{ROUTING_LAG_RECORDS_MAX, SUBSCRIBER_READS_MAX};
-use crate::session::PartitionName;
 
 /// The two readers of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::FilterIndex;
+use mqtt_wire::filter_index::FilterIndex;
+
 use crate::limits::ROUTING_LAG_RECORDS_MAX;
 
 /// A change of the set of distinct filters on one shard.

@@ -6,8 +6,9 @@
 
 use std::ops::Range;
 
+use mqtt_mapping::partition::PartitionName;
+
 use crate::limits::SUBSCRIBER_LAG_WARNING_MS;
-use crate::session::PartitionName;
 
 /// The state of one subscriber between samples.
 #[derive(Debug, Default)]

@@ -31,7 +31,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-pub(crate) use mqtt_wire::filter_index::FilterIndex;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter_index::FilterIndex;
 
 pub use self::backpressure::{Backpressure, ReadKind};
 pub use self::checkpoint::Checkpoints;
@@ -43,7 +44,6 @@ pub use self::spread::Spread;
 use crate::gaps::Gaps;
 use crate::lazy::SmallMap;
 use crate::limits::{MATCHED_DENSE_RECORDS, MATCHED_RANGES_MAX, SUBSCRIPTION_BYTES};
-use crate::session::PartitionName;
 
 /// A client, a shared subscription or an offline session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

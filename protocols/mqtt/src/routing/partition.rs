@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
-use super::FilterIndex;
+use mqtt_wire::filter_index::FilterIndex;
+
 use super::{Missed, Progress, SubscriberId};
 use crate::limits::{MATCHED_GAP_MAX, MATCHED_RANGES_MAX};
 

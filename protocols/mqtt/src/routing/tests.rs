@@ -5,13 +5,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{
-    FilterChange, FilterIndex, Followers, Interests, LiveRead, Progress, Router, SubscriberId,
-};
-use crate::filter::matches;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter::matches;
+use mqtt_wire::filter_index::FilterIndex;
+use mqtt_wire::testing::{Random, offset, random_filter, random_topic};
+
+use super::{FilterChange, Followers, Interests, LiveRead, Progress, Router, SubscriberId};
 use crate::limits::{MATCHED_RANGES_MAX, ROUTING_LAG_RECORDS_MAX};
-use crate::session::PartitionName;
-use crate::simulation::{Random, offset, partition, random_filter, random_topic};
+use crate::simulation::partition;
 
 const OFFLINE_MAX: i64 = 32 * 1024;
 

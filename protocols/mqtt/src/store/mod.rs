@@ -33,12 +33,11 @@ pub use self::intents::Intents;
 pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
 use kafka_lite::wall_clock::ExpiryClock;
+use mqtt_mapping::partition::PartitionName;
 
 use crate::gaps::{Gap, Gaps};
 use crate::limits::{SESSION_ABANDONED_MS, SESSION_BYTES, SESSION_BYTES_MAX, SESSIONS_KEPT};
-use crate::session::{
-    Intent, PartitionName, SendWindow, Session, SessionFormatError, SessionKey, decode,
-};
+use crate::session::{Intent, SendWindow, Session, SessionFormatError, SessionKey, decode};
 
 /// What the caller has to do after a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,11 +9,12 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::order::CollectByInsert;
+use mqtt_mapping::partition::PartitionName;
 
 use super::{Change, Client, Edit, SessionStore};
 use crate::gaps::{Gap, Gaps};
 use crate::limits::{SESSION_REWRITTEN_BYTES_MAX, SHARD_GAPS_MAX};
-use crate::session::{Cursor, PartitionName, SendWindow, Session, SessionKey, encode};
+use crate::session::{Cursor, SendWindow, Session, SessionKey, encode};
 
 impl Change {
     /// The clients whose session records it writes.

@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::message::Qos;
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::testing::{Random, offset};
+
 use super::{Change, Outcome, Registry, SessionStore};
 use crate::inbound::{Admission, Inbound, PublishToken};
-use crate::message::Qos;
 use crate::outbound::{Outbound, ReceiveLimits};
-use crate::reason::ReasonCode;
-use crate::session::{Cursor, Intent, PartitionName, Session, SessionKey, Subscription};
-use crate::simulation::{Random, offset, partition};
+use crate::session::{Cursor, Intent, Session, SessionKey, Subscription};
+use crate::simulation::partition;
 use crate::subscriptions::Subscriptions;
 
 const CLIENT: &str = "device";

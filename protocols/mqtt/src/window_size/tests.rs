@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
+use mqtt_wire::testing::Random;
+
 use super::{Requests, WindowSize};
 use crate::limits::SEND_WINDOW_MAX;
-use crate::simulation::Random;
 
 const START: usize = 20;
 

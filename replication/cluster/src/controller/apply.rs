@@ -9,8 +9,8 @@ use std::time::Duration;
 use kafka_lite::catalog::{Applied, Command};
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use replication::planted;
-use storage::disk::Clock;
 use storage::{AppendError, ReadError, join_parts};
+use storage_segments::disk::Clock;
 
 use super::{CatalogLog, ControllerNode};
 use crate::host::Host;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::{Catalog, Command};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::{CatalogLog, ControllerNode, Request, Response};
 use crate::host::Host;

@@ -13,9 +13,11 @@ use bytes::Bytes;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchView, patch_base_offset_and_leader_epoch,
 };
-use storage::disk::{Clock, Disk, overwrite};
-use storage::error::Corrupt;
-use storage::{DiskError, Engine, OnCorruption, PartitionLog, SideTable, join_parts};
+use storage::{Engine, PartitionLog, join_parts};
+use storage_journal::options::OnCorruption;
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::{Clock, Disk, DiskError, overwrite};
+use storage_segments::error::Corrupt;
 use tracing::warn;
 
 use super::apply::READ_BYTES;

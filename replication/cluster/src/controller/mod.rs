@@ -21,8 +21,8 @@ use bytes::Bytes;
 use kafka_lite::catalog::{Applied, Catalog};
 use kafka_lite::error_code::ErrorCode;
 use replication::NodeId;
-use storage::disk::Clock;
-use storage::notify::Changes;
+use storage_segments::disk::Clock;
+use storage_segments::notify::Changes;
 
 pub use self::apply::ReadFailure;
 pub use self::change::{QUORUM_TIMEOUT, encode_change};

@@ -17,8 +17,9 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use replication::NodeId;
-use storage::disk::Clock;
-use storage::{AppendError, Engine, LogEvents, LogKey, PartitionLog};
+use storage::{AppendError, Engine, LogEvents, PartitionLog};
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use self::limits::{IDLE_TICK, MESSAGES_PER_PULL_MAX, TICK};
 use self::shared::Shared;

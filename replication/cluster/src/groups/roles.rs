@@ -2,7 +2,7 @@
 
 use std::rc::{Rc, Weak};
 
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::Groups;
 use super::limits::WITNESS_SPACE_INTERVAL;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use kafka_lite::order::CollectByInsert;
 use replication::NodeId;
 use storage::NodeSet;
-use storage::disk::Clock;
-use storage::notify::Changes;
+use storage_segments::disk::Clock;
+use storage_segments::notify::Changes;
 
 use super::limits::{CONTROL_MESSAGES_BASE, CONTROL_MESSAGES_PER_REPLICA, WARNING_INTERVAL};
 use super::throttle::Throttle;

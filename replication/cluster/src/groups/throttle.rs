@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use replication::NodeId;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::limits::{THROTTLE_CREDIT_MAX, THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN};
 use super::shared::Shared;

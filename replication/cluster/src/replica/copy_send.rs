@@ -9,8 +9,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
 use replication::{InstallRequest, NodeId, Term};
-use storage::disk::Clock;
 use storage::{ReadError, join_parts};
+use storage_segments::disk::Clock;
 
 use super::Replica;
 use super::recover::entry_id;

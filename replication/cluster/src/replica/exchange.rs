@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kafka_lite::producer::batch_headers;
 use replication::NodeId;
 use serde::{Deserialize, Serialize};
-use storage::{Holding, IntactCache};
+use storage::IntactCache;
+use storage_segments::segment::Holding;
 
 use super::Replica;
 use crate::host::Host;

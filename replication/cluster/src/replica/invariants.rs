@@ -3,7 +3,7 @@
 //! The simulator checks this after every event. What must hold across nodes is in its model.
 
 use replication::{Raft, Role};
-use storage::SideTable;
+use storage_journal::side_table::SideTable;
 
 use super::recover::stored_term;
 use super::{Replica, has_peers};

@@ -29,7 +29,7 @@ pub(super) struct Follower {
     pub(super) node: NodeId,
     pub(super) unsent: Option<Unsent>,
     /// Of the entries that were appended since it was last sent the end of the log.
-    pub(super) urgency: Option<storage::Urgency>,
+    pub(super) urgency: Option<storage_journal::flush::Urgency>,
     /// It has a turn on the link.
     pub(super) is_queued: bool,
     pub(super) copy: Option<Box<Sending>>,
@@ -53,7 +53,7 @@ impl Follower {
         Self {
             node,
             unsent: None,
-            urgency: Some(storage::Urgency::Prompt),
+            urgency: Some(storage_journal::flush::Urgency::Prompt),
             is_queued: false,
             copy: None,
             turn: Turn::None,

@@ -42,8 +42,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replication::{LogIndex, NodeId, Output, Raft, Role, SideEntry, SideEntryKind, Term, planted};
-use storage::notify::Changes;
-use storage::{AppendError, Engine, Entry, LogConfig, PartitionLog, SideKind, Urgency};
+use storage::{AppendError, Engine, Entry, PartitionLog};
+use storage_journal::flush::Urgency;
+use storage_journal::options::LogConfig;
+use storage_journal::side_table::SideKind;
+use storage_segments::notify::Changes;
 
 use self::copy_receive::{Receiving, Staged};
 pub use self::exchange::{BatchRequest, NoResponse};

@@ -11,7 +11,7 @@
 use replication::{NodeId, planted};
 use serde::{Deserialize, Serialize};
 use storage::PartitionLog;
-use storage::disk::{Clock, Disk};
+use storage_segments::disk::{Clock, Disk};
 
 use super::{Replica, recover};
 use crate::groups::throttle::Throttle;

@@ -12,8 +12,9 @@ use std::time::Duration;
 use kafka_lite::backoff::Backoff;
 use replication::quorum::{VoteResult, vote_result};
 use replication::{NodeId, planted};
-use storage::disk::Clock;
-use storage::{ChangeError, Gap, Holding};
+use storage::{ChangeError, Gap};
+use storage_segments::disk::Clock;
+use storage_segments::segment::Holding;
 
 use super::Replica;
 use super::exchange::NoResponse;

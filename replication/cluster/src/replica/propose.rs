@@ -6,7 +6,9 @@ use bytes::Bytes;
 use kafka_lite::producer::{ProducerCheck, ProducerFault, Watermark};
 use kafka_lite::record_batch::BatchHeader;
 use replication::{Proposed, planted};
-use storage::{AppendError, AppendedEntry, Entry, SideKind, Urgency};
+use storage::{AppendError, AppendedEntry, Entry};
+use storage_journal::flush::Urgency;
+use storage_journal::side_table::SideKind;
 
 use super::Replica;
 use super::recover::stored_term;

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
 use replication::{AppendRequest, LogIndex, Message, NodeId, Role, Term, planted};
-use storage::{Entry, SideKind, Urgency};
+use storage::Entry;
+use storage_journal::flush::Urgency;
+use storage_journal::side_table::SideKind;
 
 use super::recover::stored_term;
 use super::{Delivery, Replica};

@@ -4,7 +4,7 @@ use replication::{
     EntryId, HardState, LogIndex, NodeId, Options, Raft, Recovered, RecoveredError, Term, TermRun,
     VoterSet, VoterSetError, VotersEntry, planted,
 };
-use storage::{SideKind, SideTable};
+use storage_journal::side_table::{SideKind, SideTable};
 
 use super::Log;
 use super::moving::must_abstain;

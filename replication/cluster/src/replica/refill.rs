@@ -8,8 +8,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use kafka_lite::producer::batch_headers;
 use replication::{NodeId, planted};
-use storage::Holding;
-use storage::error::Corrupt;
+use storage_segments::error::Corrupt;
+use storage_segments::segment::Holding;
 
 use super::Replica;
 use super::exchange::NoResponse;

@@ -15,7 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use replication::quorum::{VoteResult, vote_result};
 use replication::{EntryId, InstallRequest, LogIndex, Message, NodeId, planted};
-use storage::{ChangeError, DiskError, IntactCache};
+use storage::{ChangeError, IntactCache};
+use storage_segments::disk::DiskError;
 
 use super::Replica;
 use super::copy_receive::{Staged, Staging};

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchHeader, BatchView};
 use replication::{AppendRequest, LogIndex, Message, NodeId};
-use storage::{ReadError, Urgency, join_parts};
+use storage::{ReadError, join_parts};
+use storage_journal::flush::Urgency;
 
 use super::Replica;
 use super::lead::Follower;
@@ -297,7 +298,7 @@ impl<H: Host> Replica<H> {
         if let Some(first) = first.filter(|one| one.is_placeholder() && one.base_offset < start) {
             // It may stand for several batches, of which the follower has the first.
             let term = first.partition_leader_epoch.cast_unsigned();
-            pieces = vec![storage::lost::placeholder(
+            pieces = vec![storage_segments::lost::placeholder(
                 start..first.next_offset().min(end),
                 term,
             )];

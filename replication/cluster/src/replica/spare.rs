@@ -8,8 +8,9 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use replication::planted;
-use storage::disk::Clock;
-use storage::{Holding, IntactCache};
+use storage::IntactCache;
+use storage_segments::disk::Clock;
+use storage_segments::segment::Holding;
 
 use super::Replica;
 use super::exchange::NoResponse;

@@ -12,8 +12,8 @@ use std::time::Duration;
 use replication::{
     AppendResult, EntryId, LogIndex, Message, NodeId, Role, Term, VoterSet, planted,
 };
-use storage::disk::Clock;
 use storage::{NodeSet, Suspicion};
+use storage_segments::disk::Clock;
 
 use super::{Log, Replica};
 use crate::groups::limits::{LEAVING_NODE_TIMEOUT, SURVEY_INTERVAL};

@@ -1,7 +1,7 @@
 //! The note that says which records are in a bucket. Its content belongs to the `tier` crate.
 
 use bytes::Bytes;
-use storage::SideKind;
+use storage_journal::side_table::SideKind;
 
 use super::Replica;
 use crate::host::{Host, Leadership, Refusal};

@@ -11,7 +11,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use replication::{LogIndex, NodeId, planted};
-use storage::{ChangeError, SideKind};
+use storage::ChangeError;
+use storage_journal::side_table::SideKind;
 
 use super::Replica;
 use crate::host::{Event, Host, Refusal};

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
-use storage::disk::Clock;
-use storage::notify::unless;
-use storage::{AppendError, ChangeError, Entry, Urgency};
+use storage::{AppendError, ChangeError, Entry};
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
+use storage_segments::notify::unless;
 
 use super::Replica;
 use super::copy_receive::Staged;

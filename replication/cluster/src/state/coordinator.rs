@@ -20,7 +20,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{self, BatchHeader, BatchProducer, RecordHeader};
 use replication::planted;
-use storage::Urgency;
+use storage_journal::flush::Urgency;
 use tracing::{error, warn};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record, RecordHeader};
-use storage::disk::Disk;
-use storage::{DiskError, Engine, join_parts};
+use storage::{Engine, join_parts};
+use storage_segments::disk::{Disk, DiskError};
 use tracing::warn;
 
 use super::replica::{StateReplica, Task};

@@ -151,7 +151,7 @@ impl StateLog {
             self.writer.append(
                 batch.clone(),
                 self.term(),
-                storage::Urgency::Prompt,
+                storage_journal::flush::Urgency::Prompt,
                 Box::new(done),
             );
             // If the disk is full, the record is served all the same, and the file stays.

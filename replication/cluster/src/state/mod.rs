@@ -23,9 +23,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer, RecordHeader};
-use storage::Urgency;
-use storage::notify::Changes;
-use storage::{DiskError, Engine};
+use storage::Engine;
+use storage_journal::flush::Urgency;
+use storage_segments::disk::DiskError;
+use storage_segments::notify::Changes;
 
 pub use self::coordinator::{GroupCoordinator, GroupHost};
 use self::copies::{Copies, SecondCopies};

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::producer::{Grant, Marker, OpenTransaction};
-use storage::disk::Clock;
-use storage::{AppendError, LogKey, ReadError};
+use storage::{AppendError, ReadError};
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use crate::host::{Host, Leadership, Refusal};
 use crate::replica::{CommittedMarker, GrantTicket, MarkerAppend, Replica};

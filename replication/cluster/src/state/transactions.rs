@@ -23,8 +23,8 @@ use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::wall_clock::ExpiryClock;
 use replication::planted;
-use storage::LogKey;
-use storage::notify::{Changes, unless};
+use storage_segments::log_key::LogKey;
+use storage_segments::notify::{Changes, unless};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};
 

@@ -17,7 +17,7 @@ use kafka_coordinator::transaction::{
 };
 use kafka_lite::producer::{Grant, Marker, OpenTransaction};
 use replication::planted;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use super::StateReplica;
 use super::transactions::HostTask;

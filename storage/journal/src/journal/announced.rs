@@ -10,11 +10,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits::FLUSH_EQUIVALENT_BYTES;
+use storage_segments::notify::run_first;
+
 use super::{Journal, State};
-use crate::disk::{Clock, Disk};
 use crate::flush::{STEADY_INTERVAL, Urgency};
-use crate::limits::FLUSH_EQUIVALENT_BYTES;
-use crate::notify::run_first;
 
 /// Time for forwarded records to reach their leader and come back, also on a slow board. Those that
 /// miss the commit cause a second one.

@@ -7,13 +7,14 @@
 
 use std::time::Duration;
 
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits;
+
 use super::format::{COMMIT_HEADER_BYTES, ENTRY_HEADER_BYTES, JournalEntry, put};
 use super::release::Release;
 use super::{Journal, State, commit_capacity};
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Clock, Disk};
 use crate::flush::Urgency;
-use crate::limits;
 
 /// The entry found no room: the writers are too far behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

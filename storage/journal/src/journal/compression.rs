@@ -2,11 +2,11 @@
 //!
 //! Layout: docs/formats/journal.md "Compressed commits".
 
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::limits::COMMIT_BYTES_MAXIMUM;
 use zstd::zstd_safe::{CCtx, CParameter};
 
 use super::format::{COMMIT_HEADER_BYTES, ENTRY_HEADER_BYTES, Reader};
-use crate::aligned_buffer::AlignedBuffer;
-use crate::limits::COMMIT_BYTES_MAXIMUM;
 
 /// The kind of that entry, its padding, and the slot of no log.
 const ENTRY_START: [u8; 8] = [16, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];

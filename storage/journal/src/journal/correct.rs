@@ -3,12 +3,12 @@
 //! A result counts only if its entries decode and all its batches have valid CRCs.
 
 use kafka_lite::record_batch::BatchView;
+use storage_segments::flipped_bit::{flip, locate};
+use storage_segments::limits;
 
-use crate::flipped_bit::{flip, locate};
 use crate::journal::format::{
     COMMIT_MAGIC, FoundCommit, JournalEntry, Reader, decode_commit, decode_entry,
 };
-use crate::limits;
 
 /// The bits of the magic, of the CRC, and of the length, with which the CRC's input begins.
 const FRAME_BITS: usize = 96;
@@ -63,10 +63,11 @@ fn has_valid_batches(mut bytes: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use storage_segments::aligned_buffer::AlignedBuffer;
+    use storage_segments::testing::batches::plain_batch;
+
     use super::{correct_bit, flip, has_near_magic};
-    use crate::aligned_buffer::AlignedBuffer;
     use crate::journal::format::{COMMIT_HEADER_BYTES, CommitHeader, JournalEntry, seal_commit};
-    use crate::testing::batches::plain_batch;
 
     #[test]
     fn any_one_bit_is_corrected_and_two_are_left_alone() {

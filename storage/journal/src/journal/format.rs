@@ -7,12 +7,13 @@
 
 use std::borrow::Cow;
 
-use crate::aligned_buffer::AlignedBuffer;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::log_key::LogKey;
+use storage_segments::unfinished::{SECTOR_BYTES, is_blank, is_one_bit_off};
+
 use crate::journal::compression::decompress;
 use crate::journal::mask::{apply_mask, mask_entries};
-use crate::log_key::LogKey;
 use crate::side_table::SideKind;
-use crate::unfinished::{SECTOR_BYTES, is_blank, is_one_bit_off};
 
 /// "SLJ1" in the file.
 pub(crate) const COMMIT_MAGIC: u32 = u32::from_le_bytes(*b"SLJ1");
@@ -129,7 +130,7 @@ pub(crate) fn is_remnant_of(bytes: &[u8], number: u64, previous_crc: u32) -> boo
 }
 
 /// Whether the invalid commit at the start of `bytes` was written only in part, by the rule of
-/// [`crate::unfinished`]. A sector that begins with the magic is left from an earlier lap.
+/// [`storage_segments::unfinished`]. A sector that begins with the magic is left from an earlier lap.
 pub(crate) fn is_unfinished_commit(bytes: &[u8]) -> bool {
     let magic = COMMIT_MAGIC.to_le_bytes();
     let header = bytes.strip_prefix(&magic);
@@ -531,12 +532,13 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use storage_segments::aligned_buffer::AlignedBuffer;
+    use storage_segments::log_key::LogKey;
+
     use super::{
         COMMIT_HEADER_BYTES, CommitHeader, JournalEntry, NotCommit, decode_commit, decode_entry,
         seal_commit,
     };
-    use crate::aligned_buffer::AlignedBuffer;
-    use crate::log_key::LogKey;
     use crate::side_table::SideKind;
 
     fn entries() -> Vec<JournalEntry<'static>> {

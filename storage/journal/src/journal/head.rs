@@ -8,11 +8,11 @@
 //! Layout            docs/formats/journal-head.md
 
 use serde::{Deserialize, Serialize};
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError};
+use storage_segments::log_key::LogKey;
 
-use crate::aligned_buffer::AlignedBuffer;
 use crate::checkpoint::{Checkpoint, Framed, decode_padded, encode_into, read_whole, write_framed};
-use crate::disk::{Disk, DiskError};
-use crate::log_key::LogKey;
 
 const MAGIC: [u8; 8] = *b"SLJHEAD1";
 

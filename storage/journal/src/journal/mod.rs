@@ -33,14 +33,17 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::disk_pacer::DiskPacer;
+use storage_segments::limits;
+use storage_segments::notify::Changes;
+
 pub use announced::Collector;
 pub use appends::appends_in;
 pub use release::{CommitSink, Release};
 pub use ring_keeper::{RING_MODE, create_ring_file, renew_ring_file, ring_path, zero_piece};
 
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Clock, Disk, DiskError};
-use crate::disk_pacer::DiskPacer;
 use crate::flush::FlushBudget;
 use crate::journal::announced::Announced;
 use crate::journal::commit::Commit;
@@ -48,8 +51,6 @@ use crate::journal::compression::Compressor;
 use crate::journal::release::InFlight;
 use crate::journal::ring::{ReplayPoint, Ring};
 use crate::journal::scheduler::CommitScheduler;
-use crate::limits;
-use crate::notify::Changes;
 use crate::options::CommitInterval;
 
 /// Where the journal stands after recovery.

@@ -8,10 +8,11 @@
 
 use std::time::Duration;
 
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::limits;
+
 use super::{Journal, State};
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Clock, Disk, DiskError};
-use crate::limits;
 
 /// What a finished commit completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

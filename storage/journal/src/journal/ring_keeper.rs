@@ -3,12 +3,13 @@
 //! What it is        [`Journal::run_ring_keeper`], and how a file of the ring is made.
 //! What it is not    the arithmetic of the ring (`ring.rs`).
 
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Clock, Disk, DiskError, OpenMode, Resize};
+use storage_segments::limits;
+
 use super::release::CommitSink;
 use super::ring::{Ring, RingFile};
 use super::{Journal, JournalShape};
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Clock, Disk, DiskError, OpenMode, Resize};
-use crate::limits;
 
 impl<D: Disk, C: Clock> Journal<D, C> {
     /// Notes whether the disk has room for another file of the ring.

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError};
-use crate::error::Corrupt;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError};
+use storage_segments::error::Corrupt;
+use storage_segments::limits::{KEPT_FILE_BYTES_MAX, SCAN_CHUNK_BYTES, SEGMENT_BLOCK_BYTES};
+use storage_segments::lost::keep_aside;
+
 use crate::journal::RING_MODE;
-use crate::limits::{KEPT_FILE_BYTES_MAX, SCAN_CHUNK_BYTES, SEGMENT_BLOCK_BYTES};
-use crate::lost::keep_aside;
 
 /// Commits begin at multiples of this.
 pub(super) const SECTOR_BYTES: u64 = 512;

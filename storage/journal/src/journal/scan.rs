@@ -7,15 +7,16 @@
 //! Invariants        1. entries are handed out only from commits whose CRC and chain fit.
 //! Source            decision 2026-11-23 "one gateway"; docs/formats/journal.md "Recovery".
 
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError, OpenMode};
-use crate::error::Corrupt;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OpenMode};
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+
 use crate::journal::format::{
     FoundCommit, NotCommit, decode_commit, is_remnant_of, is_unfinished_commit,
 };
 use crate::journal::ring::RingFile;
 use crate::journal::{RING_MODE, ring_path};
-use crate::limits;
 
 /// Where replay begins, from the checkpoint; `Default` is a shard without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,11 +14,12 @@
 
 use std::time::Duration;
 
-use crate::limits::{
+use storage_segments::limits::{
     BACKGROUND_WAIT_FLUSHES, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES, FLUSH_EQUIVALENT_BYTES,
     GATHER_BACKOFF_COMMITS_MAX, GATHER_TIME_MAX, SLOW_FLUSH_TIME, STALL_MEMORY, STALL_TIME,
     THROTTLED_FLUSH_TIME, THROTTLED_STALLS,
 };
+
 use crate::options::CommitInterval;
 
 /// Fewer expected waiters may be independent arrivals that met by chance, which a wait only delays.

@@ -9,11 +9,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kafka_lite::order::CollectByInsert;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError};
+use storage_segments::error::Corrupt;
+use storage_segments::flipped_bit::flip;
+use storage_segments::limits;
 
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError};
-use crate::error::Corrupt;
-use crate::flipped_bit::flip;
 use crate::journal::correct::{correct_bit, has_near_magic};
 use crate::journal::format::{CommitHeader, FoundCommit, NotCommit, decode_commit};
 use crate::journal::ring::RingFile;
@@ -21,7 +22,6 @@ use crate::journal::ring_keeper::RING_MODE;
 use crate::journal::ring_path;
 use crate::journal::salvage_reader::{SECTOR_BYTES, SalvageReader};
 use crate::journal::scan::{ReplayStart, ScanError, ScannedRing, ring_index};
-use crate::limits;
 
 /// The number of a ring file, and a position in it.
 pub type Location = (u32, u64);

@@ -7,14 +7,15 @@
 
 use std::time::Duration;
 
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits::COMPRESSED_COMMIT_BYTES_MIN;
+use storage_segments::notify::run_first;
+
 use super::format::{COMMIT_HEADER_BYTES, CommitHeader, seal_commit};
 use super::release::{CommitSink, InFlight};
 use super::scheduler::Decision;
 use super::{Journal, State, commit_capacity};
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Clock, Disk};
-use crate::limits::COMPRESSED_COMMIT_BYTES_MIN;
-use crate::notify::run_first;
 use crate::options::CommitInterval;
 
 enum Step<F> {

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
+use storage_segments::planted::{Bug, assert_found};
+use storage_segments::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
+use storage_segments::segment::ClosedSegment;
+use storage_segments::testing::Random;
 
 use super::{Ages, Arrivals, ClockHistory, Sample};
-use crate::planted::{Bug, assert_found};
-use crate::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
-use crate::segment::ClosedSegment;
-use crate::testing::Random;
 use crate::{LogKey, SegmentFacts};
 
 const MINUTE: i64 = 60_000;

@@ -4,9 +4,9 @@ use std::fmt;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+use storage_segments::limits::{LOSS_NAME_BYTES_MAX, LOSS_WARNING_MS};
+use storage_segments::log_key::LogKey;
 
-use crate::limits::{LOSS_NAME_BYTES_MAX, LOSS_WARNING_MS};
-use crate::log_key::LogKey;
 use crate::readers::{Reader, ReaderKind};
 
 /// Why records are lost.

@@ -10,11 +10,11 @@ use std::ops::Range;
 
 use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::serialize::{append_postcard, to_postcard};
+use storage_segments::limits::{LOSS_LISTS_MAX, LOSS_NAME_BYTES_MAX};
+use storage_segments::log_key::LogKey;
 
 use super::entry::{Cause, Certainty, Loss, Recipient, RecipientKind, intersection, length};
 use super::list::{List, sort};
-use crate::limits::{LOSS_LISTS_MAX, LOSS_NAME_BYTES_MAX};
-use crate::log_key::LogKey;
 
 /// The start of the names of the cursors that store a ledger.
 pub const CURSOR_PREFIX: &[u8] = b"losses/";

@@ -6,13 +6,13 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use kafka_lite::order::StableSort;
-
-use super::entry::{Loss, Recipient, RecipientKind};
-use crate::limits::{
+use storage_segments::limits::{
     LOSS_CAUSES_MAX, LOSS_ENTRIES_MAX, LOSS_REFUSALS_MAX, LOSS_SESSION_ENTRIES_MAX,
     LOSS_SUMMARIES_MAX,
 };
-use crate::log_key::LogKey;
+use storage_segments::log_key::LogKey;
+
+use super::entry::{Loss, Recipient, RecipientKind};
 
 /// One node's list.
 #[derive(Debug, Default)]

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{Cause, Certainty, Ledger, Loss, LostFrom, Recipient, RecipientKind, Report};
-use crate::limits::{
+use storage_segments::limits::{
     LOSS_ENTRIES_MAX, LOSS_REFUSALS_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_WARNING_MS,
 };
-use crate::log_key::LogKey;
+use storage_segments::log_key::LogKey;
+
+use super::{Cause, Certainty, Ledger, Loss, LostFrom, Recipient, RecipientKind, Report};
 
 fn key(partition: i32) -> LogKey {
     LogKey {

@@ -8,8 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-
-use crate::limits::{BACKLOG_READ_DELAY, BACKLOG_READ_INTERVAL};
+use storage_segments::limits::{BACKLOG_READ_DELAY, BACKLOG_READ_INTERVAL};
 
 /// The waiting records of one reader in one partition. Times are monotonic.
 #[derive(Clone, Debug)]

@@ -13,11 +13,11 @@ mod tests;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use storage_segments::log_key::LogKey;
 
 pub use self::backlog::Backlog;
 pub use self::holds::{Holds, LocalHold};
 pub use self::report::{Lag, Report, Summary};
-use crate::log_key::LogKey;
 use crate::room::Unmirrored;
 
 /// What a reader does with records.

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use storage_segments::disk_budget::{DeviceSpace, DiskBudget, DiskUse};
+use storage_segments::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
+use storage_segments::segment::ClosedSegment;
+use storage_segments::testing::Random;
+
 use super::{BudgetLog, Space, Unmirrored, plan_room};
-use crate::disk_budget::{DeviceSpace, DiskBudget, DiskUse};
 use crate::readers::{Holds, Reader, ReaderKind, ReaderState};
-use crate::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
-use crate::segment::ClosedSegment;
-use crate::testing::Random;
 
 const LIMIT: u64 = 64 << 20;
 const DEVICE: u64 = 96 << 20;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::disk_budget::{RoomWanted, device_headroom_bytes};
-use crate::limits::{SPARE_FAILURES_MAX, SPARE_RETRY_PAUSE_MAX};
+use storage_segments::disk_budget::{RoomWanted, device_headroom_bytes};
+use storage_segments::limits::{SPARE_FAILURES_MAX, SPARE_RETRY_PAUSE_MAX};
 
 /// The disk space of the logs of all shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use storage_segments::cache::LogSlot;
+use storage_segments::disk_budget::RoomWanted;
+use storage_segments::retention::LogFacts;
+use storage_segments::segment::ClosedSegment;
+
 use super::{BudgetLog, BudgetPlan, Reach, Space, Unmirrored, plan_room};
-use crate::cache::LogSlot;
-use crate::disk_budget::RoomWanted;
-use crate::retention::LogFacts;
-use crate::segment::ClosedSegment;
 
 fn plan_budget(logs: &[BudgetLog<'_>], bytes: u64) -> BudgetPlan {
     super::plan_budget(logs, bytes, &BTreeSet::new(), Reach::Undelivered)
@@ -306,7 +307,7 @@ fn a_device_that_gains_nothing_from_deletions_costs_only_delivered_records() {
     let delivered = log(1, &segments);
     let backlog = held(delivered, 0, Unmirrored::Goes { priority: 0 });
     let mut backoff = super::DeviceBackoff::default();
-    for _ in 0..crate::limits::SPARE_FAILURES_MAX {
+    for _ in 0..storage_segments::limits::SPARE_FAILURES_MAX {
         assert_eq!(removed_count(&backoff, backlog), 1);
         backoff.handle_deletion(std::time::Duration::ZERO, false);
         backoff.handle_free_space(0);

@@ -27,7 +27,6 @@ mod superseded;
 mod swap;
 mod writer;
 
-pub use kafka_lite::producer::AbortedTransaction;
 pub use pace::Pace;
 pub use plan::{
     CompactionFacts, CompactionPlan, CompactionRules, Reclaim, plan_compaction, plan_reclaiming,

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::order::CollectByInsert;
+use storage_journal::journal::format::JournalEntry;
+use storage_journal::journal::head::Summary;
+use storage_segments::error::Corrupt;
+use storage_segments::limits;
+use storage_segments::log_key::LogKey;
 
 use super::{Replay, ReplayedLog};
-use crate::error::Corrupt;
-use crate::journal::format::JournalEntry;
-use crate::journal::head::Summary;
-use crate::limits;
-use crate::log_key::LogKey;
 
 /// Where a replay has found the key and the name of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-
-use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError, OpenMode, overwrite};
-use crate::engine::replay::Candidate;
-use crate::limits::SCAN_WINDOW_BYTES;
-use crate::lost::placeholder;
-use crate::segment::{
+use storage_journal::side_table::SideTable;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OpenMode, overwrite};
+use storage_segments::limits::SCAN_WINDOW_BYTES;
+use storage_segments::lost::placeholder;
+use storage_segments::segment::{
     Extent, FileKind, SegmentError, Survey, file_path, remove_if_there, remove_index_files,
 };
-use crate::side_table::SideTable;
+
+use crate::engine::replay::Candidate;
 
 enum Piece {
     /// These positions of the damaged segment.

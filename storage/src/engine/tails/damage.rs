@@ -7,14 +7,17 @@
 
 use std::ops::Range;
 
+use storage_segments::disk::{Disk, DiskError};
+use storage_segments::error::Corrupt;
+use storage_segments::limits::{BATCH_BYTES_MIN, KEPT_FILE_BYTES_MAX, UNCERTAIN_OFFSETS_MAX};
+use storage_segments::lost::keep_aside;
+use storage_segments::segment::{
+    ClosedSegment, Extent, Segment, SegmentError, Survey, remove_log_files,
+};
+
 use super::continuation::Continuation;
 use super::{Tails, accept_term};
-use crate::disk::{Disk, DiskError};
 use crate::engine::recovered_logs::first_end;
-use crate::error::Corrupt;
-use crate::limits::{BATCH_BYTES_MIN, KEPT_FILE_BYTES_MAX, UNCERTAIN_OFFSETS_MAX};
-use crate::lost::keep_aside;
-use crate::segment::{ClosedSegment, Extent, Segment, SegmentError, Survey, remove_log_files};
 
 impl<'a, D: Disk> Tails<'a, D> {
     /// Closes the checkpoint's active segment if its file is missing or short. Readers step over

@@ -7,12 +7,13 @@
 
 use std::ops::Range;
 
+use storage_segments::disk::Disk;
+use storage_segments::limits::BATCH_BYTES_MIN;
+use storage_segments::segment::{Extent, Segment, SegmentError};
+
 use super::continuation::Continuation;
 use super::damage::missing;
 use super::{Tails, unknown_tail};
-use crate::disk::Disk;
-use crate::limits::BATCH_BYTES_MIN;
-use crate::segment::{Extent, Segment, SegmentError};
 
 impl<'a, D: Disk> Tails<'a, D> {
     /// Closes `segment` after the last batch of `plan` that its file can hold. `extent` is the part

@@ -4,12 +4,13 @@
 
 use std::rc::Rc;
 
-use crate::compaction::replace_sources;
-use crate::disk::Disk;
-use crate::engine::replay::ReplayedLog;
-use crate::segment::{
+use storage_segments::compaction::replace_sources;
+use storage_segments::disk::Disk;
+use storage_segments::segment::{
     FileKind, SegmentError, SegmentStore, file_path, note_all_batches, parse_file_name,
 };
+
+use crate::engine::replay::ReplayedLog;
 
 /// Returns the offset below which closed segments may differ from the checkpoint's.
 pub(super) async fn end_switch<D: Disk>(

@@ -4,12 +4,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use storage_journal::flush::{STEADY_INTERVAL, Urgency};
+use storage_journal::journal::Collector;
+use storage_journal::options::Options;
+use storage_segments::testing::MemoryDisk;
+
+use crate::Entry;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, batch, new_log};
-use crate::flush::STEADY_INTERVAL;
-use crate::journal::Collector;
-use crate::testing::MemoryDisk;
-use crate::{Entry, Options, Urgency};
 
 const MS: Duration = Duration::from_millis(1);
 

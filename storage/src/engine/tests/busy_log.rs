@@ -1,8 +1,9 @@
 //! A log that fills its append buffer again and again, beside logs that get little.
 
-use crate::Options;
+use storage_journal::options::Options;
+use storage_segments::testing::MemoryDisk;
+
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all};
-use crate::testing::MemoryDisk;
 
 /// A megabyte for the first log, four times its buffer, and in between 4 KB for the second.
 fn busy_and_quiet(harness: &mut Harness) -> [TestLog; 2] {
@@ -48,7 +49,7 @@ fn the_others_do_not_keep_its_memory() {
     assert_eq!(addresses().count(), 32);
     let spread_bytes = addresses().max().unwrap() - addresses().min().unwrap();
     assert!(
-        spread_bytes < crate::limits::APPEND_BLOCK_BYTES,
+        spread_bytes < storage_segments::limits::APPEND_BLOCK_BYTES,
         "{spread_bytes}"
     );
 }

@@ -1,9 +1,11 @@
 //! Checkpoints beside large appends: what the next start must know, and how little it reads.
 
+use storage_journal::options::Options;
+use storage_segments::limits;
+use storage_segments::testing::MemoryDisk;
+
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, append, batch, key, new_log, read_all, turn_ring};
-use crate::testing::MemoryDisk;
-use crate::{Options, limits};
 
 const LOG_FILE: &str = "logs/topic1-0";
 const CHECKPOINT: &str = "/checkpoint.tmp";

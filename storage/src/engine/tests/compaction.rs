@@ -7,15 +7,16 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView};
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
+use storage_segments::disk::{Disk, DiskError};
+use storage_segments::planted::{Bug, assert_found};
+use storage_segments::retention::WallClock;
+use storage_segments::testing::{MemoryDisk, block_on};
 
-use crate::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
-use crate::disk::{Disk, DiskError};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, key, new_log};
-use crate::planted::{Bug, assert_found};
-use crate::retention::WallClock;
-use crate::testing::{MemoryDisk, block_on};
-use crate::{ChangeError, CompactionRequest, LogConfig, Options};
+use crate::{ChangeError, CompactionRequest};
 
 /// What each key was last set to.
 type State = BTreeMap<u8, Vec<u8>>;

@@ -11,11 +11,13 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 
 use kafka_lite::record_batch::BatchHeader;
+use storage_journal::options::LogConfig;
+use storage_journal::side_table::SideKind;
+use storage_segments::testing::MemoryDisk;
 
+use crate::Entry;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all, start_term};
-use crate::testing::MemoryDisk;
-use crate::{Entry, LogConfig, SideKind};
 
 /// What was appended to a log by offset, and how far it was reported.
 #[derive(Debug, Default)]

@@ -1,12 +1,13 @@
 //! Damaged segments under an open log: a read gives records or an error, never nothing.
 
 use kafka_lite::record_batch::field;
+use storage_journal::options::LogConfig;
+use storage_segments::testing::MemoryDisk;
+use storage_segments::testing::batches::headers;
 
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all, start_term};
-use crate::testing::MemoryDisk;
-use crate::testing::batches::headers;
-use crate::{AppendError, LogConfig, ReadError};
+use crate::{AppendError, ReadError};
 
 const FIRST_LOG: &str = "logs/topic1-0~01010101/00000000000000000000.log";
 const ACTIVE_LOG: &str = "logs/topic1-0~01010101/00000000000000000016.log";

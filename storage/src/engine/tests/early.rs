@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use storage_journal::options::LogConfig;
+use storage_segments::limits;
+use storage_segments::testing::MemoryDisk;
+
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, start_term};
-use crate::testing::MemoryDisk;
-use crate::{LogConfig, limits};
 
 fn unflushed_log(harness: &mut Harness, flush_messages: u64, interval: Duration) -> TestLog {
     let config = LogConfig {

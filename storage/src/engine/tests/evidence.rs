@@ -1,10 +1,12 @@
 //! A shard that starts with less than it had says so, and a torn write is not taken for a loss.
 
+use storage_journal::options::Options;
+use storage_segments::planted::{Bug, assert_found};
+use storage_segments::testing::{MemoryDisk, block_on};
+
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, turn_ring};
-use crate::planted::{Bug, assert_found};
-use crate::testing::{MemoryDisk, block_on};
-use crate::{AppendError, Exposure, NodeSet, OpenError, Options, Suspicion, prepare_shards};
+use crate::{AppendError, Exposure, NodeSet, OpenError, Suspicion, prepare_shards};
 
 const RING: &str = "journal/shard-000/ring-0000.journal";
 const CHECKPOINT: &str = "journal/shard-000/checkpoint";
@@ -74,7 +76,7 @@ fn reopened(disk: &MemoryDisk, options: Options) -> (Harness, TestLog) {
 }
 
 fn remove(disk: &MemoryDisk, path: &str) {
-    block_on(crate::disk::Disk::remove(disk, path)).unwrap();
+    block_on(storage_segments::disk::Disk::remove(disk, path)).unwrap();
 }
 
 /// Each way in which a file can lose its end, given its earlier version.
@@ -281,7 +283,7 @@ fn logs_that_a_suspect_shard_creates_are_suspect_until_it_has_them_all() {
 fn a_suspect_log_stays_suspect_on_another_shard() {
     let disk = MemoryDisk::new();
     let mut harness = Harness::open(&disk, member());
-    let config = crate::LogConfig::default();
+    let config = storage_journal::options::LogConfig::default();
     let log = harness.engine.create_log_of(1, key(1), "topic1", config);
     log.suspect(Suspicion::Leader);
     harness.settle();

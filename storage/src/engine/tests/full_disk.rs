@@ -1,11 +1,13 @@
 //! A full disk: data is refused and comes back by itself, what uses the reserve goes on.
 
-use crate::disk::Shortage;
-use crate::disk_budget::DeviceSpace;
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::disk::Shortage;
+use storage_segments::disk_budget::DeviceSpace;
+use storage_segments::testing::MemoryDisk;
+
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all};
-use crate::testing::MemoryDisk;
-use crate::{AppendError, Entry, LogConfig, Options};
+use crate::{AppendError, Entry};
 
 #[test]
 fn a_full_disk_refuses_appends_and_recovers_by_itself() {

@@ -7,19 +7,19 @@ use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::{SideKind, SideTable};
+use storage_segments::compaction::Pace;
+use storage_segments::disk::DiskError;
+use storage_segments::testing::batches::headers;
+use storage_segments::testing::{MemoryDisk, block_on};
 
-use crate::compaction::Pace;
-use crate::disk::DiskError;
 use crate::engine::tests::compaction::{compact, keyed, whole_log};
 use crate::engine::tests::producers::{check, duplicate_of, produced};
 use crate::engine::tests::replica::{append_side, save_checkpoint};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestClock, TestLog, append, batch, key, new_log, start_term};
-use crate::testing::batches::headers;
-use crate::testing::{MemoryDisk, block_on};
-use crate::{
-    AppendError, ChangeError, LogConfig, Manifest, Options, SideKind, SideTable, prepare_shards,
-};
+use crate::{AppendError, ChangeError, Manifest, prepare_shards};
 
 const OLD_DIRECTORY: &str = "logs/topic1-0~01010101/";
 const NEW_DIRECTORY: &str = "logs/topic1-0~01010101.1/";

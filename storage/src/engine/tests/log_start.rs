@@ -4,10 +4,12 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
+use storage_journal::options::LogConfig;
+use storage_segments::testing::MemoryDisk;
+
+use crate::ChangeError;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all};
-use crate::testing::MemoryDisk;
-use crate::{ChangeError, LogConfig};
 
 /// A log of six segments and its files, since a start: the journal tells nothing of it.
 fn six_old_segments(disk: &MemoryDisk) -> (Harness, TestLog, usize) {

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use storage_journal::options::LogConfig;
+use storage_segments::disk::DiskError;
+use storage_segments::disk_budget::DeviceSpace;
+use storage_segments::testing::batches::headers;
+use storage_segments::testing::{MemoryDisk, Random};
 
-use crate::disk::DiskError;
-use crate::disk_budget::DeviceSpace;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, key, new_log, read_all};
-use crate::testing::batches::headers;
-use crate::testing::{MemoryDisk, Random};
-use crate::{ChangeError, LogConfig, PackOutcome, ReadError};
+use crate::{ChangeError, PackOutcome, ReadError};
 
 const FIRST: &str = "logs/topic1-0~01010101/00000000000000000000";
 

@@ -8,17 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
+use storage_journal::checkpoint::Checkpoint;
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
+use storage_segments::planted::{Bug, assert_found};
+use storage_segments::retention::WallClock;
+use storage_segments::testing::MemoryDisk;
 
-use crate::checkpoint::Checkpoint;
-use crate::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
+use crate::CompactionRequest;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{
     Harness, TestLog, append, key, new_log, read_all, start_term, turn_ring,
 };
-use crate::planted::{Bug, assert_found};
-use crate::retention::WallClock;
-use crate::testing::MemoryDisk;
-use crate::{CompactionRequest, LogConfig, Options};
 
 const UNANSWERED_MAXIMUM: usize = 5;
 const LOGS: u8 = 2;

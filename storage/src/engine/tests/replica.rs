@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
+use storage_journal::side_table::{SideEntry, SideKind, SideTable};
+use storage_segments::disk::Disk;
+use storage_segments::testing::{MemoryDisk, Random, block_on};
 
-use crate::disk::Disk;
 use crate::engine::tests::producers::{check, duplicate_of, produced};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all, start_term};
-use crate::testing::{MemoryDisk, Random, block_on};
-use crate::{AppendError, Entry, SideEntry, SideKind, SideTable};
+use crate::{AppendError, Entry};
 
 pub(super) fn append_side(log: &TestLog, kind: SideKind, payload: &[u8]) {
     let entry = Entry::Side {
@@ -117,9 +118,11 @@ fn the_side_table_stays_exact_through_pruning_truncation_and_crashes() {
         let mut harness = Harness::open(&disk, small_ring());
         // It holds the journal back, so that old entries are replayed over new checkpoints.
         append(&new_log(&harness, 2), batch(1, 10, 1));
-        let mut log = harness
-            .engine
-            .create_log(key(1), "topic1", crate::LogConfig::default());
+        let mut log = harness.engine.create_log(
+            key(1),
+            "topic1",
+            storage_journal::options::LogConfig::default(),
+        );
         let (mut model, mut term) = (Vec::new(), 0);
         for step in 0..70 {
             let context = format!("seed {seed}, step {step}");

@@ -6,16 +6,16 @@ use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use storage_journal::journal::format::{COMMIT_HEADER_BYTES, CommitHeader, seal_commit};
+use storage_journal::journal::ring::Ring;
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::SideEntry;
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::error::Corrupt;
+use storage_segments::testing::MemoryDisk;
 
-use crate::aligned_buffer::AlignedBuffer;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all, start_term};
-use crate::error::Corrupt;
-use crate::journal::format::{COMMIT_HEADER_BYTES, CommitHeader, seal_commit};
-use crate::journal::ring::Ring;
-use crate::side_table::SideEntry;
-use crate::testing::MemoryDisk;
-use crate::{LogConfig, Options};
 
 const FIRST_FILE: &str = "logs/topic1-0~01010101/00000000000000000000.log";
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
+use storage_segments::disk_budget::DeviceSpace;
+use storage_segments::testing::MemoryDisk;
+
 use super::segments::small_ring;
 use super::{Harness, TestLog, append, batch, new_log};
 use crate::AppendError;
-use crate::disk_budget::DeviceSpace;
-use crate::testing::MemoryDisk;
 
 const LOGS: u8 = 50;
 

@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use kafka_lite::producer::without_aborted;
+use storage_journal::options::{LogConfig, OnCorruption, Options};
+use storage_segments::disk::Disk;
+use storage_segments::planted::{Bug, assert_found};
+use storage_segments::testing::batches::headers;
+use storage_segments::testing::{MemoryDisk, block_on};
 
-use crate::disk::Disk;
 use crate::engine::tests::compaction::{compact, keyed};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::transactions::{marker, transactional};
 use crate::engine::tests::{Harness, TestClock, TestLog, append, batch, key, new_log, start_term};
-use crate::planted::{Bug, assert_found};
-use crate::testing::batches::headers;
-use crate::testing::{MemoryDisk, block_on};
-use crate::{LogConfig, OnCorruption, OpenError, Options, join_parts, prepare_shards};
+use crate::{OpenError, join_parts, prepare_shards};
 
 const RING: &str = "journal/shard-000/ring-0000.journal";
 const CHECKPOINT: &str = "journal/shard-000/checkpoint";
@@ -73,12 +74,12 @@ impl Node {
         let start = position(self);
         action(self);
         self.write([]);
-        let mut buffer = crate::aligned_buffer::AlignedBuffer::with_capacity(1 << 16);
+        let mut buffer = storage_segments::aligned_buffer::AlignedBuffer::with_capacity(1 << 16);
         buffer.extend_from_slice(&vec![
             0xa5;
             usize::try_from(position(self) - start).unwrap()
         ]);
-        let file = block_on(self.disk.open(RING, crate::journal::RING_MODE)).unwrap();
+        let file = block_on(self.disk.open(RING, storage_journal::journal::RING_MODE)).unwrap();
         block_on(self.disk.write(&file, start, buffer)).0.unwrap();
     }
 
@@ -177,7 +178,7 @@ fn offsets_that_are_skipped_as_a_precaution_count_as_few_records() {
     node.losing(|node| node.write([small()]));
     node.start(options());
     let end = node.log.log_end_offset();
-    assert_eq!(end, 3 + crate::limits::UNRECORDED_OFFSETS);
+    assert_eq!(end, 3 + storage_segments::limits::UNRECORDED_OFFSETS);
     let engine = node.harness.engine.clone();
     let mut losses = node.harness.run(engine.wait_for_unlisted_losses());
     losses.sort_by_key(|loss| loss.offsets.start);

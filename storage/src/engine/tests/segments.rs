@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::field;
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::limits::{SLOW_FILL_TIME, SMALL_APPENDS_LATELY};
+use storage_segments::segment::Durability;
+use storage_segments::testing::MemoryDisk;
 
 use crate::engine::tests::{Harness, append, batch, key, new_log, read_all, start_term};
-use crate::limits::{SLOW_FILL_TIME, SMALL_APPENDS_LATELY};
-use crate::segment::Durability;
-use crate::testing::MemoryDisk;
-use crate::{AppendError, Entry, LogConfig, Options};
+use crate::{AppendError, Entry};
 
 const LOG_FILE: &str = "logs/topic1-0~01010101/00000000000000000000.log";
 
@@ -169,7 +170,7 @@ fn segments_roll_at_their_size_and_all_of_them_are_read() {
         append(&log, batch(1, 100, seed));
         harness.settle();
     }
-    let crate::partition::SegmentFacts { closed, active, .. } = log.segments();
+    let storage_segments::segment::SegmentFacts { closed, active, .. } = log.segments();
     assert!(closed.len() >= 3, "{closed:?}");
     assert!(active.is_some());
     let all = read_all(&mut harness, &log, 0);
@@ -465,7 +466,7 @@ fn replaying_a_deletion_spares_a_later_log_of_the_same_key() {
 fn a_commit_interval_collects() {
     let disk = MemoryDisk::new();
     let options = Options {
-        commit_interval: crate::CommitInterval::Fixed(Duration::from_millis(5)),
+        commit_interval: storage_journal::options::CommitInterval::Fixed(Duration::from_millis(5)),
         ..small_ring()
     };
     let mut harness = Harness::open(&disk, options);

@@ -4,12 +4,14 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::disk::{Clock, Disk};
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::limits::FINISH_TIME_MAX;
+use storage_segments::testing::{MemoryDisk, block_on};
+
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestClock, append, batch, key, new_log, read_all, start_term};
-use crate::limits::FINISH_TIME_MAX;
-use crate::testing::{MemoryDisk, block_on};
-use crate::{LogConfig, OpenError, Options, prepare_shards};
+use crate::{OpenError, prepare_shards};
 
 fn options(shard: u32) -> Options {
     Options {

@@ -6,16 +6,17 @@ use std::ops::Range;
 use bytes::Bytes;
 use kafka_lite::producer::without_aborted;
 use kafka_lite::record_batch::field;
+use storage_journal::options::{OnCorruption, Options};
+use storage_segments::disk::Disk;
+use storage_segments::limits::{LARGE_UNREADABLE_WAIT, SURVEY_AGE_MAX};
+use storage_segments::testing::batches::headers;
+use storage_segments::testing::{MemoryDisk, block_on};
 
-use crate::disk::Disk;
 use crate::engine::tests::compaction::{compact, keyed};
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::transactions::{marker, transactional};
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log, read_all};
-use crate::limits::{LARGE_UNREADABLE_WAIT, SURVEY_AGE_MAX};
-use crate::testing::batches::headers;
-use crate::testing::{MemoryDisk, block_on};
-use crate::{OnCorruption, Options, PackOutcome, ReadError, join_parts};
+use crate::{PackOutcome, ReadError, join_parts};
 
 const SEGMENT: &str = "logs/topic1-0~01010101/00000000000000000000.log";
 const PACKED: &str = "logs/topic1-0~01010101/00000000000000000000.pack";
@@ -267,7 +268,7 @@ fn a_whole_segment_is_skipped_only_if_it_stays_unreadable() {
 
 #[test]
 fn a_packed_segment_loses_nothing_to_a_bit_and_only_the_blocks_that_are_unreadable() {
-    let mut random = crate::testing::Random::new(1);
+    let mut random = storage_segments::testing::Random::new(1);
     let mut reading = |_| {
         let mut value = vec![0; 30_000];
         value[..1500].fill_with(|| random.next().to_le_bytes()[0]);

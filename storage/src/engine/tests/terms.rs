@@ -1,9 +1,10 @@
 //! A term begins with every start of the only node that has a log.
 
-use crate::LogConfig;
+use storage_journal::options::LogConfig;
+use storage_segments::testing::MemoryDisk;
+
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, append, batch, key, read_all, start_term};
-use crate::testing::MemoryDisk;
 
 #[test]
 fn starts_without_records_leave_one_side_entry() {

@@ -3,9 +3,10 @@
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-use crate::Options;
+use storage_journal::options::Options;
+use storage_segments::testing::MemoryDisk;
+
 use crate::engine::tests::{Harness, TestLog, append, batch, key, new_log};
-use crate::testing::MemoryDisk;
 
 /// Offset and timestamp of the record with the largest one below `end_offset`.
 fn largest(harness: &mut Harness, log: &TestLog, end_offset: i64) -> Option<(i64, i64)> {

@@ -12,16 +12,17 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView, ControlRecord,
     DecompressLimits,
 };
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::compaction::{CompactionPlan, CompactionRules, Pace};
+use storage_segments::planted::{Bug, assert_found};
+use storage_segments::retention::WallClock;
+use storage_segments::testing::MemoryDisk;
 
-use crate::compaction::{CompactionPlan, CompactionRules, Pace};
 use crate::engine::tests::full_disk::only_the_reserve_is_left;
 use crate::engine::tests::producers::produced;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, TestLog, append, key, new_log, start_term};
-use crate::planted::{Bug, assert_found};
-use crate::retention::WallClock;
-use crate::testing::MemoryDisk;
-use crate::{CompactionRequest, LogConfig, Manifest, Options, join_parts};
+use crate::{CompactionRequest, Manifest, join_parts};
 
 fn options() -> Options {
     Options {

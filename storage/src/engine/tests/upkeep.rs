@@ -4,10 +4,12 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
+use storage_journal::options::LogConfig;
+use storage_segments::testing::MemoryDisk;
+
+use crate::ChangeError;
 use crate::engine::tests::segments::small_ring;
 use crate::engine::tests::{Harness, append, batch, key, new_log, read_all, turn_ring};
-use crate::testing::MemoryDisk;
-use crate::{ChangeError, LogConfig};
 
 const LOG_FILE: &str = "logs/topic1-0~01010101/00000000000000000000.log";
 

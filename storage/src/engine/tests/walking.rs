@@ -1,8 +1,10 @@
 //! Small entries through the journal: persisted, read back, recovered.
 
+use storage_journal::options::Options;
+use storage_segments::testing::MemoryDisk;
+
+use crate::OpenError;
 use crate::engine::tests::{Harness, append, batch, key, new_log, read_all, start_term};
-use crate::testing::MemoryDisk;
-use crate::{OpenError, Options};
 
 fn options() -> Options {
     Options::gateway(0)
@@ -163,7 +165,7 @@ fn an_append_that_was_told_of_room_finds_it() {
     for bytes in 30..1_000 {
         let disk = MemoryDisk::new();
         let options = Options {
-            commit_bytes: crate::limits::COMMIT_BYTES_MINIMUM,
+            commit_bytes: storage_segments::limits::COMMIT_BYTES_MINIMUM,
             ..options()
         };
         let harness = Harness::open(&disk, options);

@@ -11,22 +11,23 @@ mod rewrite;
 
 use std::ops::Range;
 
+use storage_journal::options::OnCorruption;
+use storage_journal::side_table::SideTable;
+use storage_segments::disk::{Clock, Disk};
+use storage_segments::error::Corrupt;
+use storage_segments::notify::GateGuard;
+use storage_segments::segment::{
+    ClosedSegment, FileKind, Holding, IntactFile, SegmentFile, file_path, parse_file_name,
+    remove_log_files,
+};
+
 use self::rewrite::Rewrite;
-use crate::disk::{Clock, Disk};
-use crate::error::Corrupt;
 use crate::errors::{AppendError, ChangeError};
-use crate::notify::GateGuard;
-use crate::options::OnCorruption;
 use crate::partition::producers::{ProducerReplay, encode_producers};
 use crate::partition::repair::UNREACHABLE_MARK;
 use crate::partition::segments::SegmentList;
 use crate::partition::state::LogState;
 use crate::partition::{IntactCache, PartitionLog};
-use crate::segment::{
-    ClosedSegment, FileKind, Holding, IntactFile, SegmentFile, file_path, parse_file_name,
-    remove_log_files,
-};
-use crate::side_table::SideTable;
 
 /// Records that a log no longer has intact.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,19 +3,19 @@
 use std::ops::Range;
 
 use kafka_lite::record_batch::{BatchView, ControlRecord, patch_base_offset_and_leader_epoch};
-
-use super::Gap;
-use crate::compaction::CleanedWriter;
-use crate::disk::{Clock, Disk, DiskError};
-use crate::error::Corrupt;
-use crate::errors::ChangeError;
-use crate::lost::placeholder;
-use crate::partition::PartitionLog;
-use crate::partition::producers::ProducerReplay;
-use crate::segment::{
+use storage_segments::compaction::CleanedWriter;
+use storage_segments::disk::{Clock, Disk, DiskError};
+use storage_segments::error::Corrupt;
+use storage_segments::lost::placeholder;
+use storage_segments::segment::{
     ClosedSegment, FileKind, Holding, IntactFile, SegmentFile, file_path, remove_index_files,
     write_index_files,
 };
+
+use super::Gap;
+use crate::errors::ChangeError;
+use crate::partition::PartitionLog;
+use crate::partition::producers::ProducerReplay;
 
 pub(super) struct Rewrite<'a, D: Disk, C: Clock> {
     log: &'a PartitionLog<D, C>,

@@ -6,5 +6,3 @@
 //! What it is not    part of the product: nothing here is linked into `sluice`.
 
 pub mod fuzz;
-
-pub use test_sim as sim;

@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{
     Clock, DirectoryEntry, Disk, DiskError, OpenMode, Operation, Resize, Returned, Shortage,
 };
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::random::Random;
 
@@ -302,7 +302,7 @@ mod tests {
     use std::rc::Rc;
     use std::time::Duration;
 
-    use storage::disk::Clock;
+    use storage_segments::disk::Clock;
 
     use super::Executor;
 

@@ -3,18 +3,18 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::site::history::History;
-use config::site::{edits, hidden, recorded_keys};
+use daemon_config::site::history::History;
+use daemon_config::site::{edits, hidden, recorded_keys};
+use daemon_node::shard::Shard;
+use daemon_node::site::Refusal;
+use daemon_site::apply::commit_entries;
+use daemon_site::ledger::{self, Entry};
 use fleet::copy::{
     CHECKPOINT_KEY, Card, Checkpoint, Contents, Entries, Origin, PENDING_KEY, Pending, Redaction,
     SPACE,
 };
 use kafka_lite::catalog::{Catalog, CatalogSnapshot, Command, SITE_SPACE};
-use node::shard::Shard;
-use node::site::Refusal;
 use security::kafka::management::copy as access;
-use site_service::apply::commit_entries;
-use site_service::ledger::{self, Entry};
 use transform::progress::{DEPLOYMENTS, PAUSED};
 use transform::{Definition, Deployment, Place};
 
@@ -79,7 +79,7 @@ fn transforms(catalog: &CatalogSnapshot) -> Entries {
 impl Snapshot {
     pub(super) fn take(shard: &Shard) -> Self {
         let (catalog, settings) = (shard.catalog(), shard.settings());
-        let transforms = transform_service::deployments(&settings.transforms, &catalog);
+        let transforms = daemon_transform::deployments(&settings.transforms, &catalog);
         Self {
             catalog,
             transforms: transforms.into_values().collect(),
@@ -99,7 +99,8 @@ impl Snapshot {
                 transforms: transforms(catalog),
                 access: Some(access::export(catalog)),
                 redactions: self.transforms.iter().filter_map(redaction).collect(),
-                bundle_serial: config::bundle::manifest().map_or(0, |manifest| manifest.serial),
+                bundle_serial: daemon_config::bundle::manifest()
+                    .map_or(0, |manifest| manifest.serial),
             },
             applied: applied.map(|revision| name(SITE_SPACE, &revision.to_string())),
             checkpoint: (catalog.entry(SPACE, CHECKPOINT_KEY)).and_then(Checkpoint::decode),

@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use config::bundle;
-use config::transform::MODULE_NOT_STORED;
+use daemon_config::bundle;
+use daemon_config::transform::MODULE_NOT_STORED;
+use daemon_node::site::Refusal;
+use daemon_outbound::kafka::Problem;
+use daemon_runtime::lock::lock;
+use daemon_site::apply;
 use fleet::copy::{Card, Contents, Entries, Keeper, Merge, Pending, Restore, Step, Stored};
 use fleet::renewal::Secret;
 use health::copy::CopyState;
 use kafka_lite::backoff::Backoff;
-use node::site::Refusal;
-use outbound::kafka::Problem;
-use runtime::lock::lock;
 use security::kafka::management::copy as access;
-use site_service::apply;
 use tracing::{info, warn};
 use transform::Definition;
 
@@ -55,7 +55,7 @@ pub(super) struct Copier {
     /// After a write has failed.
     retry_at: Option<Instant>,
     /// The addresses of a second centre, and the counter of the copy that it has.
-    mirrored: Option<(Vec<mirror::Address>, u64)>,
+    mirrored: Option<(Vec<mirror_policy::brokers::Address>, u64)>,
 }
 
 impl Copier {

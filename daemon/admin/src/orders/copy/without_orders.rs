@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use daemon_outbound::kafka::Problem;
+use daemon_runtime::lock::lock;
 use fleet::limits::{COPY_CHECK_INTERVAL, COPY_RETRY_PAUSE};
 use health::copy::CopyState;
-use outbound::kafka::Problem;
-use runtime::lock::lock;
 use tokio::time::sleep;
 
 use super::Copier;

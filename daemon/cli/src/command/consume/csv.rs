@@ -2,6 +2,8 @@
 
 use std::io::{self, BufWriter, Write};
 
+use daemon_client::ClientError;
+use daemon_console::terminal;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
 };
@@ -13,8 +15,6 @@ use super::key::NO_MATCH;
 use super::range::{OffsetRange, StartAt, StopAt};
 use super::{Cluster, Fetcher, Position, TopicPartition, Verdict};
 use super::{CommandError, ConsumeArguments, Decoder, complain, has_raw_records, with_decoded};
-use crate::client::ClientError;
-use crate::command::terminal;
 
 const TOPIC_RESOURCE: i8 = 2;
 
@@ -60,7 +60,7 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
         from_ms: range.start_time(),
         to_ms: range.stop_time(),
     })
-    .with_key_matcher(mqtt::filter::selects_key);
+    .with_key_matcher(mqtt_wire::filter::selects_key);
     let (rows_max, mut spans) = (arguments.num.unwrap_or(u64::MAX), Vec::new());
     for (partition, position) in positions {
         let mut span = Span::default();

@@ -8,13 +8,13 @@ use std::io::{self, Write};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use config::value::is_word;
+use daemon_client::fetch::Delivery;
+use daemon_config::value::is_word;
+use daemon_console::terminal::Escaping;
 use kafka_lite::record_batch::Record;
 
 use super::json::{write_bytes, write_text};
-use crate::client::fetch::Delivery;
 use crate::command::escape::{self, Verb};
-use crate::command::terminal::Escaping;
 use crate::command::time::rfc3339;
 
 /// A format.
@@ -228,13 +228,13 @@ pub(super) fn base64(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use daemon_client::fetch::Delivery;
+    use daemon_client::offsets::TopicPartition;
     use kafka_lite::record_batch::{
         BatchBuilder, BatchOptions, BatchView, DecompressLimits, RecordHeader,
     };
 
     use super::{RecordFormat, base64};
-    use crate::client::fetch::Delivery;
-    use crate::client::offsets::TopicPartition;
 
     type Pair<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 

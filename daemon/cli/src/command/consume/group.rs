@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 use std::thread;
 
+use daemon_client::committed::committed_offsets;
+use daemon_client::fetch::{Delivery, Fetcher};
+use daemon_client::limits::FETCH_WAIT;
+use daemon_client::member::{Member, Standing};
+use daemon_client::offsets::TopicPartition;
+use daemon_client::{ClientError, Cluster};
+
 use super::{ConsumeArguments, Printer, check_reader};
-use crate::client::committed::committed_offsets;
-use crate::client::fetch::{Delivery, Fetcher};
-use crate::client::limits::FETCH_WAIT;
-use crate::client::member::{Member, Standing};
-use crate::client::offsets::TopicPartition;
-use crate::client::{ClientError, Cluster};
 use crate::command::client::CommandError;
 use crate::command::interrupt::Interrupt;
 

@@ -1,8 +1,7 @@
 //! `--key`: a whole key, or an MQTT topic filter.
 
-use mqtt::filter::is_topic_filter;
-
-use crate::command::complain;
+use daemon_console::terminal::complain;
+use mqtt_wire::filter::is_topic_filter;
 
 /// The explanation for a search that finds nothing.
 pub(super) const NO_MATCH: &str =

@@ -16,8 +16,14 @@ use std::io;
 use std::time::Instant;
 
 use clap::{Args, ValueEnum};
+use daemon_client::Cluster;
+use daemon_client::fetch::{Delivery, Fetcher, Position, Verdict};
+use daemon_client::isolation::Isolation;
+use daemon_client::limits::METADATA_INTERVAL;
+use daemon_client::offsets::TopicPartition;
+use daemon_console::terminal::{complain, has_raw_records};
 use kafka_lite::record_batch::Record;
-use mqtt::filter::selects_key;
+use mqtt_wire::filter::selects_key;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use self::format::RecordFormat;
@@ -27,17 +33,10 @@ pub(super) use self::key::warn_of_pattern;
 use self::range::{OffsetRange, StartAt};
 use self::writer::Writer;
 use super::client::{BrokerOptions, CommandError, no_partition, partition_number, topic_name};
-use super::complain;
 use super::interrupt::Interrupt;
 use super::progress::Progress;
 use super::schema::{Decoder, RegistryOptions};
-use super::terminal::has_raw_records;
 use super::time::now_ms;
-use crate::client::Cluster;
-use crate::client::fetch::{Delivery, Fetcher, Position, Verdict};
-use crate::client::isolation::Isolation;
-use crate::client::limits::METADATA_INTERVAL;
-use crate::client::offsets::TopicPartition;
 
 const HELP: &str = "\
 Offsets (-o START[:STOP]):
@@ -124,7 +123,7 @@ pub struct ConsumeArguments {
         alias = "max-messages",
         value_name = "COUNT",
         allow_negative_numbers = true,
-        value_parser = |text: &str| config::value::number(text, 0, u64::MAX)
+        value_parser = |text: &str| daemon_config::value::number(text, 0, u64::MAX)
     )]
     num: Option<u64>,
     /// Only these partitions, comma separated

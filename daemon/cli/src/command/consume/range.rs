@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use config::value::{LogEnd, clean, log_end, number};
+use daemon_client::fetch::{EndTime, Position};
+use daemon_client::isolation::Isolation;
+use daemon_client::offsets::{TopicPartition, Wanted, list_same};
+use daemon_client::{ClientError, Cluster};
+use daemon_config::value::{LogEnd, clean, log_end, number};
 use kafka_lite::order::CollectByInsert;
 use web::csv::LATE_RECORDS_MAX;
 
-use crate::client::fetch::{EndTime, Position};
-use crate::client::isolation::Isolation;
-use crate::client::offsets::{TopicPartition, Wanted, list_same};
-use crate::client::{ClientError, Cluster};
 use crate::command::time::{now_ms, parse_time};
 
 /// Where reading starts.

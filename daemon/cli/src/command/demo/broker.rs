@@ -13,7 +13,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use runtime::sys::process::end_with_parent;
+use daemon_runtime::sys::process::end_with_parent;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use daemon_client::fetch::{Fetcher, Position, Verdict};
+use daemon_client::offsets::TopicPartition;
+use daemon_client::{ClientError, Cluster};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::Record;
 
 use super::TOPIC;
-use crate::client::fetch::{Fetcher, Position, Verdict};
-use crate::client::offsets::TopicPartition;
-use crate::client::{ClientError, Cluster};
 
 /// Pause between two looks whether the mirror has made the topic.
 const TOPIC_PAUSE: Duration = Duration::from_millis(100);

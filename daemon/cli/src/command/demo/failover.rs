@@ -13,6 +13,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use daemon_client::{ClientError, Cluster};
+use daemon_outbound::metadata::Partition;
 use kafka_lite::record_batch::Record;
 use serde_json::{Value, json};
 
@@ -24,8 +26,6 @@ use super::{
     DRAIN_TIMEOUT, DemoArguments, LOOK_PAUSE, ROW_PAUSE, TOPIC, TemporaryDirectory, address,
     setup_error,
 };
-use crate::client::cluster::Partition;
-use crate::client::{ClientError, Cluster};
 use crate::command::client::CommandError;
 use crate::command::interrupt::Interrupt;
 use crate::command::output::Format;

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::record_batch::RecordHeaders;
-use mirror::SourceKey;
-use mirror::origin::{GAP_HEADER, origins, read_gap};
+use mirror_state::SourceKey;
+use mirror_state::origin::{GAP_HEADER, origins, read_gap};
 
 /// What was found so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -114,7 +114,9 @@ mod tests {
     use kafka_lite::record_batch::{
         BatchBuilder, BatchOptions, BatchView, DecompressLimits, RecordHeader,
     };
-    use mirror::{Batching, Draft, Site, SourceKey};
+    use mirror::{Batching, Draft};
+    use mirror_state::SourceKey;
+    use mirror_state::origin::Site;
 
     /// What a judge finds when the centre has these offsets, where `(offset, gap start)`.
     fn found(offsets: &[(i64, Option<i64>)]) -> Findings {
@@ -145,8 +147,8 @@ mod tests {
                 limits: None,
                 records_max: 1,
                 lane: None,
-                timestamps: mirror::Timestamps::Keep,
-                refused_times: mirror::RefusedTimes::default(),
+                timestamps: mirror_state::Timestamps::Keep,
+                refused_times: mirror_policy::refused_times::RefusedTimes::default(),
                 ends_before_pending: false,
                 shift_ms: 0,
                 gap_start: *gap_start,

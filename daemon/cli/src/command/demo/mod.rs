@@ -25,7 +25,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use config::value::{TimeUnit, duration, number};
+use daemon_client::{ClientError, Cluster};
+use daemon_config::address::Address;
+use daemon_config::value::{duration, number};
+use kafka_lite::duration::TimeUnit;
 use serde_json::Value;
 
 use self::broker::Broker;
@@ -38,7 +41,6 @@ use super::admin_client::{ask_admin, read_field, read_list};
 use super::client::CommandError;
 use super::interrupt::Interrupt;
 use super::output::Format;
-use crate::client::{Address, ClientError, Cluster};
 
 /// The topic of the sensors.
 const TOPIC: &str = "sensors";
@@ -300,7 +302,7 @@ impl Drop for TemporaryDirectory {
 
 fn remove(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path) {
-        super::complain(format!("{}: {error}", path.display()));
+        daemon_console::terminal::complain(format!("{}: {error}", path.display()));
     }
 }
 

@@ -9,11 +9,11 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use daemon_client::ClientError;
 use kafka_lite::order::CollectByInsert;
 
 use super::TOPIC;
 use super::sensors::{MACHINES, reading};
-use crate::client::ClientError;
 
 /// Messages that are unfinished at once; a broker takes 1,024.
 pub(super) const WINDOW: u64 = 500;

@@ -5,14 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use daemon_client::limits::BATCH_BYTES_MAX;
+use daemon_client::produce::{ProduceOptions, Producer};
+use daemon_client::{ClientError, Cluster};
+use daemon_config::address::Address;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::record_batch::Compression;
 
 use super::TOPIC;
 use super::mqtt_sensors::{Publisher, WINDOW};
-use crate::client::limits::BATCH_BYTES_MAX;
-use crate::client::produce::{ProduceOptions, Producer};
-use crate::client::{Address, ClientError, Cluster};
 use crate::command::time::now_ms;
 
 /// Machines that report.
@@ -121,7 +122,7 @@ fn report(
             let partition = partition_of(key.as_bytes(), partitions);
             sent += 1;
             let room = producer.append(partition, now_ms(), record, &[])?;
-            if room == crate::client::produce::Room::Full {
+            if room == daemon_client::produce::Room::Full {
                 break;
             }
         }

@@ -1,10 +1,10 @@
 //! `sluice group delete`
 
 use clap::Args;
+use daemon_client::error::check;
+use daemon_client::{ClientError, Cluster};
 use kafka_lite::api::delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 
-use crate::client::error::check;
-use crate::client::{ClientError, Cluster};
 use crate::command::client::{CommandError, TableOptions};
 
 const EXAMPLES: &str = "\

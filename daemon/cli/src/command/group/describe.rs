@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use daemon_client::committed::committed_offsets;
+use daemon_client::offsets::{TopicPartition, Wanted, list_same};
+use daemon_client::{ClientError, Cluster};
 use kafka_lite::order::CollectByInsert;
 use serde_json::json;
 
 use super::lookup::{Group, GroupMember};
-use crate::client::committed::committed_offsets;
-use crate::client::offsets::{TopicPartition, Wanted, list_same};
-use crate::client::{ClientError, Cluster};
 use crate::command::client::{CommandError, TableOptions, finish};
 use crate::command::output::{Report, Table};
 

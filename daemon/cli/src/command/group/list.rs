@@ -1,11 +1,11 @@
 //! `sluice group list`
 
 use clap::Args;
+use daemon_client::error::check;
 use kafka_lite::api::list_groups::{ListGroupsRequest, ListGroupsResponse};
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
-use crate::client::error::check;
 use crate::command::client::{CommandError, TableOptions};
 use crate::command::output::Table;
 

@@ -1,15 +1,14 @@
 //! What the coordinator knows of a group.
 
+use daemon_client::consumer_protocol::{PROTOCOL_TYPE, assigned_partitions};
+use daemon_client::error::check;
+use daemon_client::offsets::TopicPartition;
+use daemon_client::{ClientError, Cluster};
 use kafka_lite::api::consumer_group_describe::{
     self, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, Member,
 };
 use kafka_lite::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
 use kafka_lite::error_code::ErrorCode;
-
-use crate::client::consumer_protocol::{PROTOCOL_TYPE, assigned_partitions};
-use crate::client::error::check;
-use crate::client::offsets::TopicPartition;
-use crate::client::{ClientError, Cluster};
 
 /// State of a group that does not exist, in versions that have no error for it.
 const STATE_DEAD: &str = "Dead";

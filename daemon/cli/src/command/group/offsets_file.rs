@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use config::text_file;
-use config::value::{clean, is_blank, is_word, number};
-
-use crate::client::limits::OFFSETS_FILE_BYTES_MAX;
-use crate::client::offsets::TopicPartition;
-use crate::command::complain;
+use daemon_client::limits::OFFSETS_FILE_BYTES_MAX;
+use daemon_client::offsets::TopicPartition;
+use daemon_config::text_file;
+use daemon_config::value::{clean, is_word, number};
+use daemon_console::terminal::complain;
+use health::text::is_blank;
 
 /// Offsets by partition.
 type Offsets = BTreeMap<TopicPartition, i64>;

@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::value::{LogEnd, clean, log_end};
+use daemon_client::committed::{Committer, commit_offsets, committed_offsets};
+use daemon_client::offsets::{TopicPartition, Wanted, list_same};
+use daemon_client::{ClientError, Cluster};
+use daemon_config::value::{LogEnd, clean, log_end};
+use daemon_console::terminal::complain;
 use kafka_lite::order::CollectByInsert;
 use serde_json::json;
 
 use super::lookup::Group;
 use super::offsets_file;
-use crate::client::committed::{Committer, commit_offsets, committed_offsets};
-use crate::client::offsets::{TopicPartition, Wanted, list_same};
-use crate::client::{ClientError, Cluster};
 use crate::command::client::{CommandError, TableOptions, topic_name};
 use crate::command::output::Table;
+use crate::command::path_parser;
 use crate::command::time::{now_ms, parse_time};
-use crate::command::{complain, path_parser};
 
 /// State in which offsets may be moved from outside.
 const STATE_EMPTY: &str = "Empty";

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use storage::losses::{RecipientKind, Report};
+use storage_policy::losses::{RecipientKind, Report};
 
 use super::session::unexpected_response;
 use crate::command::admin_client::AdminOptions;

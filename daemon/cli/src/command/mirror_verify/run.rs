@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use daemon_console::terminal::confirm;
 use kafka_lite::order::StableSort;
-use mirror::DEAD_LETTER_SUFFIX;
-use mirror::limits::{TAIL_FETCH_BYTES, VERIFY_FETCH_BYTES, VERIFY_FETCH_TIME};
 use mirror::verify::{
     Allowance, Comparison, Download, Findings, Pass, Plan, Request, Response, SourceId, Subject,
     Verdict, length, passes, plan_downloads,
 };
+use mirror_policy::limits::{TAIL_FETCH_BYTES, VERIFY_FETCH_BYTES, VERIFY_FETCH_TIME};
+use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
 
 use super::session::{Session, Source, StepError, failure, unexpected};
 use crate::command::client::CommandError;
 use crate::command::progress::{size, write_to_terminal};
-use crate::command::terminal::confirm;
 
 /// Time between two lines of progress.
 const INTERVAL: Duration = Duration::from_secs(2);

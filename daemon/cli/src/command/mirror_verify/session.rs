@@ -5,9 +5,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use daemon_client::ClientError;
 use mirror::verify::{Fingerprints, Leaders, Plan, Query, Request, Response, Subject};
 
-use crate::client::ClientError;
 use crate::command::admin_client::AdminOptions;
 use crate::command::client::CommandError;
 use crate::command::progress::write_to_terminal;
@@ -181,7 +181,7 @@ impl<'a> Session<'a> {
                 break reason;
             } else if let Response::Unavailable(reason) = response {
                 let since = unavailable_since.get_or_insert_with(|| {
-                    let reason = config::value::printable(&reason);
+                    let reason = health::text::printable(&reason);
                     write_to_terminal(&format!("waiting for {topic}/{partition}: {reason}\n"));
                     Instant::now()
                 });

@@ -7,10 +7,10 @@
 
 use std::io::{self, BufRead};
 
-use config::value::format_size;
+use daemon_client::limits::INPUT_RECORD_BYTES_MAX;
+use daemon_config::value::format_size;
 
 use super::json;
-use crate::client::limits::INPUT_RECORD_BYTES_MAX;
 use crate::command::escape::{self, Piece};
 
 /// A format of input records.
@@ -330,7 +330,7 @@ fn headers(bytes: &[u8]) -> Result<Vec<Header>, String> {
 
 fn number(bytes: &[u8]) -> Result<i32, String> {
     let text = std::str::from_utf8(bytes).ok();
-    let number = text.and_then(|text| config::value::number(text, 0, i32::MAX).ok());
+    let number = text.and_then(|text| daemon_config::value::number(text, 0, i32::MAX).ok());
     number.ok_or_else(|| format!("partition {} is not a number", quoted(bytes)))
 }
 

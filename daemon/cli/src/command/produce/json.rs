@@ -5,7 +5,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use config::value::{number, printable};
+use daemon_config::value::number;
+use health::text::printable;
 use serde_json::{Map, Value};
 
 use super::input::{Header, InputRecord};

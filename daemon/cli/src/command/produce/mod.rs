@@ -12,6 +12,13 @@ use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::time::Instant;
 
 use clap::{Args, ValueEnum};
+use daemon_client::input_queue::{FlushingInput, Receiver, Sender, queue};
+use daemon_client::limits::{LINGER, REQUEST_TIMEOUT};
+use daemon_client::produce::{ProduceOptions, Produced, Producer, Room, batch_bytes_max};
+use daemon_client::{ClientError, Cluster};
+use daemon_console::terminal;
+use daemon_console::terminal::complain;
+use kafka_lite::partitioner::{Sticky, partition_of};
 use kafka_lite::record_batch::{Compression, RecordHeader};
 use serde_json::json;
 
@@ -19,16 +26,9 @@ use self::input::{InputFormat, InputReader, InputRecord};
 use super::client::{
     BrokerOptions, CommandError, key_value, no_partition, partition_number, topic_name,
 };
-use super::complain;
 use super::output::Format;
 use super::progress::Progress;
-use super::terminal;
 use super::time::now_ms;
-use crate::client::input_queue::{FlushingInput, Receiver, Sender, queue};
-use crate::client::limits::{LINGER, REQUEST_TIMEOUT};
-use crate::client::partitioner::{Sticky, partition_of};
-use crate::client::produce::{ProduceOptions, Produced, Producer, Room, batch_bytes_max};
-use crate::client::{ClientError, Cluster};
 
 /// Bytes of standard input that are read at once.
 const INPUT_BUFFER_BYTES: usize = 256 * 1024;
@@ -360,7 +360,10 @@ impl From<Codec> for Compression {
 }
 
 fn parse_acks(text: &str) -> Result<i16, String> {
-    match config::value::clean(text).to_ascii_lowercase().as_str() {
+    match daemon_config::value::clean(text)
+        .to_ascii_lowercase()
+        .as_str()
+    {
         "all" | "-1" => Ok(-1),
         "1" => Ok(1),
         "0" => Ok(0),

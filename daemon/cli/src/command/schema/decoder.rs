@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use config::value::printable;
+use daemon_console::terminal::complain;
+use health::text::printable;
 use schema::{Parsed, split_prefix};
 
 use super::RegistryOptions;
 use crate::command::client::CommandError;
-use crate::command::complain;
 
 /// Ids that are remembered. Binary records that merely begin with a zero would add one each.
 const IDS_MAX: usize = 1_000;

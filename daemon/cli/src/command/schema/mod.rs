@@ -6,8 +6,10 @@ mod registry;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use config::text_file;
-use config::value::printable;
+use daemon_client::ClientError;
+use daemon_config::text_file;
+use daemon_console::terminal::show;
+use health::text::printable;
 use schema::limits::BODY_BYTES_MAX;
 use schema::route::percent_encoded;
 use schema::{Definition, Reference};
@@ -18,8 +20,6 @@ pub(super) use self::registry::RegistryOptions;
 use super::admin_client::cells;
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
-use super::show;
-use crate::client::ClientError;
 
 const GET_EXAMPLES: &str = "\
 Examples:

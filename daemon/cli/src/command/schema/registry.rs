@@ -1,14 +1,15 @@
 //! Requests to a schema registry, Sluice's or another.
 
 use clap::Args;
-use config::HostPort;
-use config::value::{printable, url};
-use outbound::http::{HttpError, Request};
+use daemon_client::ClientError;
+use daemon_client::login::Login;
+use daemon_config::HostPort;
+use daemon_config::value::url;
+use daemon_outbound::http::{HttpError, Request};
+use health::text::printable;
 use schema::{Bundle, Download};
 use serde_json::Value;
 
-use crate::client::ClientError;
-use crate::client::login::Login;
 use crate::command::admin_client::exchange;
 use crate::command::client::CommandError;
 

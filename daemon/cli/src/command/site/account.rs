@@ -10,30 +10,32 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use config::bundle::plan::Plan;
-use config::mirror::MirrorConfig;
-use config::value::printable;
+use daemon_client::error::check_topic_change;
+use daemon_client::limits::REQUEST_TIMEOUT;
+use daemon_client::login::Login;
+use daemon_client::{ClientError, Cluster};
+use daemon_config::bundle::plan::Plan;
+use daemon_config::mirror::MirrorConfig;
+use daemon_console::terminal::{complain, show};
+use daemon_outbound::excess_rights;
+use health::text::printable;
 use kafka_lite::api::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::{Credentials, Mechanism};
-use mirror::limits::STATUS_PARTITIONS;
-use mirror::topic_names::ORDER_TOPIC;
-use mirror::{STATUS_CONFIGS, SiteSpelling};
-use outbound::excess_rights;
+use mirror_client::creation::STATUS_CONFIGS;
+use mirror_policy::limits::STATUS_PARTITIONS;
+use mirror_policy::topic_names::ORDER_TOPIC;
+use mirror_state::SiteSpelling;
 use rustls::ClientConfig;
 use security::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD};
 use security::limits::ITERATIONS;
 
 use super::failed;
 use super::trial::with_own_flags;
-use crate::client::error::check_topic_change;
-use crate::client::limits::REQUEST_TIMEOUT;
-use crate::client::login::Login;
-use crate::client::{ClientError, Cluster};
 use crate::command::client::CommandError;
-use crate::command::{acl, complain, secret, show, user};
+use crate::command::{acl, secret, user};
 
 /// How long a new user or ACL may take to reach a broker, and the pause between attempts.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);

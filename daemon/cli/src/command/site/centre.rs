@@ -3,16 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::bundle::plan::Plan;
-use config::bundle::theft;
-use config::load::check_contents;
-use config::mirror::MirrorConfig;
-use config::mirror_text::MirrorText;
-use config::new_mirror::{Centre, NAME};
-use config::security::{client_tls, random_bytes, read_password};
-use config::text_file;
-use config::tls_files::TlsFiles;
-use config::value::broker_addresses;
+use daemon_config::bundle::plan::Plan;
+use daemon_config::bundle::theft;
+use daemon_config::load::check_contents;
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::mirror_text::MirrorText;
+use daemon_config::new_mirror::{Centre, NAME};
+use daemon_config::security::{client_tls, random_bytes, read_password};
+use daemon_config::text_file;
+use daemon_config::tls_files::TlsFiles;
+use daemon_config::value::broker_addresses;
+use daemon_console::terminal::complain;
 use fleet::bundle::{
     Bundle, CENTRE_AUTHORITY, CENTRE_CERTIFICATE, CENTRE_KEY, CENTRE_PASSWORD, FILE_BYTES_MAX,
     MIRROR, installed,
@@ -23,7 +24,7 @@ use serde_json::json;
 use super::account::{Account, Creation};
 use super::trial;
 use crate::command::client::CommandError;
-use crate::command::{complain, path_parser, secret};
+use crate::command::{path_parser, secret};
 
 /// The files of a bundle that these flags decide.
 pub(super) const CENTRE_FILES: [&str; 5] = [
@@ -85,7 +86,7 @@ pub(super) struct CentreArguments {
 /// The value of the mirror's `bootstrap`, as TOML.
 fn bootstrap(text: &str) -> Result<String, String> {
     let urls = broker_addresses(text, &["ssl", "sasl_ssl", "kafka", "tcp"])?;
-    let address = |url: config::value::Url| match url.port {
+    let address = |url: daemon_config::value::Url| match url.port {
         Some(port) => url.remote(port).map(|address| address.to_string()),
         None => Err(format!("the port is missing, as in {}:9093", url.host)),
     };

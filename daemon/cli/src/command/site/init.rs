@@ -10,13 +10,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::bundle::fit::Overrides;
-use config::bundle::plan::{self, Node, Plan};
-use config::bundle::{modules, theft};
-use config::fleet::public_keys;
-use config::load::check_contents;
-use config::site::edits::login_fingerprint;
-use config::value::unless;
+use daemon_config::bundle::fit::Overrides;
+use daemon_config::bundle::plan::{self, Node, Plan};
+use daemon_config::bundle::{modules, theft};
+use daemon_config::fleet::public_keys;
+use daemon_config::load::check_contents;
+use daemon_config::site::edits::login_fingerprint;
+use daemon_config::value::unless;
+use daemon_console::terminal::{complain, show};
 use fleet::bundle::{
     ACLS, AUTHORITY, Bundle, CERTIFICATE, KEY, MANIFEST, MIRROR, Manifest, NODE, ORDER_SECRET,
     PROXY_PASSWORD, SECRET, SETTINGS, USERS,
@@ -30,7 +31,7 @@ use super::centre::{CENTRE_FILES, CentreArguments, random_secret, read_text};
 use super::{failed, previous};
 use crate::command::client::CommandError;
 use crate::command::time::now_ms;
-use crate::command::{complain, path_parser, show, tls};
+use crate::command::{path_parser, tls};
 
 /// The stored [`Plan`].
 const PLAN: &str = "site.json";

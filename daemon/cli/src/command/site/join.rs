@@ -11,28 +11,31 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::bundle::fit::{adapt, awaits_former_name, files_with, load_with, overridden};
-use config::bundle::plan::Node;
-use config::bundle::{INSTALLATION, new_installation};
-use config::listener::exposures;
-use config::load::check_contents;
-use config::local_ports::without_image_listener;
-use config::value::printable;
-use config::{Config, machine_name, text_file};
+use daemon_client::local_socket::local_config;
+use daemon_config::bundle::fit::{adapt, awaits_former_name, files_with, load_with, overridden};
+use daemon_config::bundle::plan::Node;
+use daemon_config::bundle::{INSTALLATION, new_installation};
+use daemon_config::listener::exposures;
+use daemon_config::load::check_contents;
+use daemon_config::local_ports::without_image_listener;
+use daemon_config::{Config, machine_name, text_file};
+use daemon_console::terminal::{complain, show};
+use daemon_runtime::data_directory::{
+    DataDirectoryError, inspect, keeps_local_ports, read_renewal,
+};
 use fleet::bundle::{
     ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MANIFEST, MIRROR, Manifest, NODE,
     SECRET, SETTINGS, is_secret,
 };
 use fleet::bundle_modules::BundleModules;
 use fleet::renewal::Renewals;
-use runtime::data_directory::{DataDirectoryError, inspect, keeps_local_ports, read_renewal};
+use health::text::printable;
 
 use super::init::remove_if_present;
 use super::used_image::Machine;
 use super::{failed, modules, service};
-use crate::client::local_socket::local_config;
 use crate::command::client::CommandError;
-use crate::command::{complain, path_parser, show, tls};
+use crate::command::{path_parser, tls};
 
 const EXAMPLES: &str = "\
 Exits with 0 also if the node still waits for others, and says for which.
@@ -258,7 +261,7 @@ fn describe_directory(directory: &Path) -> String {
     let bundles = bundles.map(|file| file.display().to_string());
     format!(
         "this is a directory, so name this machine's bundle; {}",
-        config::hint::choices("bundles", bundles)
+        daemon_config::hint::choices("bundles", bundles)
     )
 }
 
@@ -317,7 +320,7 @@ fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
 
 /// Whether this machine has the node's address, or else its name.
 fn is_this_machine(node: &Node) -> bool {
-    let mut addresses = runtime::lookups::resolve(node.address(), 0)
+    let mut addresses = daemon_runtime::lookups::resolve(node.address(), 0)
         .into_iter()
         .flatten();
     let machine = machine_name().to_ascii_lowercase();

@@ -1,6 +1,6 @@
 //! `sluice site`: the files of a secured site, made once and installed on each of its machines.
 //!
-//! Reading order     [`config::bundle::plan`], `centre`, `account`, `init`, `previous`, `join`,
+//! Reading order     [`daemon_config::bundle::plan`], `centre`, `account`, `init`, `previous`, `join`,
 //!                   `service`.
 
 mod account;
@@ -16,6 +16,7 @@ mod trial;
 mod used_image;
 
 use clap::Subcommand;
+use daemon_client::ClientError;
 
 use self::init::InitArguments;
 pub use self::init::{check_current, read_plan};
@@ -23,7 +24,6 @@ use self::join::JoinArguments;
 pub use self::routes::{routes_path, show_accepted, show_routes};
 pub use self::settings::describe_outcome;
 use super::client::CommandError;
-use crate::client::ClientError;
 
 /// The commands of `sluice site`.
 #[derive(Debug, Subcommand)]

@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use clap::Args;
+use daemon_console::terminal::stdout;
 use serde_json::{Value, json};
 
 use super::settings::texts;
 use crate::command::admin_client::AdminOptions;
 use crate::command::client::CommandError;
 use crate::command::output::Format;
-use crate::command::terminal::stdout;
 
 const EXAMPLES: &str = "\
 Examples:

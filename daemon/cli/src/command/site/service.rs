@@ -4,12 +4,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use config::site::edits::ADVICE;
-use config::{Config, HostPort};
+use daemon_config::site::edits::ADVICE;
+use daemon_config::{Config, HostPort};
+use daemon_console::terminal::show;
 use serde_json::Value;
 
 use crate::command::admin_client::ask_admin;
-use crate::command::show;
 
 /// Time that a node gets to form or join its cluster before the command says what it waits for.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
@@ -77,7 +77,7 @@ fn check_effect(config: &Config) -> Result<(), String> {
         true => Ok(()),
         false => Err(format!(
             "the bundle is installed, but applied settings are in force for {}; {ADVICE}",
-            config::value::printable(&ignored.join(", "))
+            health::text::printable(&ignored.join(", "))
         )),
     }
 }

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use admin_api::site::{ApplyRequest, ChangeReport, Export, Outcome, RollbackRequest};
 use clap::Args;
-use config::value::printable;
+use daemon_console::terminal::stdout;
+use health::text::printable;
 use serde_json::{Value, json};
 
 use super::failed;
 use crate::command::admin_client::{AdminOptions, parse};
 use crate::command::client::CommandError;
 use crate::command::output::Format;
-use crate::command::terminal::stdout;
 
 const EXAMPLES: &str = "\
 The site settings are [[mirror]], [[mqtt.bridge]], mqtt.rules, mqtt.publish.rules,
@@ -80,10 +80,10 @@ impl ApplyArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let name = self.file.display().to_string();
         let text = match self.file == Path::new("-") {
-            true => config::load::read_site(&name, io::stdin()),
-            false => config::text_file::open(&self.file)
+            true => daemon_config::load::read_site(&name, io::stdin()),
+            false => daemon_config::text_file::open(&self.file)
                 .map_err(|reason| format!("{name}: {reason}"))
-                .and_then(|file| config::load::read_site(&name, file)),
+                .and_then(|file| daemon_config::load::read_site(&name, file)),
         };
         let request = json!(ApplyRequest {
             text: text.map_err(CommandError::Usage)?,

@@ -6,14 +6,14 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use config::mirror::MirrorConfig;
+use daemon_client::connection::{ADVICE, start_advice};
+use daemon_client::login::Login;
+use daemon_client::{ClientError, Cluster};
+use daemon_config::address::Address;
+use daemon_config::mirror::MirrorConfig;
+use daemon_console::terminal::{complain, show};
 use kafka_lite::sasl::{Credentials, Mechanism};
 use rustls::ClientConfig;
-
-use crate::client::connection::{ADVICE, start_advice};
-use crate::client::login::Login;
-use crate::client::{Address, ClientError, Cluster};
-use crate::command::{complain, show};
 
 /// A firewall that drops the packets must not hold up a script that prepares many sites.
 const TIMEOUT: Duration = Duration::from_secs(5);

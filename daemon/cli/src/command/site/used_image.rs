@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use config::own_data::OWN_DATA;
-use config::value::printable;
+use daemon_config::own_data::OWN_DATA;
+use daemon_runtime::data_directory::{is_unused, stored_cluster_id, stored_topics};
+use health::text::printable;
 use kafka_lite::catalog::{METADATA_TOPIC, MIRROR_TOPIC, SCHEMAS_TOPIC, is_internal};
 use kafka_lite::order::CollectByInsert;
-use runtime::data_directory::{is_unused, stored_cluster_id, stored_topics};
 
 /// Topics that the error names.
 const TOPICS_SHOWN_MAX: usize = 3;

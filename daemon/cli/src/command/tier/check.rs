@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use daemon_outbound::bucket::{Client, map_concurrently};
 use kafka_lite::catalog::CatalogSnapshot;
-use outbound::bucket::{Client, map_concurrently};
 use serde_json::{Value, json};
 use tier::TierError;
 use tier::backup::SiteState;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC};
-use mirror::{Cursor, StateKey};
+use mirror_state::progress::{Cursor, StateKey};
 use serde_json::json;
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 use tier::TierError;
 use tier::restore::Restored;
 

@@ -11,9 +11,11 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use clap::{Args, Subcommand};
-use config::load::{self, Flags};
-use config::{Config, environment};
-use outbound::bucket::Client;
+use daemon_client::ClientError;
+use daemon_config::load::{self, Flags};
+use daemon_config::{Config, environment};
+use daemon_console::terminal::show;
+use daemon_outbound::bucket::Client;
 use serde_json::Value;
 use tier::TierError;
 use tier::backup::SiteState;
@@ -24,9 +26,7 @@ pub use self::restore::{RestoreArguments, WriteDirectory};
 use super::admin_client::{AdminOptions, cells, read_field, read_list};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
-use super::show;
 use super::time::rfc3339;
-use crate::client::ClientError;
 
 const STATUS_HELP: &str = "\
 In a cluster it shows the partitions that the node leads.

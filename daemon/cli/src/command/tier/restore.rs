@@ -1,10 +1,11 @@
 //! `sluice tier restore`
 
 use clap::Args;
-use config::Config;
+use daemon_config::Config;
+use daemon_console::terminal::show;
+use daemon_outbound::bucket::map_concurrently;
+use daemon_runtime::data_directory::{LockedDirectory, Owner, create_files_as_owner, inspect};
 use kafka_lite::catalog::is_internal;
-use outbound::bucket::map_concurrently;
-use runtime::data_directory::{LockedDirectory, Owner, create_files_as_owner, inspect};
 use serde_json::json;
 use tier::backup::{SAVED_TOPICS, SiteState};
 use tier::claim::Ownership;
@@ -15,7 +16,6 @@ use super::downlink::continue_downlinks;
 use super::{Bucket, BucketOptions, complete, failed};
 use crate::command::client::CommandError;
 use crate::command::output::{Format, Output, Report, Table};
-use crate::command::show;
 use crate::command::time::rfc3339;
 
 const HELP: &str = "\

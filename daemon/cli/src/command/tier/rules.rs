@@ -2,8 +2,8 @@
 //! and their new records must not get the rules of the old ones.
 
 use kafka_lite::catalog::{CatalogSnapshot, Command};
-use mqtt::history::{History, SPACE};
-use mqtt::session::PartitionName;
+use mqtt_mapping::history::{History, SPACE};
+use mqtt_mapping::partition::PartitionName;
 use tier::restore::Restored;
 
 /// Replaces the history's entries. An unreadable history stays as it is, and the broker reports it.

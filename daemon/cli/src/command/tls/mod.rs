@@ -16,22 +16,22 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use config::bundle::plan::host_without_port;
-use config::security::{certificates, private_key};
-use config::value::number;
+use daemon_client::ClientError;
+use daemon_config::bundle::plan::host_without_port;
+use daemon_config::security::{certificates, private_key};
+use daemon_config::value::number;
+use daemon_console::terminal::{complain, show};
+use daemon_runtime::atomic_file;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
-use runtime::atomic_file;
 use security::certificate::{Certificate, common_name};
 use security::user::check_name;
 use serde_json::json;
 
 use self::revoke::RevokeArguments;
 use super::client::CommandError;
-use super::{complain, show};
-use crate::client::ClientError;
 
 /// Starts the name of an authority that this command has made.
 const AUTHORITY_PREFIX: &str = "Sluice site authority ";
@@ -175,7 +175,13 @@ impl InitArguments {
             ));
         }
         earlier.retain(|host| !has(&self.removed_hosts, host));
-        let own = [&config::machine_name(), "localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        let own = [
+            &daemon_config::machine_name(),
+            "localhost",
+            "127.0.0.1",
+            "::1",
+        ]
+        .map(str::to_owned);
         let mut hosts = Vec::new();
         for host in self.hosts.iter().cloned().chain(earlier).chain(own) {
             if !has(&hosts, &host) {
@@ -412,7 +418,7 @@ fn listeners(gateway: &Path, host: &str) -> String {
         "[[listener]]\nname = \"kafka-tls\"\nprotocol = \"kafka\"\nlisten = \"0.0.0.0:9093\"\n\
          advertise = \"{}\"\n{secured}\n\
          [[listener]]\nname = \"mqtt-tls\"\nprotocol = \"mqtt\"\nlisten = \"0.0.0.0:8883\"\n{secured}",
-        config::HostPort {
+        daemon_config::HostPort {
             host: host.to_owned(),
             port: 9093
         }

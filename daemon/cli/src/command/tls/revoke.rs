@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use config::security::certificates;
-use config::tls::revocation;
+use daemon_config::security::certificates;
+use daemon_config::tls::revocation;
+use daemon_console::terminal::show;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use rustix::fs::{FlockOperation, flock};
 use security::certificate::Certificate;
 
 use super::{AUTHORITY_DAYS, CLIENTS, REPLACED, client_name, file_of, now, read_authority, write};
-use crate::command::{path_parser, show};
+use crate::command::path_parser;
 
 const EXAMPLES: &str = "\
 Writes ca.revoked.pem. A listener reads that file from beside its tls.client.ca, unless

@@ -7,7 +7,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use config::Config;
+use daemon_config::Config;
 use rustix::process::geteuid;
 
 /// The user and the group that the packages create.

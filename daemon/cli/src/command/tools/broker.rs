@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 
 use admin_api::mirror_status::Mirrors;
 use admin_api::process::Setting;
-use config::HostPort;
+use daemon_config::HostPort;
 use health::bottleneck::Bottleneck;
 use health::flows::Row;
 use health::node::accepting;
@@ -139,7 +139,7 @@ impl Snapshot {
 
     /// Whether the broker runs on this machine.
     pub(super) fn is_local(&self) -> bool {
-        self.host() == Some(&config::machine_name())
+        self.host() == Some(&daemon_config::machine_name())
     }
 
     /// Whether it waits for a read-only data directory and runs no shards.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use clap::Args;
-use config::redactor::Redactor;
+use daemon_config::redactor::Redactor;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! How findings are printed. Those of another process may contain control characters.
 
-use config::value::printable;
+use health::text::printable;
 use health::{Finding, Report};
 use serde_json::{Value, json};
 

@@ -17,11 +17,12 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use config::load::Setting;
-use config::load::{self, Flags};
-use config::local_socket::is_bound;
-use config::value::{ADMIN, remote_address};
-use config::{Config, HostPort, environment, keys};
+use daemon_config::load::Setting;
+use daemon_config::load::{self, Flags};
+use daemon_config::local_socket::is_bound;
+use daemon_config::value::{ADMIN, remote_address};
+use daemon_config::{Config, HostPort, environment, keys};
+use daemon_console::terminal;
 
 use self::bundle::BundleArguments;
 use self::doctor::DoctorArguments;
@@ -32,7 +33,6 @@ use self::status::StatusArguments;
 pub use self::status::{finding_lines, show_verdict};
 use super::admin_client::admin_host;
 use super::client::CommandError;
-use super::terminal;
 
 /// The commands; they appear at the top level of the command line.
 #[derive(Debug, Subcommand)]
@@ -139,5 +139,5 @@ fn print(text: impl AsRef<[u8]>) -> Result<(), CommandError> {
 
 /// An error that ends the command with exit code 1.
 fn failed(line: impl Into<String>) -> CommandError {
-    crate::client::ClientError::Other(line.into()).into()
+    daemon_client::ClientError::Other(line.into()).into()
 }

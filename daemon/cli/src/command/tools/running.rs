@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use admin_api::site::Export;
-use config::load::{self, Flags, Setting};
-use config::site::recorded_keys::RecordedKeys;
-use config::site::{confine, is_site_key};
-use config::{Config, keys};
+use daemon_config::load::{self, Flags, Setting};
+use daemon_config::site::recorded_keys::RecordedKeys;
+use daemon_config::site::{confine, is_site_key};
+use daemon_config::{Config, keys};
 use health::Finding;
 use kafka_lite::order::CollectByInsert;
 use rustix::process::geteuid;

@@ -2,7 +2,7 @@
 
 use admin_api::process::Setting;
 use clap::Args;
-use config::value::printable;
+use health::text::printable;
 use serde_json::json;
 
 use super::broker::Snapshot;

@@ -1,9 +1,8 @@
 //! `sluice status`: says whether a running broker is well.
 
 use clap::Args;
-use config::value::printable;
 use health::flows::{Row, table_text};
-use health::text::duration;
+use health::text::{duration, printable};
 use health::{Finding, Report, Status};
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};

@@ -1,7 +1,12 @@
 //! `sluice topic alter`
 
 use clap::Args;
-use config::ineffective::of_topic;
+use daemon_client::cluster::{RESOURCE_TOPIC, missing_topic};
+use daemon_client::error::{check, check_topic_change};
+use daemon_client::limits::REQUEST_TIMEOUT;
+use daemon_client::{ClientError, Connection};
+use daemon_config::ineffective::of_topic;
+use daemon_console::terminal::complain;
 use kafka_lite::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
 };
@@ -14,12 +19,7 @@ use kafka_lite::api::incremental_alter_configs::{
 };
 
 use super::setting::{self, Settings};
-use crate::client::cluster::{RESOURCE_TOPIC, missing_topic};
-use crate::client::error::{check, check_topic_change};
-use crate::client::limits::REQUEST_TIMEOUT;
-use crate::client::{ClientError, Connection};
 use crate::command::client::{CommandError, TableOptions, partition_count, topic_name};
-use crate::command::complain;
 
 /// Kafka's numbers of what happens to a config.
 const OPERATION_SET: i8 = 0;

@@ -1,6 +1,9 @@
 //! `sluice topic create`
 
 use clap::Args;
+use daemon_client::error::check_topic_change;
+use daemon_client::limits::REQUEST_TIMEOUT;
+use daemon_client::{ClientError, Cluster, Connection};
 use kafka_lite::api::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
 };
@@ -9,9 +12,6 @@ use kafka_lite::error_code::ErrorCode;
 use serde_json::{Value, json};
 
 use super::setting::{self, Settings};
-use crate::client::error::check_topic_change;
-use crate::client::limits::REQUEST_TIMEOUT;
-use crate::client::{ClientError, Cluster, Connection};
 use crate::command::client::{CommandError, TableOptions, finish, partition_count, topic_name};
 use crate::command::output::Table;
 
@@ -47,7 +47,7 @@ pub struct CreateArguments {
         value_name = "COUNT",
         allow_negative_numbers = true,
         alias = "replication-factor",
-        value_parser = |text: &str| config::value::number(text, 1, i16::MAX)
+        value_parser = |text: &str| daemon_config::value::number(text, 1, i16::MAX)
     )]
     replicas: Option<i16>,
     /// A setting of the topic; can be repeated

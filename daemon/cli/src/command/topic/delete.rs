@@ -1,12 +1,12 @@
 //! `sluice topic delete`
 
 use clap::Args;
+use daemon_client::cluster::missing_topic;
+use daemon_client::error::check_topic_change;
+use daemon_client::limits::REQUEST_TIMEOUT;
+use daemon_client::{ClientError, Connection};
 use kafka_lite::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse};
 
-use crate::client::cluster::missing_topic;
-use crate::client::error::check_topic_change;
-use crate::client::limits::REQUEST_TIMEOUT;
-use crate::client::{ClientError, Connection};
 use crate::command::client::{CommandError, TableOptions, topic_name};
 
 const EXAMPLES: &str = "\

@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use daemon_client::cluster::RESOURCE_TOPIC;
+use daemon_client::error::{check, mqtt_topic_words};
+use daemon_client::offsets::{TopicPartition, Wanted, list_same};
+use daemon_client::{ClientError, Cluster};
+use daemon_outbound::metadata::Topic;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse,
@@ -11,10 +16,6 @@ use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
 use super::sizes;
-use crate::client::cluster::RESOURCE_TOPIC;
-use crate::client::error::{check, mqtt_topic_words};
-use crate::client::offsets::{TopicPartition, Wanted, list_same};
-use crate::client::{ClientError, Cluster, Topic};
 use crate::command::client::{CommandError, TableOptions, finish, topic_name};
 use crate::command::output::{Report, Table};
 

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use clap::Args;
+use daemon_console::terminal::complain;
 use kafka_lite::order::StableSort;
 use serde_json::json;
 
 use super::sizes;
 use crate::command::client::{CommandError, TableOptions};
-use crate::command::complain;
 use crate::command::output::Table;
 
 const EXAMPLES: &str = "\

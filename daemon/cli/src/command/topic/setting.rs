@@ -1,12 +1,11 @@
 //! Topic settings as people type them: `retention.ms=7d`, `a=1,b=2`, spaces around `=`.
 
-use config::hint;
-use config::value::{clean, kafka_value};
+use daemon_client::ClientError;
+use daemon_config::hint;
+use daemon_config::value::{clean, kafka_value};
+use daemon_console::terminal::complain;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{TOPIC_CONFIGS, topic_config};
-
-use crate::client::ClientError;
-use crate::command::complain;
 
 /// The settings of one `--config` or `--set`, as typed.
 #[derive(Clone, Debug)]
@@ -66,7 +65,7 @@ pub(super) fn for_broker(all: &[Settings]) -> Result<Vec<(String, String)>, Clie
 /// Warns of those of `all` that have no effect on a topic with the settings `in_force`.
 pub(super) fn warn_of_ineffective(topic: &str, all: &[Settings], in_force: &[(String, String)]) {
     for settings in all {
-        for line in config::ineffective::of_topic(&settings.0, in_force) {
+        for line in daemon_config::ineffective::of_topic(&settings.0, in_force) {
             complain(format_args!("warning: topic {topic}: {line}"));
         }
     }

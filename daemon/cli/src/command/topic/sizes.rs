@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use daemon_client::{ClientError, Cluster};
+use daemon_outbound::metadata::Topic;
 use kafka_lite::api::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResponse,
 };
-
-use crate::client::{ClientError, Cluster, Topic};
 
 /// By topic and partition, the bytes of all replicas. It lacks what no broker reports.
 pub(super) fn of_topics(

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use config::value::{LogEnd, clean, expected, log_end, number};
+use daemon_client::error::{check, internal_topic_words};
+use daemon_client::limits::REQUEST_TIMEOUT;
+use daemon_client::offsets::{TopicPartition, Wanted, by_leader, list_same};
+use daemon_client::{ClientError, Cluster};
+use daemon_config::value::{LogEnd, clean, expected, log_end, number};
 use kafka_lite::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
 };
 use kafka_lite::order::CollectByInsert;
 use serde_json::json;
 
-use crate::client::error::{check, internal_topic_words};
-use crate::client::limits::REQUEST_TIMEOUT;
-use crate::client::offsets::{TopicPartition, Wanted, by_leader, list_same};
-use crate::client::{ClientError, Cluster};
 use crate::command::client::{
     CommandError, TableOptions, finish, no_partition, partition_number, topic_name,
 };

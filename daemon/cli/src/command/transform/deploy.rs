@@ -1,7 +1,8 @@
 //! `sluice transform deploy`
 
 use clap::Args;
-use config::value::{LogEnd, clean, log_end, number};
+use daemon_config::value::{LogEnd, clean, log_end, number};
+use daemon_console::terminal::{complain, show};
 use serde_json::{Value, json};
 use transform::{ALL_TOPICS, Definition, Place, StartOffset};
 
@@ -9,7 +10,6 @@ use super::{EXAMPLES, ModuleOptions, items, transform_name};
 use crate::command::admin_client::AdminOptions;
 use crate::command::client::{CommandError, topic_name};
 use crate::command::time::{now_ms, parse_time};
-use crate::command::{complain, show};
 
 /// Arguments of `deploy`.
 #[derive(Debug, Args)]

@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 
 use clap::{Args, ValueEnum};
+use daemon_client::ClientError;
+use daemon_console::terminal::show;
 
 use super::{EXAMPLES, transform_name};
-use crate::client::ClientError;
 use crate::command::client::CommandError;
-use crate::command::show;
 
 /// Stands for the name of the project in the templates.
 const NAME: &str = "PROJECT";

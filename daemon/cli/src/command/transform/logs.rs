@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
+use daemon_console::terminal;
+use daemon_console::terminal::complain;
 use serde_json::Value;
 
 use super::{EXAMPLES, transform_name};
 use crate::command::admin_client::{AdminOptions, read_field, read_list};
 use crate::command::client::CommandError;
-use crate::command::complain;
 use crate::command::output::Format;
-use crate::command::terminal;
 use crate::command::time::rfc3339;
 
 /// Pause between two requests with `--follow`.

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use config::transform::{memory_limit, read_module, timeout_ms};
-use config::value::clean;
+use daemon_config::transform::{memory_limit, read_module, timeout_ms};
+use daemon_config::value::clean;
 use serde_json::Value;
 use transform::{Builtin, Definition, Place};
 
@@ -236,7 +236,7 @@ impl ListArguments {
                 .iter()
                 .filter_map(Value::as_str)
             {
-                super::complain(format!("warning: transform {name}: {warning}"));
+                daemon_console::terminal::complain(format!("warning: transform {name}: {warning}"));
             }
             for partition in items(transform, "partitions") {
                 let mut row = row(partition, PARTITION_HEADINGS);
@@ -258,7 +258,9 @@ impl NameArguments {
         let path = format!("/transforms/{}/{verb}", self.name);
         let response: Value = self.admin.call("POST", &path, &[])?;
         let notices = items(&response, "notices").iter();
-        notices.filter_map(Value::as_str).for_each(super::complain);
+        notices
+            .filter_map(Value::as_str)
+            .for_each(daemon_console::terminal::complain);
         Ok(())
     }
 }

@@ -4,7 +4,10 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use clap::Args;
-use config::transform::{new_processor, run_blocking};
+use daemon_client::ClientError;
+use daemon_config::transform::{new_processor, run_blocking};
+use daemon_console::terminal;
+use daemon_console::terminal::complain;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record, RecordHeader};
 use transform::state::Checkpoint;
 use transform::stateful::{Action, PartitionState};
@@ -13,14 +16,11 @@ use transform::{
 };
 
 use super::{EXAMPLES, ModuleOptions};
-use crate::client::ClientError;
 use crate::command::client::{CommandError, topic_name};
-use crate::command::complain;
 use crate::command::consume::write_record_json;
 use crate::command::output::Format;
 use crate::command::produce::encoding::as_utf8;
 use crate::command::produce::input::{InputFormat, InputReader, InputRecord};
-use crate::command::terminal;
 use crate::command::time::now_ms;
 
 /// Arguments of `test`.

@@ -7,12 +7,12 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use backpressure::memory_budget::Reservation;
 use bytes::{Buf, Bytes};
+use daemon_runtime::task;
 use kafka_lite::api::ApiKey;
 use kafka_lite::frame::LENGTH_PREFIX_BYTES;
 use kafka_lite::produce_splitter::{Item, LOOKAHEAD_BYTES, Polled, ProduceSplitter};
-use runtime::memory_budget::Reservation;
-use runtime::task;
 
 use super::{End, Reader};
 use crate::connection::admission::estimate_bytes;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use backpressure::memory_budget::Reservation;
+use daemon_node::shard::Shard;
 use kafka_lite::api::fetch::{
     AbortedTransaction, EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
@@ -9,8 +11,6 @@ use kafka_lite::api::fetch::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_session::{FetchPartition, PartitionAnswer, TopicKey};
 use kafka_lite::primitive::{RecordData, Uuid};
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
 use security::acl::Operation;
 use security::quota::Direction;
 
@@ -67,7 +67,7 @@ pub(super) fn send(
     }
     for (order, answer) in fetch.orders.iter().zip(&answers) {
         if let (Ok(order), bytes @ 1..) = (order, answer.records_bytes) {
-            node::traffic::count_fetched(&fetch.shard, order.topic_id.0, bytes);
+            daemon_node::traffic::count_fetched(&fetch.shard, order.topic_id.0, bytes);
         }
     }
     let bytes = answers.iter().map(|answer| answer.records_bytes).sum();

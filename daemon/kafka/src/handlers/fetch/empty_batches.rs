@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
 use kafka_lite::api::fetch::FetchRequest;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::producer::{aborted_among, batch_headers};
 use kafka_lite::record_batch::{BatchView, emptied};
 use kafka_lite::wall_clock::MIRROR_CLIENT_ID;
-use node::partition::Partition;
-use node::shard::Shard;
 use storage::join_parts;
 
 use super::read::{PartitionRead, ReadOrder, read_partition};

@@ -7,9 +7,9 @@
 //!                      memory: the fetch waits for it then (KIP-74).
 //!                   2. who waits for the memory of an answer holds none.
 
-use node::limits::FIRST_BATCH_BYTES;
-use runtime::memory_budget::Reservation;
-use runtime::task;
+use backpressure::memory_budget::Reservation;
+use daemon_node_base::limits::FIRST_BATCH_BYTES;
+use daemon_runtime::task;
 
 use super::Fetch;
 use super::read::PartitionRead;

@@ -28,22 +28,23 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::limits::FETCH_RESPONSE_BYTES_MAX;
-use config::plan::FETCH_SESSION_PARTITION_BYTES;
+use backpressure::memory_budget::Reservation;
+use daemon_config::limits::FETCH_RESPONSE_BYTES_MAX;
+use daemon_config::plan::FETCH_SESSION_PARTITION_BYTES;
+use daemon_node::partition::Isolation;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use kafka_lite::api::fetch::FetchRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::fetch_session::{
     FetchContext, FetchPartition, ForgottenPartition, SessionRequest, TopicKey,
 };
 use kafka_lite::primitive::Uuid;
-use node::partition::Isolation;
-use node::partition::ReadSignal;
-use node::shard::{Shard, ShardId};
-use runtime::memory_budget::Reservation;
-use runtime::task;
 use security::acl::Operation;
 use security::quota::Direction;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use self::empty_batches::EmptyBatches;
 use self::read::{PartitionRead, ReadLimits, ReadOrder};

@@ -4,13 +4,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::partition::{Isolation, Partition, RemoteRead};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::remote_waits::ReadSignal;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::producer::AbortedTransaction;
-use node::partition::{Isolation, Partition, ReadSignal, RemoteRead};
-use node::shard::{Shard, ShardId};
 use storage::ReadError;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 
 use super::empty_batches::{EmptyBatches, read_records};
 use super::forecast::Progress;

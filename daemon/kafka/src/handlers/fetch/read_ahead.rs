@@ -13,16 +13,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use config::limits::FETCH_RESPONSE_BYTES_MAX;
+use backpressure::memory_budget::{MemoryBudget, Reservation};
+use daemon_config::limits::FETCH_RESPONSE_BYTES_MAX;
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_runtime::metrics::{Family, Kind};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use node::partition::Partition;
-use node::shard::Shard;
-use runtime::memory_budget::{MemoryBudget, Reservation};
-use runtime::metrics::{Family, Kind};
-use runtime::notify::Notify;
-use runtime::task;
-use storage::disk::Clock;
 use storage::{LogRead, ReadError};
+use storage_segments::disk::Clock;
 
 use super::forecast::Progress;
 use super::read::ReadOrder;

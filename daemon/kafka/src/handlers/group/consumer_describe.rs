@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use kafka_coordinator::group::{
     ConsumerGroupDescription, ConsumerMemberDescription, Coordinator, GroupError, Partitions,
 };
@@ -14,7 +15,6 @@ use kafka_lite::api::consumer_group_describe::{
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::CollectByInsert;
-use node::shard::Shard;
 
 use super::look::GROUP_OPERATIONS;
 use super::{Owner, Reply, RequestContext, by_topic, gather, owner_of, without_owner};

@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::shard::Shard;
 use kafka_coordinator::group::{
     self, ConsumerHeartbeatReply, ConsumerHeartbeatRequest, Partitions, TopicMetadata, TopicView,
 };
@@ -14,7 +15,6 @@ use kafka_lite::api::consumer_group_heartbeat::{
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::{Text, Uuid};
-use node::shard::Shard;
 use security::access::{Access, Resource};
 use security::acl::Operation;
 

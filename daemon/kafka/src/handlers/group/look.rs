@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use kafka_coordinator::group::{
     Coordinator, GroupDescription, GroupError, ListedGroup, MemberDescription,
 };
@@ -14,7 +15,6 @@ use kafka_lite::api::describe_groups::{
 use kafka_lite::api::list_groups::{self, ListGroupsRequest, ListGroupsResponse};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
-use node::shard::Shard;
 
 use super::{Owner, Reply, RequestContext, code_of, gather, owner_of, read_at, without_owner};
 use crate::handlers::measured::{self, Built};

@@ -5,6 +5,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node::shard::Shard;
 use kafka_coordinator::group::{self, GroupError, LeavingMember, Protocol};
 use kafka_lite::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use kafka_lite::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
@@ -12,7 +13,6 @@ use kafka_lite::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, Member
 use kafka_lite::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Text;
-use node::shard::Shard;
 
 use super::consumer_heartbeat::View;
 use super::{Reply, RequestContext, client_host, code_of, submit, submit_with_shard};

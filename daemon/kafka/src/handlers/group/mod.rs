@@ -18,13 +18,14 @@ mod txn_offset_commit;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use daemon_node_base::ShardId;
+use daemon_runtime::task;
 use kafka_coordinator::group::{
     Coordinator, GroupError, Now, Partitions, ReplyToken, partition_for,
 };
 use kafka_lite::catalog::OFFSETS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use runtime::task;
 
 use crate::group_service::coordinator;
 
@@ -35,9 +36,9 @@ pub(super) use self::membership::{heartbeat, join_group, leave_group, sync_group
 pub(super) use self::offset_fetch::offset_fetch;
 pub(super) use self::offsets::{delete_groups, offset_commit, offset_delete};
 pub(super) use self::txn_offset_commit::txn_offset_commit;
-use node::controller;
-use node::shard::{Shard, ShardId};
-use runtime::promise::Promise;
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::promise::Promise;
 
 use super::{Reply, RequestContext};
 
@@ -97,7 +98,7 @@ fn submit_with_shard<T: Send + 'static>(
         Ok(owner) => owner,
         Err(error) => return answer(reply, Err(error)),
     };
-    let (told, token) = runtime::promise::promise();
+    let (told, token) = daemon_runtime::promise::promise();
     let mut told = Some(told);
     let caller = shard.id();
     let result = shard.call_with(owner, move |remote, answered| {

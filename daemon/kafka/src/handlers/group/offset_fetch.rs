@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
 use kafka_coordinator::group::{CommittedOffset, Coordinator, GroupError};
 use kafka_lite::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse, OffsetFetchResponseGroup,
@@ -15,8 +17,6 @@ use kafka_lite::api::offset_fetch::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use node::controller;
-use node::shard::Shard;
 
 use super::{Owner, Reply, RequestContext, gather, owner_of};
 use crate::handlers::Encoded;

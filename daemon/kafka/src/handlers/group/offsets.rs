@@ -5,6 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use daemon_node::cadence::may_have_budget;
+use daemon_node::shard::Shard;
+use daemon_runtime::promise::Promise;
+use health::writers::{WriterKind, WriterName};
 use kafka_coordinator::group::{self, CommitPartition, CommitTopic, GroupError, OffsetsReply};
 use kafka_lite::api::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
@@ -20,10 +24,7 @@ use kafka_lite::api::offset_delete::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
-use node::cadence::{WriterKind, WriterName, may_have_budget};
-use node::shard::Shard;
-use runtime::promise::Promise;
-use storage::Urgency;
+use storage_journal::flush::Urgency;
 
 use super::{Owner, Reply, RequestContext, code_of, owner_of, submit, without_owner};
 use crate::group_service::coordinator;

@@ -5,6 +5,8 @@
 
 use std::rc::Rc;
 
+use cluster::Writer;
+use daemon_node::shard::Shard;
 use kafka_coordinator::group::{
     self, CommitPartition, CommitTopic, GroupError, OffsetCommitRequest, OffsetsReply,
     TransactionalProducer,
@@ -15,12 +17,11 @@ use kafka_lite::api::txn_offset_commit::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use node::shard::Shard;
 
 use super::offsets::codes_by_partition;
 use super::{Reply, RequestContext, owner_of};
 use crate::group_service::{coordinator, offsets_partition};
-use crate::transaction_service::{Writer, with_grant};
+use crate::transaction_service::with_grant;
 
 /// First version that adds the offsets partition to the transaction by itself.
 const IMPLICIT_ADD_VERSION: i16 = 5;

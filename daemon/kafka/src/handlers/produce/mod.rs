@@ -16,20 +16,21 @@ mod transactional;
 
 use std::rc::Rc;
 
+use daemon_node::append::{Appends, Location};
+use daemon_node::cadence;
+use daemon_node_base::append::{AppendFault, AppendObserver, AppendRequest, Author};
+use health::writers::{WriterKind, WriterName};
 use kafka_lite::api::produce::ProduceRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::BatchHeader;
-use node::append::{Appends, Location};
-use node::cadence::{self, WriterKind, WriterName};
 use security::acl::Operation;
-use storage::Urgency;
-use storage::disk::Clock;
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
 
 pub(crate) use self::pending::{PendingProduces, expire_produces};
 pub(crate) use self::streamed::StreamedProduce;
-use node::partition::{AppendFault, AppendObserver, AppendRequest, Author};
-use node::shard::Shard;
+use daemon_node::shard::Shard;
 
 use super::fan_out::locate;
 use super::{Reply, RequestContext};

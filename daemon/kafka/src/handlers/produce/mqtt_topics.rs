@@ -4,12 +4,12 @@
 
 use std::rc::Rc;
 
-use access::Session;
+use daemon_access::Session;
+use daemon_node::append::Location;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::AppendFault;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, ProduceFault};
-use node::append::Location;
-use node::partition::AppendFault;
-use node::shard::Shard;
 use security::access::Access;
 use security::acl::Operation;
 
@@ -25,7 +25,7 @@ pub(super) fn check(
     }
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&location.topic_id.0);
-    let topic = topic.and_then(|topic| node::ingest::subscribed_topic(shard, &topic.name));
+    let topic = topic.and_then(|topic| daemon_node::ingest::subscribed_topic(shard, &topic.name));
     // The partition refuses what is not a batch.
     let (Some(topic), Ok(batch)) = (topic, BatchView::new(batch)) else {
         return Ok(());

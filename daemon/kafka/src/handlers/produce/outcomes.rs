@@ -7,14 +7,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendObserver, AppendResult};
 use kafka_lite::api::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData,
     PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::wall_clock::MIRROR_CLIENT_ID;
-use node::partition::{AppendObserver, AppendResult};
-use node::shard::Shard;
 
 use super::pending::Expire;
 use crate::connection::Connection;
@@ -164,7 +164,7 @@ fn report_refusal(shard: &Shard, response: &ProduceResponse<'_>, wants_answer: b
                     | ErrorCode::UnknownProducerId
                     | ErrorCode::MessageTooLarge
             );
-            let is_trial = one.index == config::limits::TRIAL_PARTITION;
+            let is_trial = one.index == daemon_config::limits::TRIAL_PARTITION;
             !is_normal
                 && !is_trial
                 && (wants_answer || one.error_code != ErrorCode::RequestTimedOut)

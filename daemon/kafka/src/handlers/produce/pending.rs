@@ -14,10 +14,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::disk::Clock;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use storage_segments::disk::Clock;
 
 use super::outcomes::Outcomes;
 use crate::KafkaService;

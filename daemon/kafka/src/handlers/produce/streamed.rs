@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendObserver, AppendResult};
+use daemon_runtime::notify::Notify;
 use kafka_lite::api::ApiKey;
 use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka_lite::produce_splitter::ProduceHead;
-use node::partition::{AppendObserver, AppendResult};
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::notify::Notify;
-use storage::Urgency;
+use storage_journal::flush::Urgency;
 
 use super::outcomes::Outcomes;
 use super::pending::{Expire, deadline};

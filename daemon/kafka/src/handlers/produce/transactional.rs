@@ -4,20 +4,20 @@
 
 use std::rc::Rc;
 
-use access::Session;
-use cluster::GrantError;
+use cluster::{GrantError, Writer};
+use daemon_access::Session;
+use daemon_node::append::{Location, append_request};
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, AppendObserver, AppendRequest, AppendResult};
+use daemon_runtime::task;
 use kafka_coordinator::transaction::TransactionError;
 use kafka_lite::api::produce::ProduceRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchHeader, BatchView};
-use node::append::{Location, append_request};
-use node::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult};
-use node::shard::Shard;
-use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 
-use crate::transaction_service::{Writer, verifier};
+use crate::transaction_service::verifier;
 
 /// The first version of Produce whose clients know `TRANSACTION_ABORTABLE`.
 const ABORTABLE_VERSION: i16 = 11;

@@ -6,6 +6,9 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use daemon_node::partition::Partition;
+use daemon_node::shard::Shard;
+use daemon_runtime::promise::promise;
 use kafka_coordinator::transaction::limits::PARTITION_COUNT;
 use kafka_coordinator::transaction::{
     Coordinator, Filter, STATE_NAMES, Transaction, TransactionError,
@@ -21,9 +24,6 @@ use kafka_lite::api::write_txn_markers::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::producer::Marker;
-use node::partition::Partition;
-use node::shard::Shard;
-use runtime::promise::promise;
 use tracing::warn;
 
 use crate::handlers::fan_out::{ask_partitions, find};

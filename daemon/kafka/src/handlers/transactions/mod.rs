@@ -8,6 +8,9 @@ mod admin;
 
 use std::rc::Rc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_coordinator::group::partition_for;
 use kafka_coordinator::transaction::{self, Producer, Request, TopicPartition, TransactionError};
 use kafka_lite::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -15,9 +18,6 @@ use kafka_lite::api::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use kafka_lite::api::end_txn::{EndTxnRequest, EndTxnResponse};
 use kafka_lite::catalog::{CatalogSnapshot, OFFSETS_TOPIC, Topic};
 use kafka_lite::error_code::ErrorCode;
-use node::controller;
-use node::shard::Shard;
-use runtime::task;
 
 pub(super) use self::admin::{describe, list, write_markers};
 use super::{Reply, RequestContext};

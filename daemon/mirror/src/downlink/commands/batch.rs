@@ -4,8 +4,8 @@ use bytes::Bytes;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
 };
-use mirror::origin::origins;
-use mqtt::record::TOPIC;
+use mirror_state::origin::origins;
+use mqtt_mapping::record::TOPIC;
 
 /// A record that may become an MQTT message.
 pub(super) struct Command {

@@ -11,20 +11,21 @@ use std::time::Duration;
 
 use admin_api::mirrors::{Decision, HeldPartition};
 use bytes::Bytes;
+use daemon_node::append::{Location, append_request, own_request};
+use daemon_node::leader_call::{Answered, LeaderCall, serve_leader};
+use daemon_node::partition::Partition;
+use daemon_node::peers::Call;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::Author;
+use daemon_runtime::promise::promise;
+use daemon_runtime::task;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record};
-use mirror::downlink::repeats::Repeat;
-use mirror::origin::{GAP_HEADER, REPEAT_HEADER};
-use mqtt::commands::restore::{Entry, SPACE, entry_key, partition_of};
-use node::append::{Location, append_request, own_request};
-use node::leader_call::{Answered, LeaderCall, serve_leader};
-use node::partition::{Author, Partition};
-use node::peers::Call;
-use node::shard::Shard;
-use runtime::promise::promise;
-use runtime::task;
+use mirror_downlink::repeats::Repeat;
+use mirror_state::origin::{GAP_HEADER, REPEAT_HEADER};
+use mqtt_mapping::commands::restore::{Entry, SPACE, entry_key, partition_of};
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use super::batch::{text, visit};
 use super::{name_of, start_at, update_entry};
@@ -122,7 +123,8 @@ pub async fn decide(
             continue;
         }
         if let Some(decision) = decision {
-            let called = node::call_leader(shard, Decide { key, decision }, Bytes::new()).await;
+            let called =
+                daemon_node::call_leader(shard, Decide { key, decision }, Bytes::new()).await;
             let count = called.map_err(text).and_then(|(count, _)| count);
             held.commands = count.map_err(|reason| {
                 format!(

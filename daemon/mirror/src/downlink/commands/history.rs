@@ -5,12 +5,12 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mirror::topic_names::matches;
-use mqtt::commands::history::{DownlinkStart, History, KEY_PREFIX, Moment, SiteClock};
-use mqtt::commands::restore::{Entry, SPACE, awaited_topic, partition_of};
-use node::shard::Shard;
-use runtime::task;
-use storage::disk::Clock;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use mirror_policy::topic_names::matches;
+use mqtt_mapping::commands::history::{DownlinkStart, History, KEY_PREFIX, Moment, SiteClock};
+use mqtt_mapping::commands::restore::{Entry, SPACE, awaited_topic, partition_of};
+use storage_segments::disk::Clock;
 
 use crate::base::BaseState;
 use crate::base::limits::MIRROR_STATE_RETRY;
@@ -162,7 +162,8 @@ impl HistoryEntry {
             change(&mut history);
             Some(history.encode())
         };
-        let stored = node::entries::update(self.shard(), SPACE, self.key(), Box::new(update));
+        let stored =
+            daemon_node::entries::update(self.shard(), SPACE, self.key(), Box::new(update));
         stored
             .await
             .map_err(|reason| format!("failed to store the state of its commands: {reason}"))

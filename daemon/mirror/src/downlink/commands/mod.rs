@@ -2,7 +2,7 @@
 //!
 //! Before such a batch is appended, its repeats are marked with headers.
 //! Afterwards the position is committed at the centre. The rules are [`Repeats`] and
-//! [`mqtt::commands`].
+//! [`mqtt_mapping::commands`].
 
 mod batch;
 pub mod held;
@@ -15,19 +15,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mirror::downlink::Downlink;
-use mirror::downlink::repeats::{Position, Repeat, Repeats};
+use daemon_node::shard::Shard;
+use daemon_node::site::routes;
+use daemon_runtime::task;
+use mirror::Mirror;
 use mirror::mirror::ReadId;
-use mirror::origin::REPEAT_HEADER;
-use mirror::{Mirror, SourceKey};
-use mqtt::commands::history::Moment;
-use mqtt::commands::restore::{Entry, Lineage, SPACE, Start, entry_key, partition_of};
-use mqtt::mapping::OutgoingRule;
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use node::site::routes;
-use runtime::task;
-use storage::disk::Clock;
+use mirror_downlink::Downlink;
+use mirror_downlink::repeats::{Position, Repeat, Repeats};
+use mirror_state::SourceKey;
+use mirror_state::origin::REPEAT_HEADER;
+use mqtt_mapping::commands::history::Moment;
+use mqtt_mapping::commands::restore::{Entry, Lineage, SPACE, Start, entry_key, partition_of};
+use mqtt_mapping::mapping::OutgoingRule;
+use mqtt_mapping::partition::PartitionName;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
 use self::batch::Command;
@@ -129,7 +130,8 @@ async fn update_entry(
     change: impl Fn(&mut Entry) + Send + 'static,
 ) -> Result<(), String> {
     let update = move |value: Option<&[u8]>| Some(Entry::changed(value, &change));
-    let stored = node::entries::update(shard, SPACE, entry_key(name_of(key)), Box::new(update));
+    let stored =
+        daemon_node::entries::update(shard, SPACE, entry_key(name_of(key)), Box::new(update));
     stored
         .await
         .map_err(|reason| format!("failed to store the state of its commands: {reason}"))
@@ -140,7 +142,8 @@ pub(crate) async fn remove_stale_entries(shard: Rc<Shard>) {
     let catalog = shard.catalog();
     for (key, _) in catalog.entries(SPACE) {
         if partition_of(key).is_some_and(|name| catalog.topic_by_id(&name.topic_id).is_none()) {
-            let removed = node::entries::update(&shard, SPACE, key.to_owned(), Box::new(|_| None));
+            let removed =
+                daemon_node::entries::update(&shard, SPACE, key.to_owned(), Box::new(|_| None));
             // After a failure, the next deletion of a topic tries again.
             removed.await.ok();
         }
@@ -499,7 +502,7 @@ impl Commands {
             task::sleep(POLL_INTERVAL).await;
         }
         if !uplink.awaits_centre_time() && self.clock_awaited_at.take().is_some() {
-            node::clock::share(shard).await;
+            daemon_node::clock::share(shard).await;
         }
         // A slow response is still evidence. Only shard 0 learns that status records show no time.
         if shard.id() == 0 && uplink.awaits_centre_time() {
@@ -507,7 +510,7 @@ impl Commands {
         }
         match commands.iter().map(|command| command.timestamp_ms).max() {
             Some(newest_ms) if shard.expiry_clock().remote_now_ms().is_none() => {
-                node::clock::plausible::handle_command(shard, newest_ms).await
+                daemon_node::clock::plausible::handle_command(shard, newest_ms).await
             }
             Some(_) | None => Ok(()),
         }

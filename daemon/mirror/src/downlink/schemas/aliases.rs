@@ -1,11 +1,11 @@
 //! Stores a schema of the centre without replacing another one, and gives records its local id.
-//! The rules for aliases are in `mirror::schema_aliases`.
+//! The rules for aliases are in `mirror_downlink::schema_aliases`.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
-use mirror::schema_aliases::{ALIAS_COUNT, alias, with_aliases};
-use mirror::schemas::{Binary, Ids, Part};
+use mirror_downlink::schema_aliases::{ALIAS_COUNT, alias, with_aliases};
+use mirror_state::schemas::{Binary, Ids, Part};
 use schema::{Bundle, Error};
 use serde_json::from_slice;
 use tracing::info;
@@ -40,7 +40,7 @@ impl DownlinkRunner {
     ) -> Result<Result<i32, Absence>, String> {
         let aliases = (0..ALIAS_COUNT).map_while(|number| aliased(id, bundle, number));
         for (local_id, bundle) in std::iter::once((id, bundle.clone())).chain(aliases) {
-            let found = schema_service::find(self.shard(), local_id).await;
+            let found = daemon_schema::find(self.shard(), local_id).await;
             if let Some(found) = found.map_err(|error| error.message)? {
                 let is_same = found.bundle.texts(local_id).eq(bundle.texts(local_id));
                 if is_same && found.subjects.iter().any(|known| known == subject) {
@@ -51,7 +51,7 @@ impl DownlinkRunner {
                     continue;
                 }
             }
-            match schema_service::keep_remote(self.shard(), subject, local_id, bundle).await {
+            match daemon_schema::keep_remote(self.shard(), subject, local_id, bundle).await {
                 Ok(()) => {
                     if local_id != id {
                         let mirror = &self.config().name;
@@ -95,10 +95,10 @@ impl DownlinkRunner {
     ) -> Result<Bytes, String> {
         let mut binary = Binary::new();
         for (&(part, id), &local_id) in aliases {
-            let found = schema_service::find(self.shard(), local_id).await;
+            let found = daemon_schema::find(self.shard(), local_id).await;
             let found = (found.map_err(|error| error.message)?).ok_or("its schema is gone")?;
             let (place, batches) = ((usize::from(part == Part::Value), id), [batch.clone()]);
-            let offsets = schema_service::unrecognized(self.shard(), place, found.bundle, &batches);
+            let offsets = daemon_schema::unrecognized(self.shard(), place, found.bundle, &batches);
             let offsets = offsets.await.map_err(|failure| failure.to_string())?;
             binary.extend(offsets.into_iter().map(|offset| (offset, part)));
         }

@@ -14,17 +14,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::mirror::MirrorConfig;
+use cluster::Leadership;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::partition::Partition;
+use daemon_runtime::event_rate::WARNING_INTERVAL;
+use daemon_runtime::task;
 use kafka_lite::backoff::Backoff;
-use mirror::schema_aliases::alias;
-use mirror::schema_fetches::{Candidate, Missing, candidates};
-use mirror::schemas::{Ids, Part};
-use mirror::{Downlink, SourceKey, StateRequest};
-use node::limit_events::WARNING_INTERVAL;
-use node::losses::RecipientKind;
-use node::partition::{Leadership, Partition};
-use runtime::task;
-use storage::disk::Clock;
+use mirror_downlink::Downlink;
+use mirror_downlink::schema_aliases::alias;
+use mirror_downlink::schema_fetches::{Candidate, Missing, candidates};
+use mirror_state::SourceKey;
+use mirror_state::progress::StateRequest;
+use mirror_state::schemas::{Ids, Part};
+use storage_policy::losses::RecipientKind;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
 use crate::base::limits::{
@@ -150,7 +153,7 @@ impl DownlinkRunner {
             let is_listed = listed.borrow().contains(id);
             // Another centre may have taken a listed id meanwhile.
             if *unknown_count >= MIRROR_UNKNOWN_IDS_MAX
-                || is_listed && matches!(schema_service::find(self.shard(), id.1).await, Ok(None))
+                || is_listed && matches!(daemon_schema::find(self.shard(), id.1).await, Ok(None))
             {
                 lacking.extend((!may_be_binary).then_some(id));
                 continue;
@@ -224,7 +227,7 @@ impl DownlinkRunner {
     ) {
         let (clock, mut backoff) = (self.shard().clock(), Backoff::default());
         let (first, longest) = (MIRROR_SCHEMA_PAUSE.0, MIRROR_SCHEMA_CHECK_INTERVAL);
-        let mut due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
+        let mut due = clock.now() + backoff.fail(&mut daemon_outbound::jitter(), first, longest);
         loop {
             let left = due.saturating_sub(clock.now());
             task::sleep(left.clamp(MIRROR_STATE_RETRY, WARNING_INTERVAL / 2)).await;
@@ -249,7 +252,7 @@ impl DownlinkRunner {
             }
             if let Err(reason) = result {
                 self.report_missing(&partition, id, &reason);
-                due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
+                due = clock.now() + backoff.fail(&mut daemon_outbound::jitter(), first, longest);
             } else {
                 let value = list.borrow().encode();
                 write_state(self.shard(), key.clone(), value).await;
@@ -307,7 +310,7 @@ impl DownlinkRunner {
                 }
                 break;
             }
-            due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
+            due = clock.now() + backoff.fail(&mut daemon_outbound::jitter(), first, longest);
         }
         let waiting = &self.fetches.waiting;
         waiting.borrow_mut().remove(&source.key);
@@ -369,7 +372,7 @@ impl DownlinkRunner {
     /// The subjects that have an id here; `None` if no schema has it.
     async fn subjects_of(&self, id: Option<i32>) -> Result<Option<Vec<String>>, String> {
         let Some(id) = id else { return Ok(None) };
-        let found = schema_service::find(self.shard(), id).await;
+        let found = daemon_schema::find(self.shard(), id).await;
         Ok(found
             .map_err(|error| error.message)?
             .map(|found| found.subjects))
@@ -384,7 +387,7 @@ impl DownlinkRunner {
     ) -> Result<Result<i32, Absence>, String> {
         let subject = subject(partition, part);
         if is_content_id(id) {
-            let found = schema_service::find(self.shard(), id).await;
+            let found = daemon_schema::find(self.shard(), id).await;
             let found = found.map_err(|error| error.message)?;
             if found.is_some_and(|found| found.is_local || found.subjects.contains(&subject)) {
                 return Ok(Ok(id));

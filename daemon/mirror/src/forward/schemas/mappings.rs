@@ -15,16 +15,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use mirror::Mirror;
 use mirror::schema_checks::{BACKLOG_READ_BYTES, end_of};
-use mirror::schemas::{Mapping, Part, generation_key, ids_in};
 use mirror::translation::Wanted;
-use mirror::{LaneKey, Mirror, StateRequest};
-use node::losses::RecipientKind;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::task;
+use mirror_state::progress::{LaneKey, StateRequest};
+use mirror_state::schemas::{Mapping, Part, generation_key, ids_in};
 use schema::definition::LOCAL_ID_MIN;
-use storage::disk::Clock;
+use storage_policy::losses::RecipientKind;
+use storage_segments::disk::Clock;
 
 use crate::base::limits::{
     MIRROR_SCHEMA_CHECK_FAILURES_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_CHECK_PAUSE_MAX,
@@ -408,7 +409,7 @@ impl Runner {
         wanted: &Wanted,
         remote_id: i32,
     ) -> Option<bool> {
-        let Some(local) = schema_service::find(self.shard(), wanted.id.1).await.ok()? else {
+        let Some(local) = daemon_schema::find(self.shard(), wanted.id.1).await.ok()? else {
             return Some(true);
         };
         let suspicion = match self.download_briefly(remote_id).await? {
@@ -416,7 +417,7 @@ impl Runner {
                 return Some(true);
             }
             Ok(Ok(remote)) => {
-                let compared = schema_service::with_parser(self.shard(), move |parser| {
+                let compared = daemon_schema::with_parser(self.shard(), move |parser| {
                     parser.is_same(&local.bundle, &remote)
                 });
                 match compared.await {

@@ -9,25 +9,25 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::MemoryBudget;
 use bytes::Bytes;
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_node::shard::Shard;
+use daemon_node_base::limit_events::Limit;
+use daemon_outbound::registry::IdleConnection;
+use daemon_runtime::task;
+use daemon_schema::with_parser;
 use kafka_lite::order::CollectByInsert;
-use mirror::refusal::Streak;
-use mirror::schema_aliases::{ALIAS_MIN, original_id};
 use mirror::schema_checks::Checks;
-use mirror::schemas::{Binary, Ids, Part, ids_in, numeric_keys};
 use mirror::translation::{SchemaOutput, Wanted};
-use node::limit_events::Limit;
-use node::shard::Shard;
-use outbound::registry::IdleConnection;
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
+use mirror_downlink::schema_aliases::{ALIAS_MIN, original_id};
+use mirror_policy::refusal::Streak;
+use mirror_state::schemas::{Binary, Ids, Part, ids_in, numeric_keys};
 use schema::definition::LOCAL_ID_MIN;
 use schema::naming::Usage;
 use schema::parser::Failure;
 use schema::{Bundle, Download, Error, Provenance, Registries};
-use schema_service::with_parser;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
 use tracing::warn;
 
 use self::mappings::Mappings;
@@ -152,7 +152,7 @@ impl Local {
         topic: &str,
         (part, id): (Part, i32),
     ) -> Result<Option<Self>, String> {
-        let found = schema_service::find(shard, id)
+        let found = daemon_schema::find(shard, id)
             .await
             .map_err(|error| error.message)?;
         let Some(found) = found else { return Ok(None) };
@@ -190,7 +190,7 @@ struct BothRegistries<'a>(&'a Rc<Runner>, Cell<u64>);
 
 impl Registries for BothRegistries<'_> {
     async fn local(&self, id: i32) -> Result<(Bundle, Provenance), String> {
-        let found = schema_service::find(self.0.shard(), id).await;
+        let found = daemon_schema::find(self.0.shard(), id).await;
         let found = found.map_err(|error| error.message)?.ok_or(DELETED)?;
         Ok((found.bundle, found.provenance))
     }
@@ -225,7 +225,7 @@ impl Runner {
     pub(crate) async fn carry_out_schema(self: Rc<Self>, output: SchemaOutput) {
         let (value, wanted) = match output {
             SchemaOutput::ListLocal => {
-                let listed = schema_service::local_ids(self.shard())
+                let listed = daemon_schema::local_ids(self.shard())
                     .await
                     .map_err(|error| error.message);
                 return self.input(|mirror, now| mirror.handle_local_ids(now, listed));
@@ -283,7 +283,7 @@ impl Runner {
         let uploaded = schema::upload(&registries, id, &usage.destinations(&wanted.target)).await;
         refusals.borrow_mut().remove(wanted);
         uploaded.map_err(|reason| {
-            let (reason, now) = (config::value::printable(&reason), clock.now());
+            let (reason, now) = (health::text::printable(&reason), clock.now());
             let until = now + streak.fail(now, registries.1.get());
             refusals
                 .borrow_mut()
@@ -364,7 +364,7 @@ impl Runner {
         }
         let place = (usize::from(id.0 == Part::Value), id.1);
         let offsets =
-            schema_service::unrecognized(self.shard(), place, local.bundle.clone(), pieces);
+            daemon_schema::unrecognized(self.shard(), place, local.bundle.clone(), pieces);
         let offsets = offsets.await.map_err(|failure| failure.to_string())?;
         let mut binary: Binary = offsets
             .into_iter()
@@ -423,9 +423,10 @@ impl Runner {
         let mut idle = self.registry.idle.take();
         let (response, idle, (sent, received)) = helper
             .run(move || {
-                let meter = outbound::Meter::default();
-                let response =
-                    outbound::registry::send(&config, &mut idle, method, &path, &body, &meter);
+                let meter = daemon_outbound::Meter::default();
+                let response = daemon_outbound::registry::send(
+                    &config, &mut idle, method, &path, &body, &meter,
+                );
                 (response, idle, meter.totals())
             })
             .await;
@@ -536,7 +537,7 @@ pub(crate) async fn translations(
             runner.inspect(|mirror, _| mirror.target_of(topic)),
             Ids::new(),
         );
-        let local = schema_service::local_ids(shard).await.ok()?;
+        let local = daemon_schema::local_ids(shard).await.ok()?;
         for id in ids_in(pieces)
             .into_iter()
             .filter(|(_, id)| local.contains(id))

@@ -36,27 +36,31 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::inflow::ClientSocket;
-use access::limits::EOF_GRACE;
+use backpressure::memory_budget::Reservation;
+use daemon_access::inflow::ClientSocket;
+use daemon_access::limits::EOF_GRACE;
+use daemon_config::pool::Kind;
+use daemon_mqtt_storage::base::limits::MQTT_RESUME_CONNACK_WAIT;
+use daemon_mqtt_storage::base::{BaseState, now_ms, refusals, stall};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_mqtt_storage::state::owner::Holder;
+use daemon_mqtt_storage::state::retained::Admission;
+use daemon_node::shard::{ConnectionId, Shard};
+use daemon_node_base::pool::Charge;
+use daemon_runtime::notify::{Notify, Step};
+use daemon_runtime::task;
 use mqtt::connection::{Accepted, Closing, Connection, Obtained, Output, Wait};
-use mqtt::framing::FrameStatus;
 use mqtt::gaps::Gaps;
-use mqtt::packet::Connect;
-use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Intents;
-use mqtt::websocket::{Guard, WebSocket, WebSocketError};
-use node::memory::{Charge, Kind};
-use node::shard::{ConnectionId, Shard};
-use runtime::memory_budget::Reservation;
-use runtime::notify::{Notify, Step};
-use runtime::task;
+use mqtt_wire::framing::FrameStatus;
+use mqtt_wire::packet::Connect;
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::websocket::{Guard, WebSocket, WebSocketError};
 use security::acl::ANONYMOUS;
 use tracing::debug;
 
 use self::pacing::PacketMemory;
-use crate::base::limits::MQTT_RESUME_CONNACK_WAIT;
-use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
 use crate::client::publish::{Intake, Taken, must_wait_for_qos2};
 use crate::client::reader::Framing;
@@ -66,9 +70,6 @@ use crate::client::turns::{run_in_turn, turn_size};
 use crate::client::{ClientState, open, subscribe};
 use crate::intake::publisher::Publishes;
 use crate::intake::{exact, unstorable};
-use crate::log::messages::Deliverable;
-use crate::state::owner::Holder;
-use crate::state::retained::Admission;
 
 /// What a connection waits for, with the daemon's memory and admissions.
 type WaitState = mqtt::connection::WaitState<Reservation, Admission>;
@@ -80,7 +81,7 @@ const PUBLISH: u8 = 3;
 pub(crate) struct MqttConnection {
     id: ConnectionId,
     /// Who the client is and what it may do; not its MQTT session.
-    pub(crate) session: access::Session,
+    pub(crate) session: daemon_access::Session,
     pub(crate) core: RefCell<Connection>,
     socket: Rc<ClientSocket>,
     pub(crate) sender: Sender,
@@ -99,7 +100,7 @@ pub(crate) struct MqttConnection {
     deliveries: RefCell<Option<Rc<Deliveries>>>,
     pub(crate) publishes: Publishes,
     /// Of the writes that begin and end its session.
-    pub(crate) session_urgency: Cell<storage::Urgency>,
+    pub(crate) session_urgency: Cell<storage_journal::flush::Urgency>,
     /// Bytes that were read and not taken yet.
     pending: RefCell<Vec<u8>>,
     /// Length of the packet that is being read, if it is not complete.
@@ -118,7 +119,7 @@ impl MqttConnection {
     pub(crate) fn new(
         shard: &Shard,
         id: ConnectionId,
-        (session, framing): (access::Session, Framing),
+        (session, framing): (daemon_access::Session, Framing),
         socket: Rc<ClientSocket>,
         sender: Sender,
     ) -> Rc<Self> {

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::{BaseState, stall};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::inbound::PublishToken;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_wire::reason::ReasonCode;
 
 use super::MqttConnection;
-use crate::base::{BaseState, stall};
 use crate::client::ClientState;
 use crate::intake::publisher::{Publishes, PublishingClient};
 

@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
-use mqtt::framing::FrameStatus;
-use node::shard::Shard;
+use daemon_mqtt_storage::base::limits::MQTT_OVERTAKING_SUBSCRIBE_BYTES_MAX;
+use daemon_mqtt_storage::base::{BaseState, live_setting, now_ms};
+use daemon_node::shard::Shard;
+use mqtt_wire::framing::FrameStatus;
 
 use super::MqttConnection;
-use crate::base::limits::MQTT_OVERTAKING_SUBSCRIBE_BYTES_MAX;
-use crate::base::{BaseState, live_setting, now_ms};
 use crate::client::subscribe;
 
 const PINGREQ: [u8; 2] = [0xc0, 0];

@@ -3,20 +3,20 @@
 
 use std::rc::Rc;
 
-use access::limits::REQUEST_OVERHEAD_BYTES;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::backpressure::input::{Buffered, Front, Step};
-use runtime::backpressure::limits::QUIET_BYTES_MAX;
-use runtime::memory_budget::Reservation;
-use runtime::task;
-
-use super::MqttConnection;
-use crate::base::limits::{
+use backpressure::input::{Buffered, Front, Step};
+use backpressure::limits::QUIET_BYTES_MAX;
+use backpressure::memory_budget::Reservation;
+use daemon_access::limits::REQUEST_OVERHEAD_BYTES;
+use daemon_mqtt_storage::base::limits::{
     MQTT_LIVE_CHECK_INTERVAL, MQTT_READ_AHEAD_BYTES, MQTT_TAKEOVER_READ_BYTES,
 };
-use crate::base::stall::{self, Purpose};
-use crate::base::{now_ms, refusals};
+use daemon_mqtt_storage::base::stall::Purpose;
+use daemon_mqtt_storage::base::{now_ms, refusals, stall};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use mqtt_wire::reason::ReasonCode;
+
+use super::MqttConnection;
 use crate::client::ClientState;
 use crate::client::timers::SLOW_PACKET_MS;
 

@@ -2,17 +2,17 @@
 
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::limits::{MQTT_COMMIT_WAIT, MQTT_UNKEPT_PUBLISHES_MAX};
+use daemon_mqtt_storage::base::stall::Purpose;
+use daemon_mqtt_storage::base::{refusals, stall};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::connection::{Obtained, Wait};
 use mqtt::inbound::PublishToken;
-use mqtt::reason::ReasonCode;
-use mqtt::view::MessageView;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::view::MessageView;
 
 use super::{MqttConnection, WaitState};
-use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_UNKEPT_PUBLISHES_MAX};
-use crate::base::refusals;
-use crate::base::stall::{self, Purpose};
 
 impl MqttConnection {
     /// Whether a publish in a stall has to wait for earlier ones.

@@ -1,9 +1,9 @@
 //! The producer quota at the start of a connection, so that a reconnect does not escape it.
 
-use mqtt::packet::Connect;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::task;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use mqtt_wire::packet::Connect;
+use mqtt_wire::reason::ReasonCode;
 use security::quota::Direction;
 
 use super::MqttConnection;

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::notify::Notify;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
 
 use super::MqttConnection;
 use crate::client::ClientState;

@@ -6,16 +6,16 @@
 
 use std::rc::Rc;
 
-use access::limits::EOF_GRACE;
+use daemon_access::limits::EOF_GRACE;
+use daemon_mqtt_storage::base::limits::MQTT_TAKEOVER_WAIT;
+use daemon_mqtt_storage::base::stall::Purpose;
+use daemon_mqtt_storage::base::{BaseState, now_ms, refusals, stall};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::connection::Output;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_wire::reason::ReasonCode;
 
 use super::{MqttConnection, WaitState};
-use crate::base::limits::MQTT_TAKEOVER_WAIT;
-use crate::base::stall::{self, Purpose};
-use crate::base::{BaseState, now_ms, refusals};
 use crate::client::{deliver, subscribe};
 
 impl MqttConnection {

@@ -3,17 +3,17 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::MQTT_LIVE_CLOSING_WAIT;
+use daemon_mqtt_storage::base::{role, stall};
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::live::Interest;
-use mqtt::message::Qos;
-use mqtt::session::PartitionName;
 use mqtt::subscriptions::Match;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::message::Qos;
 
 use super::pending::{self, Blocked};
 use super::{Deliveries, outbox};
-use crate::base::limits::MQTT_LIVE_CLOSING_WAIT;
-use crate::base::{role, stall};
 use crate::client::connection::MqttConnection;
 use crate::client::sender;
 use crate::routing::live::{Announcement, LiveSubscriber, Receiver, interest_within, successors};

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use kafka_lite::order::CollectByInsert;
 use mqtt::live::Ticket;
-use mqtt::message::Qos;
-use mqtt::session::PartitionName;
 use mqtt::subscriptions::Match;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::message::Qos;
 
 use super::Deliveries;
 

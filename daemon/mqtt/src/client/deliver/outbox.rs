@@ -8,21 +8,23 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
-use mqtt::encode::Delivery;
-use mqtt::message::{Message, Qos};
-use mqtt::reason::ReasonCode;
-use node::cadence::PumpCadence;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::task;
+use daemon_mqtt_storage::base::limits::{
+    MQTT_COALESCED_BYTES_MAX, MQTT_COPIED_BYTES_MAX, MQTT_HELD_BYTES_MAX,
+};
+use daemon_mqtt_storage::base::{BaseState, refusals};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::cadence::PumpCadence;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use mqtt_wire::encode::Delivery;
+use mqtt_wire::message::{Message, Qos};
+use mqtt_wire::reason::ReasonCode;
 
 use super::{Deliveries, quota};
-use crate::base::limits::{MQTT_COALESCED_BYTES_MAX, MQTT_COPIED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
-use crate::base::{BaseState, refusals};
 use crate::client::connection::MqttConnection;
-use crate::log::messages::Deliverable;
-use crate::state::sessions;
 
 /// The packets that are not written yet.
 #[derive(Default)]

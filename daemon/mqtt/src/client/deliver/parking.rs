@@ -9,11 +9,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use node::shard::{ConnectionId, Shard};
-use runtime::task;
+use daemon_mqtt_storage::base::limits::{MQTT_PARKED_PARTITIONS_MAX, MQTT_SOCKET_SWEEP_INTERVAL};
+use daemon_node::shard::{ConnectionId, Shard};
+use daemon_runtime::task;
 
 use super::{Deliveries, pending};
-use crate::base::limits::{MQTT_PARKED_PARTITIONS_MAX, MQTT_SOCKET_SWEEP_INTERVAL};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 

@@ -8,27 +8,27 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::encode::Delivery;
+use backpressure::memory_budget::{MemoryBudget, Reservation};
+use daemon_mqtt_storage::base::limits::MQTT_READ_AHEAD_TIME;
+use daemon_mqtt_storage::base::partitions::name_of;
+use daemon_mqtt_storage::log::commands;
+use daemon_mqtt_storage::log::fetch::{Unreadable, wait_until_retry};
+use daemon_mqtt_storage::log::messages::{Deliverable, Messages, Read};
+use daemon_node::partition::DownloadPause;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::live::Verdict;
-use mqtt::message::Qos;
-use mqtt::reason::ReasonCode;
-use mqtt::record::StoredMessage;
 use mqtt::routing::Pending;
-use mqtt::session::PartitionName;
 use mqtt::subscriptions::{Match, MessageCopy};
-use node::partition::DownloadPause;
-use node::shard::Shard;
-use runtime::memory_budget::{MemoryBudget, Reservation};
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::encode::Delivery;
+use mqtt_wire::message::Qos;
+use mqtt_wire::reason::ReasonCode;
 
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
-use crate::base::limits::MQTT_READ_AHEAD_TIME;
-use crate::base::partitions::name_of;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::log::commands;
-use crate::log::fetch::{Unreadable, wait_until_retry};
-use crate::log::messages::{Deliverable, Messages, Read};
 use crate::routing::router::membership::Found;
 use crate::routing::router::{Subscriber, lagging, read_pending};
 

@@ -3,12 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use node::shard::Shard;
-use runtime::task;
+use daemon_mqtt_storage::base::limits::MQTT_THROTTLE_STEP;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use security::quota::Direction;
 
 use super::Deliveries;
-use crate::base::limits::MQTT_THROTTLE_STEP;
 use crate::client::connection::MqttConnection;
 
 /// Counts bytes that are sent, and pauses deliveries while the quota is exceeded. With 0 bytes it

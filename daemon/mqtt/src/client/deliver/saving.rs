@@ -5,19 +5,19 @@
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
-use node::shard::Shard;
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
-use storage::Urgency;
+use backpressure::memory_budget::MemoryBudget;
+use daemon_mqtt_storage::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use daemon_mqtt_storage::base::stall;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use storage_journal::flush::Urgency;
 
 use super::Deliveries;
-use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
-use crate::base::stall;
 use crate::client::connection::MqttConnection;
 use crate::client::turns::turn_count;
 use crate::client::{ClientState, open};
-use crate::state::owner::owner_of;
-use crate::state::sessions;
 
 /// The sessions of one shard that have changed.
 pub(crate) struct Unsaved {

@@ -3,18 +3,19 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 
-use mqtt::message::Qos;
+use backpressure::memory_budget::MemoryBudget;
+use daemon_mqtt_storage::base::limits::{MQTT_IN_FLIGHT_BYTES, MQTT_RATIONED_WINDOW};
+use daemon_mqtt_storage::base::now_ms;
+use daemon_mqtt_storage::state::StoredState;
+use daemon_node::shard::Shard;
 use mqtt::outbound::{Outbound, ReceiveLimits};
-use mqtt::session::{PartitionName, Session};
+use mqtt::session::Session;
 use mqtt::window_size::WindowSize;
-use node::shard::Shard;
-use runtime::memory_budget::MemoryBudget;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::message::Qos;
 
-use crate::base::limits::{MQTT_IN_FLIGHT_BYTES, MQTT_RATIONED_WINDOW};
-use crate::base::now_ms;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::state::StoredState;
 
 /// The places beyond each subscriber's own.
 pub(crate) struct SharedWindow {

@@ -17,20 +17,22 @@ use std::io;
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::limits::{
+    MQTT_PROBE_PAUSES, MQTT_SEND_BYTES_MAX, MQTT_SOCKET_PAUSE,
+};
+use daemon_mqtt_storage::base::refusals;
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::stream::Writer;
+use daemon_runtime::sys::socket as system;
+use daemon_runtime::task;
 use mqtt::limits::SOCKET_OWN_BYTES;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::stream::Writer;
-use runtime::sys::socket as system;
-use runtime::task;
 
 use self::payload::Payload;
 pub(crate) use self::payload::{HeldPayloads, may_wait};
 pub(crate) use self::socket::ChargedSockets;
 use self::socket::Socket;
-use crate::base::limits::{MQTT_PROBE_PAUSES, MQTT_SEND_BYTES_MAX, MQTT_SOCKET_PAUSE};
-use crate::base::refusals;
-use crate::log::messages::Deliverable;
 
 /// Bytes on their way to one client.
 pub(crate) struct Sender {

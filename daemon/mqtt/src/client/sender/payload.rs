@@ -8,13 +8,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
+use daemon_mqtt_storage::base::limits::MQTT_COPIED_BYTES_MAX;
+use daemon_mqtt_storage::log::messages::{Deliverable, Tail, read_tail};
+use daemon_node::shard::Shard;
 
-use crate::base::limits::MQTT_COPIED_BYTES_MAX;
 use crate::client::ClientState;
-use crate::log::messages::{Deliverable, Tail, read_tail};
 
 /// The payloads that wait on one shard, by their address.
 #[derive(Default)]

@@ -10,19 +10,19 @@ use std::io::{self, IoSlice};
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use mqtt::limits::SOCKET_OWN_BYTES;
-use mqtt::socket_queue::SocketQueue;
-use node::memory::{Kind, prices};
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::stream::Writer;
-use runtime::sys::memory::page_bytes;
-use runtime::sys::socket::{send_memory_bytes, unacknowledged_bytes, unsent_bytes};
-use runtime::task;
-
-use crate::base::limits::{
+use backpressure::memory_budget::Reservation;
+use daemon_config::pool::{Kind, prices};
+use daemon_mqtt_storage::base::limits::{
     MQTT_SOCKET_SWEEP_INTERVAL, MQTT_SOCKETS_PER_SWEEP, MQTT_UNCHECKED_SOCKETS_MAX,
 };
+use daemon_node::shard::Shard;
+use daemon_runtime::stream::Writer;
+use daemon_runtime::sys::memory::page_bytes;
+use daemon_runtime::sys::socket::{send_memory_bytes, unacknowledged_bytes, unsent_bytes};
+use daemon_runtime::task;
+use mqtt::limits::SOCKET_OWN_BYTES;
+use mqtt::socket_queue::SocketQueue;
+
 use crate::client::ClientState;
 
 /// The sockets of a shard that may hold unsent bytes.

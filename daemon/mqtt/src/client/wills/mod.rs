@@ -11,26 +11,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backpressure::memory_budget::MemoryBudget;
+use daemon_mqtt_storage::base::limits::{MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
+use daemon_mqtt_storage::base::{live_setting, now_ms, refusals, stall};
+use daemon_mqtt_storage::state::host::ShardHost;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::{Notify, Step};
+use daemon_runtime::task;
 use mqtt::ordering::wills::{Connecting, WillHost, replace};
-use mqtt::packet::Connect;
 use mqtt::session::SessionFormatError;
 use mqtt::store::{Change, WillTask, Wills};
 use mqtt::will::{LastWill, LoginKind, WillUser};
-use node::shard::Shard;
-use runtime::memory_budget::MemoryBudget;
-use runtime::notify::{Notify, Step};
-use runtime::task;
+use mqtt_wire::packet::Connect;
 use security::revocation;
 
-use crate::base::limits::{MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
-use crate::base::{live_setting, now_ms, refusals, stall};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::intake::batcher;
 use crate::routing::live;
-use crate::state::host::ShardHost;
-use crate::state::owner::owner_of;
-use crate::state::sessions;
 
 /// The wills of one owner shard.
 pub(crate) struct WillService {
@@ -149,7 +149,7 @@ pub(crate) async fn connect(
 fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> Option<LastWill> {
     let will = connect.will.as_ref()?;
     let mut message = will.message.clone();
-    let history = crate::log::rules::history(shard);
+    let history = daemon_mqtt_storage::log::rules::history(shard);
     history
         .rules()
         .incoming
@@ -359,7 +359,11 @@ fn start_tasks(shard: &Rc<Shard>) {
 /// Appends tombstones at once. A failure is reported there.
 fn write(shard: &Rc<Shard>, change: &Change) {
     if !change.records.is_empty() {
-        let written = sessions::write_with(shard, &change.records, storage::Urgency::Steady);
+        let written = sessions::write_with(
+            shard,
+            &change.records,
+            storage_journal::flush::Urgency::Steady,
+        );
         spawn(shard, async move |shard| {
             stall::defer(shard, 0, written).await;
         });

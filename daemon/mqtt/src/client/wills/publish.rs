@@ -4,35 +4,37 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use access::listener::is_any_revoked;
-use access::{Client, Listener};
-use config::listener::Authentication;
+use cluster::forward::Sequence;
+use daemon_access::listener::is_any_revoked;
+use daemon_access::{Client, Listener};
+use daemon_config::listener::Authentication;
+use daemon_mqtt_storage::base::partitions::{PartitionRef, name_of};
+use daemon_mqtt_storage::base::{BaseState, refusals, stall};
+use daemon_mqtt_storage::log::rules;
+use daemon_mqtt_storage::state::host::ShardHost;
+use daemon_mqtt_storage::state::retained;
+use daemon_mqtt_storage::state::retained::Retaining;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, AppendResult, Author};
+use daemon_runtime::promise::Promise;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
-use mqtt::mapping::{DeviceTime, Publisher, Target};
 use mqtt::ordering::wills::{self, WillPublication};
 use mqtt::ordering::{Appended, Publication};
-use mqtt::record::DELIVERY;
-use mqtt::session::{Intent, PartitionName};
+use mqtt::session::Intent;
 use mqtt::store::{Attempt, Outcome};
 use mqtt::will::{LastWill, LoginKind};
-use node::partition::{AppendFault, AppendResult, Author};
-use node::peers::Sequence;
-use node::shard::Shard;
-use runtime::promise::Promise;
+use mqtt_mapping::mapping::{DeviceTime, Publisher, Target};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::DELIVERY;
 use security::acl::Operation;
 use security::revocation;
 
 use super::OwnerShard;
-use crate::base::partitions::{PartitionRef, name_of};
-use crate::base::{BaseState, refusals, stall};
 use crate::client::ClientState;
 use crate::intake::direct::DirectBatch;
 use crate::intake::faults::{is_without_controller, outcome_of, report};
 use crate::intake::own_record::{OwnRecord, RULES_POSTPONED, place_of, retaining};
-use crate::log::rules;
-use crate::state::host::ShardHost;
-use crate::state::retained::{self, Retaining};
 
 /// Publishes the will, unless the `unsettled` attempt has done so or its user may no longer.
 pub(super) async fn attempt(
@@ -150,7 +152,7 @@ impl Publication for RoutedWill<'_> {
                 author,
                 sequence: Sequence::default(),
                 bytes: batch.into(),
-                urgency: storage::Urgency::Lone,
+                urgency: storage_journal::flush::Urgency::Lone,
                 retained: self.retained.iter().map(Retaining::ticket).collect(),
             };
             self.result = Some(batch.append(shard));
@@ -213,7 +215,7 @@ fn batch_of(
         shard.wall_clock_ms(),
     );
     builder.set_clock_tag(shard.clock_tag());
-    let deployment = node::ingest::deployment(shard, &target.topic);
+    let deployment = daemon_node::ingest::deployment(shard, &target.topic);
     let transformed = will.transformed.as_deref();
     let Some(record) = transformed.filter(|one| Some(one.deployment) == deployment) else {
         let mut record = OwnRecord::new(shard, place, &will.message, target, client_id);

@@ -4,19 +4,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon_mqtt_storage::base::{refusals, stall};
+use daemon_mqtt_storage::log::fetch::for_each_record;
+use daemon_mqtt_storage::log::{rules, topics};
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::shard::Shard;
+use daemon_node::{controller, ingest};
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use mqtt::mapping::{DeviceTime, Publisher};
 use mqtt::will::LastWill;
-use node::shard::Shard;
-use node::{controller, ingest};
+use mqtt_mapping::mapping::{DeviceTime, Publisher};
 
-use crate::base::{refusals, stall};
 use crate::intake::own_record::OwnRecord;
-use crate::log::fetch::for_each_record;
-use crate::log::{rules, topics};
-use crate::state::sessions;
 
 /// What is to be stored of a will, if anything. Makes sure that `__mqtt_sessions` is loaded.
 pub(super) async fn form_of(

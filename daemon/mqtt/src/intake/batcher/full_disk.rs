@@ -10,21 +10,21 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_mqtt_storage::base::limits::MQTT_FULL_DISK_RETRY_INTERVAL;
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::stall::Purpose;
+use daemon_mqtt_storage::base::{BaseState, live_setting, stall};
+use daemon_mqtt_storage::log::rules;
+use daemon_node::health::has_space;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::AppendFault;
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::StableSort;
-use node::health::has_space;
-use node::partition::AppendFault;
-use node::shard::Shard;
-use runtime::task;
 
 use super::{
     Batch, Member, State, handle_result, handle_withdrawn, key_of, release, state, withdraw_or_end,
 };
-use crate::base::limits::MQTT_FULL_DISK_RETRY_INTERVAL;
-use crate::base::partitions::PartitionRef;
-use crate::base::stall::{self, Purpose};
-use crate::base::{BaseState, live_setting};
-use crate::log::rules;
 use crate::routing::live::publisher as live;
 
 /// A stop and a change of rules wait for all batches.

@@ -18,47 +18,48 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use backpressure::memory_budget::Reservation;
 use bytes::{Bytes, BytesMut};
 use cluster::forward::{LocalChains, Released};
+use daemon_mqtt_storage::base::limits::{
+    MQTT_LINGER_BATCHES_MIN, MQTT_LINGER_MAX, MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES,
+};
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::{BaseState, notices, stall};
+use daemon_mqtt_storage::log::appender::{Handler, LocalRoute, append_observed};
+use daemon_mqtt_storage::log::fetch::for_each_record;
+use daemon_mqtt_storage::log::rules::Appending;
+use daemon_mqtt_storage::log::{forward, topics};
+use daemon_mqtt_storage::state::retained;
+use daemon_mqtt_storage::state::retained::Retaining;
+use daemon_node::append::{own_request, verdict};
+use daemon_node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
+use daemon_node::peers::Order;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, AppendRequest, AppendResult, Author};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use health::writers::{WriterKind, WriterName};
 use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::live::BatchId;
-use mqtt::reason::ReasonCode;
-use mqtt::record::RecordParts;
 use mqtt::retained::{Table, Ticket};
 use mqtt::spares::Spares;
-use node::append::{own_request, verdict};
-use node::cadence::{WriterKind, WriterName};
-use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
-use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
-use node::peers::Order;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::Urgency;
+use mqtt_mapping::record::RecordParts;
+use mqtt_wire::reason::ReasonCode;
+use storage_journal::flush::Urgency;
 
 pub(crate) use self::full_disk::withdraw_closed;
-use crate::base::limits::{
-    MQTT_LINGER_BATCHES_MIN, MQTT_LINGER_MAX, MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES,
-};
-use crate::base::partitions::PartitionRef;
-use crate::base::{BaseState, notices, stall};
 use crate::intake::IntakeState;
 use crate::intake::exact::Worker;
 use crate::intake::faults::report;
 use crate::intake::publisher::PublishingClient;
 use crate::intake::unstorable::is_dropped;
-use crate::log::appender::{Handler, LocalRoute, append_observed};
-use crate::log::fetch::for_each_record;
-use crate::log::rules::Appending;
-use crate::log::{forward, topics};
 use crate::routing::live::checked;
 use crate::routing::live::publisher as live;
 use crate::routing::router::spread;
-use crate::state::retained::{self, Retaining};
 
 /// The batches of one shard.
 #[derive(Default)]

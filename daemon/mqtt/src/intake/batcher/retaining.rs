@@ -2,15 +2,16 @@
 
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::limits::MQTT_SPARE_BATCHES;
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::state::retained;
+use daemon_mqtt_storage::state::retained::Retaining;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::error_code::ErrorCode;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_wire::reason::ReasonCode;
 
 use super::{Member, respond, state};
-use crate::base::limits::MQTT_SPARE_BATCHES;
-use crate::base::partitions::PartitionRef;
-use crate::state::retained::{self, Retaining};
 
 /// Retains a committed message. Unless it `is_unchanged`, it is first read back from its partition.
 pub(super) fn start(

@@ -6,19 +6,19 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::{MQTT_INTENTS_PER_BATCH_MAX, MQTT_SPARE_LISTS_MAX};
+use daemon_mqtt_storage::base::{refusals, role};
+use daemon_mqtt_storage::log::appender::{Appender, Handler};
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::append::own_request;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, AppendRequest, AppendResult, Author};
+use daemon_runtime::notify::Notify;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use mqtt::session::Intent;
-use node::append::own_request;
-use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
-use node::shard::Shard;
-use runtime::notify::Notify;
 
 use super::{Worker, state};
-use crate::base::limits::{MQTT_INTENTS_PER_BATCH_MAX, MQTT_SPARE_LISTS_MAX};
-use crate::base::{refusals, role};
-use crate::log::appender::{Appender, Handler};
-use crate::state::sessions;
 
 #[derive(Default)]
 pub(super) struct IntentWriter {
@@ -83,7 +83,7 @@ fn append(shard: &Rc<Shard>, writes: Vec<Write>) {
     let urgency = writes
         .iter()
         .map(|one| one.worker.urgency())
-        .reduce(storage::Urgency::max)
+        .reduce(storage_journal::flush::Urgency::max)
         .unwrap_or_default();
     let number = appender.begin(writes);
     let code = match (

@@ -8,36 +8,37 @@ mod intents;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use backpressure::memory_budget::Reservation;
+use daemon_mqtt_storage::base::limits::MQTT_IDLE_WORKERS_MAX;
+use daemon_mqtt_storage::base::partitions::{PartitionRef, name_of};
+use daemon_mqtt_storage::base::stall;
+use daemon_mqtt_storage::log::offsets;
+use daemon_mqtt_storage::log::rules::Appending;
+use daemon_mqtt_storage::state::host::ShardHost;
+use daemon_mqtt_storage::state::retained::Retaining;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::AppendResult;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use health::writers::{WriterKind, WriterName};
 use mqtt::inbound::PublishToken;
-use mqtt::mapping::Target;
 use mqtt::ordering::exact::{self, Publisher};
 use mqtt::ordering::{Appended, Publication, Turn};
-use mqtt::packed::PackedMessage;
-use mqtt::reason::ReasonCode;
-use mqtt::record::RecordParts;
-use mqtt::session::{Intent, PartitionName};
+use mqtt::session::Intent;
 use mqtt::store::{Intents, Outcome};
-use node::cadence::{WriterKind, WriterName};
-use node::partition::AppendResult;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::notify::Notify;
-use runtime::task;
-use storage::Urgency;
+use mqtt_mapping::mapping::Target;
+use mqtt_mapping::packed::PackedMessage;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::RecordParts;
+use mqtt_wire::reason::ReasonCode;
+use storage_journal::flush::Urgency;
 use tracing::warn;
 
 pub(crate) use self::intents::run;
-use crate::base::limits::MQTT_IDLE_WORKERS_MAX;
-use crate::base::partitions::{PartitionRef, name_of};
-use crate::base::stall;
 use crate::intake::IntakeState;
 use crate::intake::batcher::Member;
 use crate::intake::faults::outcome_of;
 use crate::intake::publisher::PublishingClient;
-use crate::log::offsets;
-use crate::log::rules::Appending;
-use crate::state::host::ShardHost;
-use crate::state::retained::Retaining;
 
 /// What the QoS 2 publishes of one shard share.
 #[derive(Default)]

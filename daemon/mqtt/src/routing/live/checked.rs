@@ -6,24 +6,27 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use cluster::forward::Sequence;
+use daemon_mqtt_storage::base::limits::MQTT_DEFERRED_WRITE_BYTES;
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::stall::Purpose;
+use daemon_mqtt_storage::base::{now_ms, stall};
+use daemon_mqtt_storage::log::fetch::for_each_record;
+use daemon_mqtt_storage::log::{messages, topics};
+use daemon_mqtt_storage::state::retained;
+use daemon_mqtt_storage::state::retained::Retaining;
+use daemon_node::append::{Appends, Location, own_request, verdict};
+use daemon_node::peers::OnAccepted;
+use daemon_node::shard::{CallAnswer, Shard};
+use daemon_node_base::ShardId;
+use daemon_node_base::append::{AppendObserver, AppendRequest, AppendResult, Author};
+use daemon_runtime::promise::Promise;
+use daemon_runtime::task;
 use mqtt::live::{BatchId, encode};
-use mqtt::record::{RecordParts, StoredMessage};
-use node::append::{Appends, Location, own_request, verdict};
-use node::partition::{AppendObserver, AppendRequest, AppendResult, Author};
-use node::peers::{OnAccepted, Sequence};
-use node::shard::{CallAnswer, Shard, ShardId};
-use runtime::promise::Promise;
-use runtime::task;
+use mqtt_mapping::record::{RecordParts, StoredMessage};
 
 use super::{Announcement, Receiver, payload_bytes_max, publisher};
-use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
-use crate::base::now_ms;
-use crate::base::partitions::PartitionRef;
-use crate::base::stall::{self, Purpose};
-use crate::log::fetch::for_each_record;
-use crate::log::{messages, topics};
 use crate::routing::{flush_batches, request_flush};
-use crate::state::retained::{self, Retaining};
 
 /// On the partition's shard, for one batch.
 struct Observer {

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::live_setting::is_enabled;
+use daemon_mqtt_storage::base::{notices, stall};
+use daemon_mqtt_storage::state::retained;
+use daemon_node::shard::Shard;
 use mqtt::live::{Boundary, CutId, Mode};
-use mqtt::session::PartitionName;
-use node::shard::Shard;
+use mqtt_mapping::partition::PartitionName;
 
 use super::joining::filter_set;
 use super::{Receiver, publisher, receive, state, subscriber};
-use crate::base::live_setting::is_enabled;
-use crate::base::{notices, stall};
 use crate::routing::flush_batches;
 use crate::routing::router::remote;
-use crate::state::retained;
 
 /// An offset for each of some partitions.
 pub(crate) type Offsets = BTreeMap<PartitionName, i64>;

@@ -6,17 +6,17 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::filter_set::FilterSet;
+use daemon_mqtt_storage::base::limits::{MQTT_LIVE_BACKLOG_MAX, MQTT_LIVE_RETRY_PAUSE};
+use daemon_mqtt_storage::base::live_setting::is_enabled;
+use daemon_mqtt_storage::base::stall;
+use daemon_mqtt_storage::log::fetch::{Unreadable, high_watermark};
+use daemon_node::partition::DownloadPause;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::live::{Mode, Ticket};
-use node::partition::DownloadPause;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_wire::filter_set::FilterSet;
 
 use super::{LiveSubscriber, Receiver, publisher, receive, replay, state, subscriber};
-use crate::base::limits::{MQTT_LIVE_BACKLOG_MAX, MQTT_LIVE_RETRY_PAUSE};
-use crate::base::live_setting::is_enabled;
-use crate::base::stall;
-use crate::log::fetch::{Unreadable, high_watermark};
 use crate::routing::router::{Registration, membership, remote, scanner};
 
 /// Starts a subscriber that continues at stored positions, and reads its partitions already.

@@ -20,18 +20,20 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::{
+    MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS, MQTT_SHARED_BATCH_BYTES,
+};
+use daemon_mqtt_storage::base::live_setting::{is_enabled, shared_bytes};
+use daemon_mqtt_storage::base::{BaseState, now_ms};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
 use mqtt::limits::{LIVE_INBOX_BYTES_MAX, STREAMED_PAYLOAD_BYTES};
 use mqtt::live::{InboxReader, Interest, Mode, PublisherOptions};
 use mqtt::routing::SubscriberId;
-use node::shard::Shard;
-use runtime::notify::Notify;
 use smallvec::SmallVec;
 
 pub(crate) use self::subscriber::{LiveSubscriber, Receiver};
-use crate::base::limits::{MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS, MQTT_SHARED_BATCH_BYTES};
-use crate::base::live_setting::{is_enabled, shared_bytes};
-use crate::base::{BaseState, now_ms};
-use crate::log::messages::Deliverable;
 use crate::routing::RoutingState;
 
 /// A message before its commit.

@@ -7,24 +7,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon_mqtt_storage::base::partitions::{PartitionRef, name_of};
+use daemon_mqtt_storage::base::{live_setting, notices, now_ms, stall};
+use daemon_mqtt_storage::log::fetch::for_each_record;
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_mqtt_storage::log::topics;
+use daemon_mqtt_storage::state::retained;
+use daemon_mqtt_storage::state::retained::Retaining;
+use daemon_node::ingest::{DISCARDED_OFFSET, judges_records};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_node_base::append::{AppendResult, Author};
 use kafka_lite::record_batch::BatchHeader;
-use mqtt::filter_set::FilterSet;
 use mqtt::live::{Appended, Batch, BatchId, Candidate, Check, Conditions, Shards, Ticket};
-use mqtt::message::Qos;
-use mqtt::record::{RecordParts, StoredMessage};
-use mqtt::session::PartitionName;
-use node::ingest::{DISCARDED_OFFSET, judges_records};
-use node::partition::{AppendResult, Author};
-use node::shard::{Shard, ShardId};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::{RecordParts, StoredMessage};
+use mqtt_wire::filter_set::FilterSet;
+use mqtt_wire::message::Qos;
 
 use super::{Inbox, Publisher, checked, is_wanted, payload_bytes_max, receive, state};
-use crate::base::partitions::{PartitionRef, name_of};
-use crate::base::{live_setting, notices, now_ms, stall};
-use crate::log::fetch::for_each_record;
-use crate::log::messages::Deliverable;
-use crate::log::topics;
 use crate::routing::{RoutingState, flush_batches, request_flush};
-use crate::state::retained::{self, Retaining};
 
 /// Stands for the partition of a message whose topic is missing.
 pub(crate) const NO_PARTITION: PartitionRef = PartitionRef::Named(PartitionName {
@@ -100,7 +102,7 @@ fn bytes_max(shard: &Shard, batch: &Batch<Deliverable>) -> usize {
 pub(crate) fn add_retained(
     shard: &Rc<Shard>,
     id: BatchId,
-    ticket: retained::Ticket,
+    ticket: mqtt::retained::Ticket,
     batch_bytes: usize,
 ) {
     let mut publisher = of(shard);
@@ -148,7 +150,7 @@ pub(crate) fn announce_batch(
     place: PartitionRef,
     author: Author,
     bytes: &Bytes,
-    retained: &[retained::Ticket],
+    retained: &[mqtt::retained::Ticket],
 ) -> Option<BatchId> {
     let count = BatchHeader::decode(bytes).ok()?.records_count;
     let is_checked = author != Author::Broker && judges_records(shard, place.topic_id());

@@ -5,14 +5,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::filter_set::FilterSet;
+use daemon_mqtt_storage::base::{now_ms, refusals, stall};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_node::shard::Shard;
 use mqtt::live::{Replay, ReplayRequest};
-use node::shard::Shard;
+use mqtt_wire::filter_set::FilterSet;
 
 use super::joining::filter_set;
 use super::{Announcement, LiveSubscriber, payload_bytes_max, publisher, receive, subscriber};
-use crate::base::{now_ms, refusals, stall};
-use crate::log::messages::Deliverable;
 use crate::routing::flush_batches;
 
 /// Offers a subscriber that catches up its messages in flight. False if it has to wait for them.

@@ -4,20 +4,22 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::{
+    MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES, MQTT_LIVE_STALL_TIME,
+};
+use daemon_mqtt_storage::base::now_ms;
+use daemon_mqtt_storage::log::messages::{Deliverable, Read};
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use mqtt::live::{
     CutId, Interest, LiveQueue, MessageId, Mode, Outcome, Ticket, Verdict, fingerprint,
 };
-use mqtt::record::StoredMessage;
 use mqtt::routing::SubscriberId;
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
 
 use super::{Announcement, has_memory, joining, state};
-use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES, MQTT_LIVE_STALL_TIME};
-use crate::base::now_ms;
-use crate::log::messages::{Deliverable, Read};
 use crate::routing::RoutingState;
 use crate::routing::router::Registration;
 

@@ -9,19 +9,19 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use backpressure::memory_budget::Reservation;
+use daemon_mqtt_storage::base::limits::MQTT_DEFERRED_WRITE_BYTES;
+use daemon_mqtt_storage::base::stall::Purpose;
+use daemon_mqtt_storage::base::{refusals, stall};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::{StoredState, sessions};
+use daemon_node::shard::Shard;
 use mqtt::gaps::Gap;
 use mqtt::live::LiveQueue;
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
+use mqtt_mapping::partition::PartitionName;
 
 use super::{LiveSubscriber, state};
-use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
-use crate::base::refusals;
-use crate::base::stall::{self, Purpose};
-use crate::log::messages::Deliverable;
-use crate::state::owner::owner_of;
-use crate::state::{StoredState, sessions};
 
 /// By client identifier, on the shard that owns it.
 pub(super) type Successors =

@@ -3,13 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use daemon_mqtt_storage::log::messages::Messages;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::routing::Checkpoints;
-use node::shard::Shard;
-use runtime::task;
 
 use super::{offline, router, scanner};
-use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
-use crate::log::messages::Messages;
 
 #[derive(Default)]
 pub(super) struct CheckpointState {

@@ -12,21 +12,23 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use mqtt::routing::{FilterChange, Followers, Interests, LiveRead};
-use mqtt::session::PartitionName;
-use node::partition::DownloadPause;
-use node::shard::{Shard, ShardId};
-use runtime::notify::Step;
-use runtime::task;
-
-use super::{feed, remote, router};
-use crate::base::limits::{
+use daemon_mqtt_storage::base::limits::{
     MQTT_DISPATCHED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_INTEREST_BYTES,
 };
-use crate::base::partitions::{PartitionRef, name_of};
-use crate::base::refusals;
-use crate::log::fetch::{Unreadable, wait_for_more, wait_until_retry};
-use crate::log::messages::{self, Messages};
+use daemon_mqtt_storage::base::partitions::{PartitionRef, name_of};
+use daemon_mqtt_storage::base::refusals;
+use daemon_mqtt_storage::log::fetch::{Unreadable, wait_for_more, wait_until_retry};
+use daemon_mqtt_storage::log::messages;
+use daemon_mqtt_storage::log::messages::Messages;
+use daemon_node::partition::DownloadPause;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::notify::Step;
+use daemon_runtime::task;
+use mqtt::routing::{FilterChange, Followers, Interests, LiveRead};
+use mqtt_mapping::partition::PartitionName;
+
+use super::{feed, remote, router};
 
 /// The dispatchers of one shard.
 #[derive(Default)]
@@ -109,7 +111,7 @@ fn owner_of(shard: &Shard, place: PartitionRef) -> ShardId {
     }
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&place.topic_id().0);
-    let owner = topic.and_then(|topic| node::controller::place(shard, topic, place.index()));
+    let owner = topic.and_then(|topic| daemon_node::controller::place(shard, topic, place.index()));
     owner.unwrap_or_else(|| {
         let spread = i64::from(place.topic_id().0[0]) + i64::from(place.index());
         ShardId::try_from(spread.rem_euclid(shard.shard_count().into())).unwrap_or(0)
@@ -223,7 +225,7 @@ impl Dispatcher {
 
     /// Returns the number of messages that were compared.
     fn dispatch(&self, shard: &Rc<Shard>, read: &Messages) -> usize {
-        crate::base::notices::follow(shard);
+        daemon_mqtt_storage::base::notices::follow(shard);
         super::checkpoint::handle_read(shard, read);
         let (dispatchers, from) = (&router(shard).dispatchers, self.position());
         let live = LiveRead {

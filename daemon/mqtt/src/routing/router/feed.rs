@@ -6,24 +6,28 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use daemon_config::pool::{Kind, prices};
+use daemon_mqtt_storage::base::limits::{
+    MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_LEADER_POLL_INTERVAL,
+};
+use daemon_mqtt_storage::base::partitions::{PartitionRef, name_of};
+use daemon_mqtt_storage::log::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
+use daemon_mqtt_storage::log::messages;
+use daemon_mqtt_storage::log::messages::Reserved;
+use daemon_node::partition::DownloadPause;
+use daemon_node::shard::Shard;
+use daemon_node_base::pool::Charge;
+use daemon_runtime::notify::Step;
+use daemon_runtime::task;
 use kafka_lite::topic_config::is_tiered;
 use mqtt::limits::{OFFLINE_CATCH_UP_RECORDS_MAX, OFFLINE_TIERED_CATCH_UP_RECORDS_MAX};
 use mqtt::routing::ReadKind;
-use mqtt::session::PartitionName;
-use node::losses::Cause;
-use node::memory::{Charge, Kind, prices};
-use node::partition::DownloadPause;
-use node::shard::Shard;
-use runtime::notify::Step;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use storage_policy::losses::Cause;
 
 use super::misses::Observed;
 use super::remote::{self, Remote};
 use super::{Router, dispatch, router};
-use crate::base::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_LEADER_POLL_INTERVAL};
-use crate::base::partitions::{PartitionRef, name_of};
-use crate::log::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
-use crate::log::messages::{self, Reserved};
 
 pub(super) struct Feed {
     pub(super) place: PartitionRef,

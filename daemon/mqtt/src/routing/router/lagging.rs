@@ -6,14 +6,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::limits::MQTT_LAG_SAMPLE_INTERVAL;
+use daemon_mqtt_storage::base::now_ms;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use health::mqtt::SlowSubscriber;
 use mqtt::routing::{Lag, SubscriberId};
-use node::shard::Shard;
-use runtime::task;
 
 use super::router;
-use crate::base::limits::MQTT_LAG_SAMPLE_INTERVAL;
-use crate::base::now_ms;
 
 #[derive(Default)]
 pub(super) struct Lagging {

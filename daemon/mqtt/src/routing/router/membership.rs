@@ -9,22 +9,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::MQTT_LEADER_POLL_INTERVAL;
+use daemon_mqtt_storage::base::partitions;
+use daemon_mqtt_storage::base::partitions::{PartitionRef, name_of};
+use daemon_mqtt_storage::log::rules;
+use daemon_mqtt_storage::log::rules::order;
+use daemon_mqtt_storage::log::rules::order::Opening;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::{StoredState, sessions};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::promise::Promise;
+use daemon_runtime::task;
 use kafka_lite::order::CollectByInsert;
 use mqtt::limits::UNDISCOVERED_PARTITIONS_MAX;
 use mqtt::routing::Holder;
-use mqtt::session::{Cursor, PartitionName};
-use node::shard::{Shard, ShardId};
-use runtime::promise::Promise;
-use runtime::task;
+use mqtt::session::Cursor;
+use mqtt_mapping::partition::PartitionName;
 
 use super::{Registration, offline, router, scanner};
-use crate::base::limits::MQTT_LEADER_POLL_INTERVAL;
-use crate::base::partitions::{self, PartitionRef, name_of};
-use crate::log::rules;
-use crate::log::rules::order::{self, Opening};
 use crate::routing::shares;
-use crate::state::owner::owner_of;
-use crate::state::{StoredState, sessions};
 
 /// The first character of the name of a member that is a session.
 const SESSION: char = 'S';

@@ -8,20 +8,22 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::partitions::name_of;
+use daemon_mqtt_storage::log::fetch::{end_offset, fetch, wait_until_retry};
+use daemon_mqtt_storage::log::messages::Gone;
+use daemon_mqtt_storage::log::rules::order::{Opening, openings};
+use daemon_node::losses;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::limits::SESSION_LOSSES_PER_TURN;
-use mqtt::message::Qos;
 use mqtt::routing::SubscriberId;
-use mqtt::session::{Cursor, PartitionName};
-use node::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
-use node::shard::Shard;
-use runtime::task;
-use storage::LogKey;
+use mqtt::session::Cursor;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::message::Qos;
+use storage_policy::losses::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
+use storage_segments::log_key::LogKey;
 
 use super::router;
-use crate::base::partitions::name_of;
-use crate::log::fetch::{end_offset, fetch, wait_until_retry};
-use crate::log::messages::Gone;
-use crate::log::rules::order::{Opening, openings};
 
 /// Offsets that the session of this name has missed.
 type Miss = (Arc<str>, (Certainty, Range<i64>));

@@ -25,14 +25,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_config::pool::Kind;
+use daemon_mqtt_storage::base::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
+use daemon_mqtt_storage::base::partitions::{PartitionRef, name_of};
+use daemon_mqtt_storage::log::fetch::Unreadable;
+use daemon_mqtt_storage::log::messages::{Messages, Wanted, read_wanted};
+use daemon_mqtt_storage::state::desired;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use mqtt::gaps::{self, Gap};
-use mqtt::record::StoredMessage;
 use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
-use mqtt::session::{Cursor, InFlight, PartitionName};
-use node::memory::Kind;
-use node::shard::{Shard, ShardId};
-use runtime::notify::Notify;
-use runtime::task;
+use mqtt::session::{Cursor, InFlight};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
 
 use self::dispatch::Dispatchers;
 use self::feed::Feed;
@@ -42,12 +49,7 @@ use self::offline::OfflineSessions;
 use self::remote::Announcements;
 use self::scanner::Scanner;
 use self::spread::CachedSpread;
-use crate::base::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
-use crate::base::partitions::{PartitionRef, name_of};
-use crate::log::fetch::Unreadable;
-use crate::log::messages::{Messages, Wanted, read_wanted};
 use crate::routing::RoutingState;
-use crate::state::desired;
 
 /// The records that wait in the log for a subscriber, apart from shared subscriptions.
 #[derive(Clone, Copy, Debug, Default)]

@@ -12,27 +12,29 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_config::pool::{Kind, prices};
+use daemon_mqtt_storage::base::limits::{MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY};
+use daemon_mqtt_storage::base::partitions::{PartitionRef, locate, name_of};
+use daemon_mqtt_storage::base::{BaseState, role};
+use daemon_mqtt_storage::log::{messages, rules};
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::{StoredState, sessions};
+use daemon_node::shard::Shard;
+use daemon_node_base::pool::Charge;
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
 use kafka_lite::order::CollectByInsert;
 use mqtt::gaps::Gap;
 use mqtt::routing::{Progress, SubscriberId, subscription_bytes};
-use mqtt::session::{Cursor, PartitionName, Session};
-use node::losses::Cause;
-use node::memory::{Charge, Kind, prices};
-use node::shard::Shard;
-use runtime::task;
-use storage::Urgency;
+use mqtt::session::{Cursor, Session};
+use mqtt_mapping::partition::PartitionName;
+use storage_journal::flush::Urgency;
+use storage_policy::losses::Cause;
 
 use super::membership::{self, Found, Request};
 use super::{Backlog, Registration, misses, router, scanner};
-use crate::base::limits::{MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY};
-use crate::base::partitions::{PartitionRef, locate, name_of};
-use crate::base::{BaseState, role};
-use crate::log::{messages, rules};
 use crate::routing::live::successors;
 use crate::routing::shares;
-use crate::state::owner::owner_of;
-use crate::state::{StoredState, sessions};
 
 /// What is known of a session's records, by partition.
 pub(crate) type Known = BTreeMap<PartitionName, Progress>;

@@ -10,20 +10,21 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::MQTT_LEADER_POLL_INTERVAL;
+use daemon_mqtt_storage::base::notices;
+use daemon_mqtt_storage::base::partitions::name_of;
+use daemon_mqtt_storage::log::messages::{Messages, Reserved};
+use daemon_mqtt_storage::log::{LogState, rules};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use mqtt::routing::{FilterChange, ReadKind, SubscriberId};
-use mqtt::session::PartitionName;
-use node::shard::{Shard, ShardId};
-use runtime::notify::Notify;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
 
 use super::dispatch::{self, Link, Update};
 use super::feed::{self, Feed};
 use super::{Router, misses, router};
-use crate::base::limits::MQTT_LEADER_POLL_INTERVAL;
-use crate::base::notices;
-use crate::base::partitions::name_of;
-use crate::log::messages::{Messages, Reserved};
-use crate::log::{LogState, rules};
 
 /// The shards that know the filters of this one.
 #[derive(Default)]

@@ -10,28 +10,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use backpressure::memory_budget::MemoryBudget;
+use daemon_mqtt_storage::base::limits::{
+    MQTT_EMPTY_READ_PAUSE, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT,
+};
+use daemon_mqtt_storage::base::partitions::name_of;
+use daemon_mqtt_storage::base::role;
+use daemon_mqtt_storage::log::fetch::{Unreadable, high_watermark, stable_ends, wait_until_retry};
+use daemon_mqtt_storage::log::messages::Messages;
+use daemon_mqtt_storage::log::rules::order;
+use daemon_mqtt_storage::log::{messages, rules};
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::partition::DownloadPause;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
-use mqtt::history::{History, Order};
 use mqtt::limits::DISCOVERY_RECORDS_PER_BATCH;
-use mqtt::record::StoredMessage;
 use mqtt::routing::{Discovery, FilterChange, Holder, Progress};
-use mqtt::session::{Cursor, PartitionName};
-use node::partition::DownloadPause;
-use node::shard::{Shard, ShardId};
-use runtime::memory_budget::MemoryBudget;
-use runtime::task;
+use mqtt::session::Cursor;
+use mqtt_mapping::history::{History, Order};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
 
 use super::membership::{self, Claim, Found, Joined, Request};
 use super::remote::confirm_filters;
 use super::{Registration, Subscriber, read_pending, router};
-use crate::base::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT};
-use crate::base::partitions::name_of;
-use crate::base::role;
-use crate::log::fetch::{Unreadable, high_watermark, stable_ends, wait_until_retry};
-use crate::log::messages::{self, Messages};
-use crate::log::rules::{self, order};
-use crate::state::owner::owner_of;
-use crate::state::sessions;
 
 /// The name in the loss list for records that were deleted before they were scanned.
 const ANY_SESSION: &str = "(any session)";
@@ -324,7 +329,7 @@ impl Scanner {
         let own_shard = Rc::clone(shard);
         let name = Arc::clone(name);
         let stored = async move { scanner.store(&own_shard, Some(&name)).await };
-        crate::base::stall::defer(shard, 0, Box::pin(stored)).await
+        daemon_mqtt_storage::base::stall::defer(shard, 0, Box::pin(stored)).await
     }
 
     /// Scans for further filters. Returns the offsets that the subscriber is owed, as one that had

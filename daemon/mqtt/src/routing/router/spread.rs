@@ -7,10 +7,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
+use daemon_node::shard::{Protocol, Shard};
+use daemon_node::{controller, mqtt_partitions};
+use daemon_node_base::ShardId;
 use kafka_lite::catalog::CatalogSnapshot;
 use mqtt::routing::Spread;
-use node::shard::{Protocol, Shard, ShardId};
-use node::{controller, mqtt_partitions};
 
 use super::router;
 

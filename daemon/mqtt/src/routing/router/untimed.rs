@@ -6,15 +6,15 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mqtt::record::StoredMessage;
+use daemon_mqtt_storage::base::limits::MQTT_TIME_POLL_INTERVAL;
+use daemon_mqtt_storage::log::commands;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::routing::SubscriberId;
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
 
 use super::{Registration, router};
-use crate::base::limits::MQTT_TIME_POLL_INTERVAL;
-use crate::log::commands;
 
 /// The MQTT topic of each such command.
 pub(super) type Untimed = RefCell<BTreeMap<(SubscriberId, PartitionName), Arc<str>>>;

@@ -8,21 +8,21 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use daemon_mqtt_storage::base::{role, stall};
+use daemon_mqtt_storage::log::rules;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::session::{Group as KeptGroup, SessionKey};
-use node::losses::Cause;
-use node::shard::Shard;
-use runtime::task;
-use storage::Urgency;
+use storage_journal::flush::Urgency;
+use storage_policy::losses::Cause;
 use tracing::warn;
 
 use super::{Group, Member, reading};
-use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
-use crate::base::{role, stall};
-use crate::log::rules;
 use crate::routing::RoutingState;
 use crate::routing::router::{Registration, misses};
-use crate::state::owner::owner_of;
-use crate::state::sessions;
 
 /// Takes a group that was kept.
 pub(crate) fn receive(shard: &Rc<Shard>, name: &str, value: Option<&[u8]>) {

@@ -3,19 +3,19 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::filter::matches;
+use daemon_mqtt_storage::base::limits::MQTT_LIVE_CLOSING_WAIT;
+use daemon_mqtt_storage::base::{role, stall};
+use daemon_mqtt_storage::state::owner::Holder;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use mqtt::live::{Interest, Verdict};
-use mqtt::record::StoredMessage;
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::filter::matches;
 
 use super::{Given, Group};
-use crate::base::limits::MQTT_LIVE_CLOSING_WAIT;
-use crate::base::{role, stall};
 use crate::routing::live::{Announcement, LiveSubscriber, Receiver, interest_within};
 use crate::routing::router::Registration;
-use crate::state::owner::Holder;
 
 impl Receiver for Group {
     fn live(&self) -> &LiveSubscriber {

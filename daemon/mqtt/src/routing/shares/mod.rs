@@ -21,30 +21,31 @@ use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_mqtt_storage::base::limits::MQTT_GROUPS_MAX;
+use daemon_mqtt_storage::base::{refusals, role};
+use daemon_mqtt_storage::log::messages::Deliverable;
+use daemon_mqtt_storage::log::rules::order::Gate;
+use daemon_mqtt_storage::state::owner::Holder;
+use daemon_mqtt_storage::state::sessions;
 use kafka_lite::catalog::Topic;
-use mqtt::filter::split_shared;
-use mqtt::history::History;
 use mqtt::live::{Loans, Ticket};
-use mqtt::reason::ReasonCode;
-use mqtt::session::{Cursor, Group as KeptGroup, PartitionName};
+use mqtt::session::{Cursor, Group as KeptGroup};
 use mqtt::share::ShareGroup;
+use mqtt_mapping::history::History;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter::split_shared;
+use mqtt_wire::reason::ReasonCode;
+use storage_policy::losses::Cause;
 
-use crate::base::limits::MQTT_GROUPS_MAX;
-use crate::base::{refusals, role};
-use crate::log::messages::Deliverable;
-use crate::log::rules::order::Gate;
 use crate::routing::RoutingState;
 use crate::routing::live::LiveSubscriber;
 use crate::routing::router::Registration;
-use crate::state::owner::Holder;
-use crate::state::sessions;
 
 pub(crate) use self::kept::{
     forget, handle_member_removed, open_loaded, receive, settle_loaded, sweep, unload,
 };
-use node::losses::Cause;
-use node::shard::{CallAnswer, Shard};
-use runtime::notify::Notify;
+use daemon_node::shard::{CallAnswer, Shard};
+use daemon_runtime::notify::Notify;
 
 use self::reading::Source;
 

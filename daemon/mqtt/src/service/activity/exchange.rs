@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
 use futures_util::future::join_all;
-use mqtt::activity::{Cursors, Page, Part};
-use node::peers::{self, Call};
-use node::shard::Shard;
+use mqtt_activity::{Cursors, Page, Part};
 use serde::{Deserialize, Serialize};
 
 use super::{SHARD, list, save, state, wait_until_loaded};
@@ -83,7 +83,7 @@ pub(crate) fn register(shard: &Shard) {
         shard.call_async(SHARD, move |there| async move {
             wait_until_loaded(&there).await;
             pull(&there, from, Part::Clients, false).await;
-            runtime::task::spawn(async move { save(&there, false).await });
+            daemon_runtime::task::spawn(async move { save(&there, false).await });
             ((), Bytes::new())
         })
     });

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_mqtt_storage::base::partitions::{locate, name_of};
+use daemon_mqtt_storage::log::{fetch, rules};
+use daemon_node::route;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
 use kafka_lite::record_batch::Record;
-use mqtt::activity::{Activity, Listed};
-use node::route;
-use node::shard::Shard;
-use runtime::task;
-use storage::disk::Clock as _;
+use mqtt_activity::{Activity, Listed};
 use storage::join_parts;
+use storage_segments::disk::Clock as _;
 
 use super::{SHARD, end_earlier_connections, exchange, scan, state, sweep, wait_until_loaded};
-use crate::base::partitions::{locate, name_of};
-use crate::log::{fetch, rules};
 
 /// Time for which a node reads new records before it answers.
 pub(super) const CATCH_UP_TIME: Duration = Duration::from_secs(1);

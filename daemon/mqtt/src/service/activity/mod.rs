@@ -1,4 +1,4 @@
-//! The last activity of topics and clients: the tasks and files around [`mqtt::activity`].
+//! The last activity of topics and clients: the tasks and files around [`mqtt_activity`].
 //!
 //! Shard 0 of every node has the tables. [`scan`] fills them from the partitions that the node
 //! leads, [`exchange`] from the other nodes, and [`list`] answers the operator.
@@ -11,21 +11,22 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use backpressure::memory_budget::MemoryBudget;
+use daemon_config::pool::Kind;
+use daemon_mqtt_storage::base::role;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::activity_files;
+use daemon_runtime::notify::{Notify, Step};
+use daemon_runtime::task;
 use kafka_lite::wall_clock::elapsed_ms;
-use mqtt::activity::{Activity, Client, Departure, Part, Saver, Starts, TABLE_BYTES_MAX};
-use mqtt::reason::ReasonCode;
-use node::memory::Kind;
-use node::shard::{Shard, ShardId};
-use runtime::activity_files;
-use runtime::memory_budget::MemoryBudget;
-use runtime::notify::{Notify, Step};
-use runtime::task;
-use storage::disk::Clock as _;
+use mqtt_activity::{Activity, Client, Departure, Part, Saver, Starts, TABLE_BYTES_MAX};
+use mqtt_wire::reason::ReasonCode;
+use storage_segments::disk::Clock as _;
 use tracing::warn;
 
 pub(crate) use self::exchange::register;
 pub use self::list::{Freshness, inspect, inspect_topics, read_last_messages, refresh};
-use crate::base::role;
 use crate::client::connection::MqttConnection;
 use crate::service::MqttService;
 

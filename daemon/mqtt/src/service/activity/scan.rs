@@ -6,20 +6,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_mqtt_storage::base::refusals;
+use daemon_mqtt_storage::log::{flows, rules};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_node_base::limits::PARTITIONS_PER_STEP;
+use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use kafka_lite::wall_clock::arrival_ms;
-use mqtt::activity::Extent;
-use mqtt::record::{CLIENT, RETAIN};
-use mqtt::session::PartitionName;
-use node::limits::PARTITIONS_PER_STEP;
-use node::shard::{Shard, ShardId};
-use runtime::task;
-use storage::disk::Clock as _;
+use mqtt_activity::Extent;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::{CLIENT, RETAIN};
+use storage_segments::disk::Clock as _;
 
 use super::state;
-use crate::base::refusals;
-use crate::log::{flows, rules};
 
 /// Bytes of one read; a larger batch comes whole.
 pub(super) const READ_BYTES: usize = 64 << 10;

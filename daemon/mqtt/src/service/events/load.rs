@@ -2,17 +2,16 @@
 
 use std::rc::Rc;
 
+use daemon_mqtt_storage::base::partitions::{PartitionRef, locate};
+use daemon_mqtt_storage::log::fetch::{Unreadable, scan};
+use daemon_mqtt_storage::log::{leader_reads, topics};
+use daemon_mqtt_storage::state::sessions;
+use daemon_node::append::Location;
+use daemon_node::controller;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::record_batch::Record;
-use mqtt::activity::events::Roster;
-use node::append::Location;
-use node::controller;
-use node::shard::Shard;
-
-use crate::base::partitions::{PartitionRef, locate};
-use crate::log::fetch::{Unreadable, scan};
-use crate::log::{leader_reads, topics};
-use crate::state::sessions;
+use mqtt_activity::events::Roster;
 
 /// The partitions of the events and of their checkpoint.
 #[derive(Clone, Copy)]

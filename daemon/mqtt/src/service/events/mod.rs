@@ -1,4 +1,4 @@
-//! Connection events: the tasks around [`mqtt::activity::events`].
+//! Connection events: the tasks around [`mqtt_activity::events`].
 //!
 //! Every shard reports its connections to shard 0, whose [`writer`] stores them while this node is
 //! the home. No connection waits for that.
@@ -15,22 +15,23 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon_mqtt_storage::base::role;
+use daemon_mqtt_storage::log::LogState;
+use daemon_mqtt_storage::state::owner::owner_of;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use health::flows::{Cause, Flow, Kind, Refusal};
-use mqtt::activity::events::{Change, Connection, Event, EventQueue};
-use mqtt::reason::ReasonCode;
-use node::shard::{Shard, ShardId};
-use runtime::notify::Notify;
-use runtime::task;
-use storage::disk::Clock as _;
+use mqtt_activity::events::{Change, Connection, Event, EventQueue};
+use mqtt_wire::reason::ReasonCode;
+use storage_segments::disk::Clock as _;
 use tracing::warn;
 
 use self::writer::Writer;
-use crate::base::role;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::log::LogState;
 use crate::service::MqttService;
-use crate::state::owner::owner_of;
 
 /// The shard that has the queue.
 const SHARD: ShardId = 0;

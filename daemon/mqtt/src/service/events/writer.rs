@@ -9,25 +9,27 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::forward::Sequence;
+use daemon_mqtt_storage::base::partitions::PartitionRef;
+use daemon_mqtt_storage::base::{BaseState, refusals, role};
+use daemon_mqtt_storage::log::{LogState, fetch, forward, leader_reads, topics};
+use daemon_node::append::{Location, append_request, own_request};
+use daemon_node::peers::Order;
+use daemon_node::readers::start;
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, AppendRequest, AppendResult, Author};
+use daemon_runtime::promise::{Promise, promise};
+use daemon_runtime::task;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
-use mqtt::activity::events::{Change, Checkpoint, DUE_WAIT, Event, Pace, Turn};
-use node::append::{Location, append_request, own_request};
-use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
-use node::peers::{Order, Sequence};
-use node::readers::{Reader, ReaderKind, start};
-use node::shard::Shard;
-use runtime::promise::{Promise, promise};
-use runtime::task;
-use storage::Urgency;
-use storage::disk::Clock as _;
+use mqtt_activity::events::{Change, Checkpoint, DUE_WAIT, Event, Pace, Turn};
+use storage_journal::flush::Urgency;
+use storage_policy::readers::{Reader, ReaderKind};
+use storage_segments::disk::Clock as _;
 
 use super::load::{self, Places};
 use super::state;
-use crate::base::partitions::PartitionRef;
-use crate::base::{BaseState, refusals, role};
-use crate::log::{LogState, fetch, forward, leader_reads, topics};
 
 /// Time between a failure and the next attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

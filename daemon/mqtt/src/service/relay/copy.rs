@@ -6,16 +6,15 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::RawFd;
 use std::pin::pin;
 
-use access::inflow::ClientReader;
-use node::shard::Shard;
-use runtime::backpressure::input::{Buffered, Front, Step};
-use runtime::backpressure::limits::{READ_AHEAD_BYTES, SMALL_BUFFER_BYTES};
-use runtime::stream::{Reader, Writer};
-use runtime::sys::socket;
-use runtime::task;
-
-use crate::base::limits::{MQTT_RELAY_CHECK_INTERVAL, MQTT_TUNNEL_UNSENT_BYTES};
-use crate::base::refusals;
+use backpressure::input::{Buffered, Front, Step};
+use backpressure::limits::{READ_AHEAD_BYTES, SMALL_BUFFER_BYTES};
+use daemon_access::inflow::ClientReader;
+use daemon_mqtt_storage::base::limits::{MQTT_RELAY_CHECK_INTERVAL, MQTT_TUNNEL_UNSENT_BYTES};
+use daemon_mqtt_storage::base::refusals;
+use daemon_node::shard::Shard;
+use daemon_runtime::stream::{Reader, Writer};
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
 
 /// Leaves a backlog in the client's socket while the home does not read. `inspect` sees each read.
 pub(super) async fn to_home(

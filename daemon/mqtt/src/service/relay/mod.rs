@@ -17,26 +17,26 @@ use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use access::inflow::ClientReader;
-use access::ticket::{ConnectionTicket, Transport};
-use access::{Client, Listener, Session};
-use config::listener::Authentication;
-use futures_util::future::join;
-use mqtt::keep_alive::{KeepAlive, KeepAliveReader};
-use node::memory::{Kind, prices};
-use node::peers::{self, Tunnel, TunnelKind};
-use node::shard::{ConnectionId, Protocol, Shard};
-use runtime::stream::Stream;
-use runtime::sys::socket;
-use runtime::task;
-use serde::{Deserialize, Deserializer, Serialize};
-use storage::disk::Clock as _;
-use tracing::debug;
-
-use crate::base::limits::{
+use daemon_access::inflow::ClientReader;
+use daemon_access::ticket::{ConnectionTicket, Transport};
+use daemon_access::{Client, Listener, Session};
+use daemon_config::listener::Authentication;
+use daemon_config::pool::{Kind, prices};
+use daemon_mqtt_storage::base::limits::{
     MQTT_HOME_WAIT, MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_RELAY_UNSENT_BYTES,
 };
-use crate::base::{BaseState, refusals, role};
+use daemon_mqtt_storage::base::{BaseState, refusals, role};
+use daemon_node::peers::{self, Tunnel, TunnelKind};
+use daemon_node::shard::{ConnectionId, Protocol, Shard};
+use daemon_runtime::stream::Stream;
+use daemon_runtime::sys::socket;
+use daemon_runtime::task;
+use futures_util::future::join;
+use mqtt_wire::keep_alive::{KeepAlive, KeepAliveReader};
+use serde::{Deserialize, Deserializer, Serialize};
+use storage_segments::disk::Clock as _;
+use tracing::debug;
+
 use crate::client::reader::{self, Framing};
 use crate::client::sender::start_probes;
 use crate::client::users::{self, Relayed};
@@ -264,7 +264,7 @@ async fn admit(
     tunnel.accept().await.ok()?;
     let session = Session::new(client.identity(shard)?);
     if session.is_restricted() {
-        access::audit::enable();
+        daemon_access::audit::enable();
     }
     let way = (Protocol::Mqtt, Transport::Tls);
     let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip(), way).await?;

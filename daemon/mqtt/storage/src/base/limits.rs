@@ -8,7 +8,7 @@ pub const MQTT_THROTTLE_STEP: Duration = Duration::from_millis(500);
 
 /// Bytes that are read ahead of what can be taken: a client that waits for acknowledgements sends
 /// PINGREQ, which must be seen. A larger packet waits for the memory of a request first.
-pub const MQTT_READ_AHEAD_BYTES: usize = runtime::backpressure::limits::READ_AHEAD_BYTES;
+pub const MQTT_READ_AHEAD_BYTES: usize = backpressure::limits::READ_AHEAD_BYTES;
 
 /// Bytes that wait for an MQTT client which does not read. Beyond it the connection closes.
 pub const MQTT_SEND_BYTES_MAX: usize = 512 * 1024;
@@ -21,7 +21,7 @@ pub const MQTT_LINGER_BATCHES_MIN: usize = 2;
 pub const MQTT_LINGER_MAX: Duration = Duration::from_millis(1);
 
 /// Bytes of one batch of MQTT messages.
-pub const MQTT_SHARED_BATCH_BYTES: usize = node::limits::JOINED_BATCH_BYTES;
+pub const MQTT_SHARED_BATCH_BYTES: usize = daemon_node_base::limits::JOINED_BATCH_BYTES;
 
 /// Batches for which a shard keeps its tables after a burst.
 pub const MQTT_SPARE_BATCHES: usize = 256;
@@ -116,7 +116,8 @@ pub const MQTT_FILTERS_PER_TURN: usize = 256;
 pub(crate) const MQTT_LOADED_BYTES_PER_MESSAGE: usize = 64 * 1024;
 
 /// Bytes of one batch in `__mqtt_retained`, and of a read for a single message.
-pub(crate) const MQTT_RETAINED_BATCH_BYTES: usize = node::limits::JOINED_STATE_BATCH_BYTES;
+pub(crate) const MQTT_RETAINED_BATCH_BYTES: usize =
+    daemon_node_base::limits::JOINED_STATE_BATCH_BYTES;
 
 /// Longest wait for `__mqtt_retained` to open and load. After it a retained publish is refused, and
 /// a subscriber's connection ends.

@@ -1,6 +1,6 @@
 //! Whether live delivery is on, and how much memory it has.
 
-use node::shard::Shard;
+use daemon_node::shard::Shard;
 
 use crate::base::limits::MQTT_LIVE_PLAN_DIVISOR;
 

@@ -2,12 +2,13 @@
 
 use std::cell::{Cell, RefCell};
 
+use daemon_runtime::metrics::{Collector, Family, Kind};
+use json_fields::presence::Presence;
 use kafka_lite::partitioner::murmur2;
-use mqtt::framing::{FrameStatus, poll_frame};
-use mqtt::mapping::{DeviceTime, Mapping, Presence, Rule, Target};
-use mqtt::message::Qos;
 use mqtt::sys::Traffic;
-use runtime::metrics::{Collector, Family, Kind};
+use mqtt_mapping::mapping::{DeviceTime, Mapping, Rule, Target};
+use mqtt_wire::framing::{FrameStatus, poll_frame};
+use mqtt_wire::message::Qos;
 
 use crate::base::limits::MQTT_LOST_FIELD_MISSES;
 
@@ -83,7 +84,7 @@ impl RuleCounts {
             self.optional_misses += 1;
         }
         if has_changed {
-            node::health::FIELDS_CHANGED.notify_one();
+            daemon_node::health::FIELDS_CHANGED.notify_one();
         }
     }
 }

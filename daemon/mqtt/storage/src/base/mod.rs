@@ -13,10 +13,10 @@ pub mod turn;
 use std::cell::Cell;
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
 use mqtt::ordering::home::Role;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use storage::disk::Clock as _;
+use storage_segments::disk::Clock as _;
 
 /// What this folder keeps on one shard.
 #[derive(Default)]

@@ -10,8 +10,9 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use node::shard::{Shard, ShardId};
-use runtime::lock::lock;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::lock::lock;
 
 /// Applies a notice, given its number. It only changes state, and calls no client or service.
 type Notice = Arc<dyn Fn(&Rc<Shard>, u64) + Send + Sync>;

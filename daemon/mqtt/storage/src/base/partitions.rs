@@ -1,11 +1,11 @@
 //! How MQTT refers to a partition.
 
+use daemon_node::append::Location;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
-use mqtt::session::PartitionName;
-use node::append::Location;
-use node::shard::Shard;
-use storage::LogKey;
+use mqtt_mapping::partition::PartitionName;
+use storage_segments::log_key::LogKey;
 
 /// A partition that is read or written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use mqtt::framing::FramingError;
+use daemon_node_base::limit_events::Limit;
 use mqtt::limits::CONNECT_BYTES_MAX;
-use mqtt::reason::ReasonCode;
-use node::limit_events::Limit;
+use mqtt_wire::framing::FramingError;
+use mqtt_wire::reason::ReasonCode;
 
 macro_rules! limits {
     ($($constant:ident = $name:literal, $effect:literal, $remedy:literal;)*) => {

@@ -1,8 +1,8 @@
 //! Whether this node serves MQTT clients. In a cluster, only the home does.
 
+use daemon_node::shard::Shard;
 use mqtt::ordering::home::Role;
-use mqtt::reason::ReasonCode;
-use node::shard::Shard;
+use mqtt_wire::reason::ReasonCode;
 
 use crate::base::BaseState;
 

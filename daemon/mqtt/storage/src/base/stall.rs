@@ -8,10 +8,10 @@
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 
-use node::shard::Shard;
-use runtime::memory_budget::{MemoryBudget, Reservation};
-use runtime::notify::Notify;
-use runtime::task;
+use backpressure::memory_budget::{MemoryBudget, Reservation};
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 
 use crate::base::limits::{MQTT_DEFERRED_WRITE_BYTES, MQTT_STALL_SUSPICION_TIME};
 use crate::base::live_setting::{is_enabled, shared_bytes};

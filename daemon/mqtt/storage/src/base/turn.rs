@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use runtime::notify::Notify;
+use daemon_runtime::notify::Notify;
 
 /// Counts what is under way.
 #[derive(Default)]

@@ -5,11 +5,12 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 
 use bytes::{Bytes, BytesMut};
+use cluster::forward::Sequence;
+use daemon_node::append::{Appends, Location, append_remote, verdict};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_node_base::append::{AppendObserver, AppendRequest, AppendResult};
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
-use node::append::{Appends, Location, append_remote, verdict};
-use node::partition::{AppendObserver, AppendRequest, AppendResult};
-use node::peers::Sequence;
-use node::shard::{Shard, ShardId};
 
 use crate::base::limits::MQTT_SHARED_BATCH_BYTES;
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mqtt::commands::restore::{Entry, SPACE, WAITING_MAX, entry_key};
-use mqtt::record::{Expired, Provenance, StoredMessage};
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use runtime::task;
-use storage::LogKey;
+use daemon_node::shard::Shard;
+use daemon_runtime::task;
+use mqtt_mapping::commands::restore::{Entry, SPACE, WAITING_MAX, entry_key};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::{Expired, Provenance, StoredMessage};
+use storage_segments::log_key::LogKey;
 
 use crate::base::{BaseState, refusals};
 use crate::log::LogState;
@@ -37,7 +37,7 @@ pub fn awaits_time(
         partition: name.partition,
     };
     stored.awaits_time(shard.expiry_clock(), || {
-        node::clock::stored_for_ms(shard, key, offset)
+        daemon_node::clock::stored_for_ms(shard, key, offset)
     })
 }
 
@@ -139,5 +139,5 @@ async fn store(
             }
         }))
     };
-    node::entries::update(shard, SPACE, entry_key(name), Box::new(update)).await
+    daemon_node::entries::update(shard, SPACE, entry_key(name), Box::new(update)).await
 }

@@ -3,10 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::TopicId;
 use kafka_lite::wall_clock::UNCONFIRMED_LAG_MAX_MS;
-use mqtt::mapping::{Target, TimeBounds};
-use node::shard::Shard;
+use mqtt_mapping::mapping::{Target, TimeBounds};
 
 use crate::log::LogState;
 

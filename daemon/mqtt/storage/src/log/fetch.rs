@@ -9,16 +9,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon_node::append::Location;
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::repair;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::{MQTT_FETCH_BYTES, TIER_READ_TIMEOUT};
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, DecompressLimits, Record};
-use mqtt::session::PartitionName;
-use node::append::Location;
-use node::limits::{MQTT_FETCH_BYTES, TIER_READ_TIMEOUT};
-use node::partition::{Isolation, Partition, ReadSignal};
-use node::repair;
-use node::shard::Shard;
-use runtime::task;
+use mqtt_mapping::partition::PartitionName;
 use storage::{LogRead, ReadError, for_each_batch};
 use tracing::{error, warn};
 

@@ -7,12 +7,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use daemon_node::shard::Shard;
 use health::flows::{Cause, Flow, Kind, Tally};
-use mqtt::history::Publication;
-use mqtt::mapping::{CATCH_ALL_TOPIC, OutgoingRule, Presence, Publisher, Rule};
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use storage::disk::Clock as _;
+use json_fields::presence::Presence;
+use mqtt_mapping::history::Publication;
+use mqtt_mapping::mapping::{CATCH_ALL_TOPIC, OutgoingRule, Publisher, Rule};
+use mqtt_mapping::partition::PartitionName;
+use storage_segments::disk::Clock as _;
 
 use crate::base::BaseState;
 use crate::base::metrics::RuleCounts;

@@ -6,12 +6,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use daemon_node::append::{Location, append_request, own_request};
+use daemon_node::peers::{FencedWriter, OnAccepted, Order, append_fenced};
+use daemon_node::shard::Shard;
+use daemon_node_base::append::{AppendFault, AppendRequest, AppendResult, Author};
 use kafka_lite::error_code::ErrorCode;
-use node::append::{Location, append_request, own_request};
-use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
-use node::peers::{FencedWriter, OnAccepted, Order, append_fenced};
-use node::shard::Shard;
-use storage::Urgency;
+use storage_journal::flush::Urgency;
 
 use crate::base::partitions::PartitionRef;
 use crate::base::role::{is_loaded, term};

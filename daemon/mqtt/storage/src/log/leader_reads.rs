@@ -9,14 +9,15 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use node::leader_call::Answered;
-use node::leader_read::{ReadQuery, read_at_leader, serve_reads};
-use node::partition::{Isolation, Partition, ReadSignal};
-use node::peers::{self, Call};
-use node::shard::Shard;
-use runtime::task;
+use daemon_node::leader_call::Answered;
+use daemon_node::leader_read::{ReadQuery, read_at_leader, serve_reads};
+use daemon_node::partition::{Isolation, Partition};
+use daemon_node::peers::{self, Call};
+use daemon_node::shard::Shard;
+use daemon_runtime::remote_waits::ReadSignal;
+use daemon_runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::base::limits::{
     MQTT_CALL_TIMEOUT, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT, MQTT_UNREADABLE_PAUSE,

@@ -14,22 +14,22 @@ use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use backpressure::memory_budget::Reservation;
 use bytes::Bytes;
+use daemon_node::partition::DownloadPause;
+use daemon_node::shard::Shard;
+use daemon_node_base::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, Record};
-use mqtt::history::History;
 use mqtt::limits::STREAMED_PAYLOAD_BYTES;
-use mqtt::record::StoredMessage;
 use mqtt::retained::PassRead;
 use mqtt::routing::Pending;
-use mqtt::session::PartitionName;
-use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
-use node::partition::DownloadPause;
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
-use runtime::notify::Notify;
-use runtime::task;
+use mqtt_mapping::history::History;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::StoredMessage;
 
 use crate::base::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,

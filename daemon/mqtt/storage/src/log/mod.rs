@@ -16,9 +16,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::TopicId;
-use mqtt::session::PartitionName;
-use node::shard::Shard;
+use mqtt_mapping::partition::PartitionName;
 
 /// Finds the subscribers that have missed the offsets which a read has found missing.
 type ReportGone = fn(&Rc<Shard>, PartitionName, &messages::Gone);

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use storage::disk::Clock;
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use mqtt_mapping::partition::PartitionName;
+use storage_segments::disk::Clock;
 
 use crate::base::limits::MQTT_INTENT_OFFSET_AGE_MAX;
 use crate::base::partitions::{PartitionRef, name_of};

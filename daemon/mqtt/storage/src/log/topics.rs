@@ -3,17 +3,17 @@
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
+use daemon_node::shard_state::partitions_max;
 use kafka_lite::catalog::TopicId;
 use kafka_lite::catalog::{NewTopic, Planner, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::partitioner::partition_of;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
-use mqtt::limits::PROPERTY_BYTES_MAX;
-use mqtt::mapping::{CATCH_ALL_TOPIC, Target};
-use node::controller;
-use node::shard::Shard;
-use node::shard_state::partitions_max;
+use mqtt_mapping::mapping::{CATCH_ALL_TOPIC, Target};
+use mqtt_wire::limits::PROPERTY_BYTES_MAX;
 use tracing::{info, warn};
 
 use crate::base::limits::{
@@ -62,7 +62,7 @@ pub fn find(shard: &Rc<Shard>, target: &Target) -> Found {
     if !is_ready && !topic.is_internal() && !shard.is_clustered() && !stall::is_stalled(shard) {
         return Found::Missing;
     }
-    let count = node::mqtt_partitions::count(shard, &catalog, topic);
+    let count = daemon_node::mqtt_partitions::count(shard, &catalog, topic);
     let index = partition_of(target.hashed(), count);
     match locate(shard, topic, index) {
         Some(place) if !topic.is_internal() => Found::Place(place),

@@ -3,13 +3,14 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use daemon_node::shard::Shard;
 use kafka_lite::error_code::ErrorCode;
 use mqtt::ordering::home::Role;
 use mqtt::ordering::{Host, Searched};
-use mqtt::record::{DELIVERY, StoredMessage};
-use mqtt::session::{Intent, PartitionName};
+use mqtt::session::Intent;
 use mqtt::store::{Change, SessionStore};
-use node::shard::Shard;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_mapping::record::{DELIVERY, StoredMessage};
 
 use crate::base::partitions::{PartitionRef, locate};
 use crate::base::role;
@@ -18,12 +19,12 @@ use crate::log::{leader_reads, offsets};
 use crate::state::{StoredState, retained, sessions};
 
 /// Carries out the steps whose order the core decides, and commits with this urgency.
-pub struct ShardHost(pub Rc<Shard>, pub storage::Urgency);
+pub struct ShardHost(pub Rc<Shard>, pub storage_journal::flush::Urgency);
 
 impl ShardHost {
     /// A host whose commits are prompt.
     pub fn new(shard: &Rc<Shard>) -> Self {
-        Self(Rc::clone(shard), storage::Urgency::Prompt)
+        Self(Rc::clone(shard), storage_journal::flush::Urgency::Prompt)
     }
 
     fn locate(&self, name: PartitionName) -> Option<PartitionRef> {

@@ -9,8 +9,8 @@ pub mod sessions;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use mqtt::packed::Packer;
-use node::shard::Shard;
+use daemon_node::shard::Shard;
+use mqtt_mapping::packed::Packer;
 
 use self::desired::DesiredIndex;
 use self::retained::RetainedIndex;

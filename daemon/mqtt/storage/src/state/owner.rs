@@ -1,6 +1,7 @@
 //! Which shard keeps a session, a will or a shared subscription.
 
-use node::shard::{ConnectionId, Shard, ShardId};
+use daemon_node::shard::{ConnectionId, Shard};
+use daemon_node_base::ShardId;
 
 /// The shard that owns a client identifier.
 pub fn owner_of(shard: &Shard, client_id: &str) -> ShardId {

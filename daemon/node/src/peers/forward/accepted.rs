@@ -6,13 +6,14 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::forward::ChainPosition;
-use runtime::task;
+use daemon_node_base::ShardId;
+use daemon_runtime::task;
 use serde::{Deserialize, Serialize};
 
 use super::leader::Sender;
 use crate::peers::limits::FORWARD_TIMEOUT;
 use crate::peers::{Call, call, serve};
-use crate::shard::{Shard, ShardId};
+use crate::shard::Shard;
 
 /// Follows the batches of a call whose sender wants reports.
 pub(super) const WANTS_REPORTS: &[u8] = &[1];

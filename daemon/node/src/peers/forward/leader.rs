@@ -5,19 +5,21 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::forward::{ChainPosition, Sequence};
+use daemon_node_base::ShardId;
+use daemon_node_base::append::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
+use daemon_runtime::promise::Promise;
 use kafka_lite::error_code::ErrorCode;
-use runtime::promise::Promise;
 use serde::{Deserialize, Serialize};
-use storage::{LogKey, Urgency};
+use storage_journal::flush::Urgency;
+use storage_segments::log_key::LogKey;
 
 use super::accepted::{self, WANTS_REPORTS, key_of};
 use super::not_leader;
 use crate::append::{Appends, Location, own_request, verdict};
-use crate::partition::{
-    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
-};
 use crate::peers::{Call, serve};
-use crate::shard::{CallAnswer, Shard, ShardId};
+use crate::shard::{CallAnswer, Shard};
 
 /// A node and one of its shards.
 pub(super) type Sender = (i32, ShardId);

@@ -11,14 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::forward::{ChainPosition, Chains, Forwarded, Pipeline, Step, Verdict};
+use daemon_node_base::append::{AppendFault, AppendRequest, AppendResult, Author};
+use daemon_runtime::notify::Notify;
+use daemon_runtime::promise::{Promise, promise};
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use runtime::notify::Notify;
-use runtime::promise::{Promise, promise};
-use runtime::task;
-use storage::disk::Clock;
-use storage::{LogKey, Urgency};
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
 
 use self::accepted::{BatchKey, WANTS_REPORTS, key_of};
 pub(super) use self::leader::register;
@@ -31,7 +33,6 @@ use super::limits::{
 use super::{CallError, call};
 use crate::append::{Location, append_request, own_request, verdict};
 use crate::ingest::judges_records;
-use crate::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use crate::route::{Route, route};
 use crate::shard::Shard;
 

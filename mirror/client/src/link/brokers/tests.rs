@@ -12,12 +12,13 @@ use kafka_lite::api::metadata::{
 use kafka_lite::api::{ApiKey, Request, encode_response};
 use kafka_lite::header::RequestHeader;
 use kafka_lite::random::Random;
+use mirror_policy::brokers::Address;
 use mirror_policy::limits::{FETCH_WAIT_DEFAULT, HANDSHAKE_BYTES, METADATA_AGE_DEFAULT};
 use mirror_policy::time::Now;
 use mirror_policy::topic_names::TopicPatterns;
 
 use crate::metadata::Selection;
-use crate::{Address, ConnectionId, Link, LinkOutput};
+use crate::{ConnectionId, Link, LinkOutput};
 
 const MONTH_SECONDS: u64 = 31 * 86_400;
 

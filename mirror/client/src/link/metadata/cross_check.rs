@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_lite::order::CollectByInsert;
+use mirror_policy::brokers::Address;
 use mirror_policy::limits::CROSS_CHECK_BROKERS_MAX;
 
-use crate::Address;
 use crate::link::Dial;
 
 /// The broker that has sent a Metadata response, and what the link knows of the others.

@@ -14,6 +14,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::random::Random;
+use mirror_policy::brokers::Address;
 use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::{EXCHANGE_BYTES, URGENT_PAUSE_MAX};
 use mirror_policy::time::Now;
@@ -21,8 +22,8 @@ use mirror_policy::topic_names::near_miss;
 
 use super::topic::Outcome;
 use super::{Metadata, Respondent};
+use crate::ConnectionId;
 use crate::link::brokers::Need;
-use crate::{Address, ConnectionId};
 
 /// Time that the centre gets to create topics, ms.
 const CREATE_TIMEOUT_MS: i32 = 30_000;

@@ -8,12 +8,12 @@ use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::random::Random;
+use mirror_policy::brokers::Address;
 use mirror_policy::fault::{Fault, Right};
 use mirror_policy::limits::METADATA_PAUSE;
 use mirror_policy::refusal::Streak;
 
 use super::cross_check::{CrossCheck, Respondent};
-use crate::Address;
 
 /// Estimated bytes of a topic in a Metadata exchange beside its name, and of each partition.
 const TOPIC_BYTES: usize = 50;

@@ -18,7 +18,6 @@ mod template;
 mod time;
 mod words;
 
-pub use json_fields::presence::Presence;
 use mqtt_wire::filter::{covers, overlap};
 use mqtt_wire::message::Message;
 use mqtt_wire::view::MessageView;

@@ -7,13 +7,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use mqtt_proto::v3;
+use mqtt_wire::message::{Message, Qos};
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::testing::Random;
 
 use super::{Obtained, Wait, WaitState};
 use crate::connection::{Connection, ConnectionOptions, OpenedSession, Output};
 use crate::inbound::PublishToken;
-use crate::message::{Message, Qos};
-use crate::reason::ReasonCode;
-use crate::simulation::Random;
 
 /// Memory or an admission.
 #[derive(Debug)]

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mqtt_mapping::record::{RecordParts, StoredMessage};
+use mqtt_wire::filter_set::FilterSet;
+use mqtt_wire::message::{MessageProperties, Qos};
 
-use crate::filter_set::FilterSet;
 use crate::limits::{LIVE_INBOX_BYTES_MAX, LIVE_ORDER_WAIT_MS};
 use crate::live::{
     Appended, BatchId, Candidate, Conditions, InboxReader, Outcome, Publisher, PublisherOptions,
     Replay, ReplayRequest, ShardId, SharedAnnouncement, encode, fingerprint,
 };
-use crate::message::{MessageProperties, Qos};
-use crate::record::{RecordParts, StoredMessage};
 use crate::retained;
 use crate::simulation::{partition, retained_message};
 

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use mqtt_mapping::packed::PackedMessage;
+use mqtt_mapping::record::StoredMessage;
+use mqtt_wire::filter_set::FilterSet;
+use mqtt_wire::message::Qos;
+use mqtt_wire::testing::{Random, offset};
+
 use super::{SMALL_PAGE, TOPICS, index, pack, publish, unpack};
-use crate::filter_set::FilterSet;
 use crate::limits::RETAINED_UNSTORED_BYTES_MAX;
 use crate::live::CutId;
-use crate::message::Qos;
-use crate::packed::PackedMessage;
-use crate::record::StoredMessage;
 use crate::retained::{AcceptedValue, Retained, Snapshot, Ticket, entry_bytes};
-use crate::simulation::{Random, offset, partition, retained_message};
+use crate::simulation::{partition, retained_message};
 
 type State = BTreeMap<Arc<str>, StoredMessage>;
 

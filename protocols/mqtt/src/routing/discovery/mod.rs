@@ -20,9 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kafka_lite::order::CollectByInsert;
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::filter_index::FilterIndex;
 
-use super::{FilterChange, FilterIndex, SubscriberId};
-use crate::session::{Cursor, PartitionName, SessionFormatError, SessionKey, decode, encode};
+use super::{FilterChange, SubscriberId};
+use crate::session::{Cursor, SessionFormatError, SessionKey, decode, encode};
 
 /// A record for `__mqtt_sessions`; `None` is a tombstone.
 type Record = (SessionKey, Option<Vec<u8>>);

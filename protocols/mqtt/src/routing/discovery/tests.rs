@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mqtt_wire::filter::matches;
+use mqtt_wire::testing::{Random, offset, random_filter, random_topic};
+
 use super::{Discovery, Holder, Record, SubscriberId};
-use crate::filter::matches;
 use crate::session::{Cursor, SessionKey};
-use crate::simulation::{Random, offset, partition, random_filter, random_topic};
+use crate::simulation::partition;
 
 const PARTITIONS: usize = 12;
 

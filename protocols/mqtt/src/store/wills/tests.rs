@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mqtt_wire::message::Message;
+use mqtt_wire::testing::Random;
+
 use super::{Attempt, Change, WillTask, Wills};
 use crate::limits::{OVERDUE_WILL_BYTES_MAX, PUBLISHED_WILL_KEPT_MS};
-use crate::message::Message;
-use crate::simulation::Random;
 use crate::will::{LastWill, LoginKind, WillUser};
 
 const GRACE_MS: u64 = 60_000;

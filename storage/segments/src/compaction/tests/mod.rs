@@ -5,12 +5,11 @@ mod log;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use kafka_lite::producer::AbortedTransaction;
 use kafka_lite::record_batch::{BatchOptions, BatchProducer};
 
 use self::log::{List, Log, NoTime, RULES};
-use crate::compaction::{
-    AbortedTransaction, CompactionFacts, CompactionRules, Pace, compact_log, plan_compaction,
-};
+use crate::compaction::{CompactionFacts, CompactionRules, Pace, compact_log, plan_compaction};
 use crate::retention::WallClock;
 use crate::segment::{ClosedSegment, FileKind, SegmentError, file_path};
 use crate::testing::batches::TestRecord;

@@ -7,13 +7,12 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OpenError, Opened, Options,
-    PartitionLog, SideKind,
-};
-
-use crate::sim::disk::SimDisk;
-use crate::sim::executor::Executor;
+use storage::{AppendError, Engine, Entry, LogEvents, OpenError, Opened, PartitionLog};
+use storage_journal::options::{LogConfig, Options};
+use storage_journal::side_table::SideKind;
+use storage_segments::log_key::LogKey;
+use test_sim::disk::SimDisk;
+use test_sim::executor::Executor;
 
 /// Polls after which a run counts as hanging.
 const STEPS_MAX: u64 = 200_000;

@@ -22,7 +22,8 @@ use replication::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use storage::{LogKey, SideKind};
+use storage_journal::side_table::SideKind;
+use storage_segments::log_key::LogKey;
 
 const KEY: LogKey = LogKey {
     topic_id: [7; 16],
@@ -170,7 +171,7 @@ fn group_headers() -> Vec<GroupHeader> {
             group,
             message,
             needs_leader_flush: false,
-            urgency: storage::Urgency::Steady,
+            urgency: storage_journal::flush::Urgency::Steady,
         })
         .into()
 }

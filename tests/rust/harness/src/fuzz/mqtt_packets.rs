@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use mqtt::connection::{Connection, ConnectionOptions, OpenedSession, Output};
-use mqtt::framing::FrameStatus;
 use mqtt::inbound::PublishToken;
 use mqtt::limits::RECEIVED_IDS_MAX;
-use mqtt::message::Qos;
-use mqtt::packet::Incoming;
-use mqtt::reason::ReasonCode;
-use mqtt::view::PublishView;
+use mqtt_wire::framing::FrameStatus;
+use mqtt_wire::message::Qos;
+use mqtt_wire::packet::Incoming;
+use mqtt_wire::reason::ReasonCode;
+use mqtt_wire::view::PublishView;
 
 const OPTIONS: ConnectionOptions = ConnectionOptions {
     packet_bytes_max: 1024,
@@ -38,7 +38,7 @@ pub fn check(input: &[u8]) {
             Ok(FrameStatus::Complete { end }) if connection.can_take(rest[0]) => {
                 let (version, frame) = (connection.version(), &rest[..end]);
                 if let Some(view) = PublishView::parse(version, frame) {
-                    let decoded = mqtt::framing::decode(version, frame);
+                    let decoded = mqtt_wire::framing::decode(version, frame);
                     assert_eq!(decoded, Ok(Incoming::Publish(view.to_publish())));
                 }
                 open.extend(connection.accept_frame(1, frame).and_then(|one| one.token));
@@ -76,7 +76,7 @@ fn carry_out(connection: &mut Connection, open: &mut Vec<PublishToken>) -> bool 
                 connection.handle_opened(1, &connect, OpenedSession::default());
             }
             Output::Publish { token, message, .. } => {
-                assert!(mqtt::filter::is_topic_name(&message.topic));
+                assert!(mqtt_wire::filter::is_topic_name(&message.topic));
                 open.extend(token);
             }
             Output::Release(packet_id) => connection.handle_released(packet_id),

@@ -1,6 +1,6 @@
 //! An in-process mutator for machines without libFuzzer: no coverage, but a seed and good habits.
 
-use crate::sim::random::Random;
+use test_sim::random::Random;
 
 /// Numbers that length and count fields do not expect.
 const NUMBERS: [u64; 14] = [

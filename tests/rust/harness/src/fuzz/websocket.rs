@@ -7,8 +7,8 @@
 //!                   the stream is cut; no more MQTT than came; what is kept stays within its
 //!                   bounds; nothing is taken behind the end.
 
-use mqtt::limits::WEBSOCKET_HANDSHAKE_BYTES_MAX;
-use mqtt::websocket::{Guard, WebSocket, WebSocketError};
+use mqtt_wire::limits::WEBSOCKET_HANDSHAKE_BYTES_MAX;
+use mqtt_wire::websocket::{Guard, WebSocket, WebSocketError};
 
 const ORIGIN: &str = "https://plant.example";
 const REQUEST: &str = "GET /mqtt HTTP/1.1\r\nHost: gateway\r\nUpgrade: websocket\r\n\

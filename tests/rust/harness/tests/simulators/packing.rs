@@ -8,12 +8,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::disk::Clock;
-use storage::disk_budget::{DiskBudget, DiskUse};
-use storage::notify::Changes;
-use storage::packing::{PackerState, WaitEnd, must_delete};
-use tests::sim::executor::Executor;
-use tests::sim::random::Random;
+use storage_policy::packing::{PackerState, WaitEnd, must_delete};
+use storage_segments::disk::Clock;
+use storage_segments::disk_budget::{DiskBudget, DiskUse};
+use storage_segments::notify::Changes;
+use test_sim::executor::Executor;
+use test_sim::random::Random;
 
 const LIMIT_BYTES: u64 = 1600;
 const SEGMENT_BYTES: u64 = 100;

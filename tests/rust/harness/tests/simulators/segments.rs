@@ -17,19 +17,19 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, Compression};
-use storage::compaction::{
+use storage_segments::compaction::{
     CompactionJob, CompactionPlan, CompactionRules, Pace, SegmentSwitch, compact_log,
     recover_interrupted,
 };
-use storage::disk::Disk;
-use storage::disk_budget::DiskBudget;
-use storage::retention::WallClock;
-use storage::segment::{
+use storage_segments::disk::Disk;
+use storage_segments::disk_budget::DiskBudget;
+use storage_segments::retention::WallClock;
+use storage_segments::segment::{
     BatchWish, ClosedSegment, Durability, FileKind, KnownTail, Segment, SegmentError,
     SegmentOptions, SegmentStore, StoreOptions, parse_file_name,
 };
-use tests::sim::disk::{LOSSES, Loss, SimDisk};
-use tests::sim::executor::Executor;
+use test_sim::disk::{LOSSES, Loss, SimDisk};
+use test_sim::executor::Executor;
 
 const OPTIONS: SegmentOptions = SegmentOptions {
     segment_bytes: 1 << 20,

@@ -27,14 +27,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
-use storage::disk::Clock;
-use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OnCorruption, Options, PartitionLog,
-    SideKind, Urgency,
-};
-use tests::sim::disk::{LOSSES, Loss, SimDisk};
-use tests::sim::executor::Executor;
-use tests::sim::random::Random;
+use storage::{AppendError, Engine, Entry, LogEvents, PartitionLog};
+use storage_journal::flush::Urgency;
+use storage_journal::options::{LogConfig, OnCorruption, Options};
+use storage_journal::side_table::SideKind;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
+use test_sim::disk::{LOSSES, Loss, SimDisk};
+use test_sim::executor::Executor;
+use test_sim::random::Random;
 
 const LOGS: i32 = 3;
 const APPENDS: usize = 60;

@@ -28,16 +28,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
-use storage::disk::{Clock, DiskError, Operation};
-use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OnCorruption, OpenError, Options,
-    PartitionLog, SideKind, prepare_shards,
-};
+use storage::{AppendError, Engine, Entry, LogEvents, OpenError, PartitionLog, prepare_shards};
+use storage_journal::options::{LogConfig, OnCorruption, Options};
+use storage_journal::side_table::SideKind;
+use storage_segments::disk::{Clock, DiskError, Operation};
+use storage_segments::log_key::LogKey;
 use storage_segments::planted::{self, Bug};
 use test_seeds::{KnownFailure, KnownFailures};
-use tests::sim::disk::{LOSSES, SimDisk};
-use tests::sim::executor::Executor;
-use tests::sim::random::Random;
+use test_sim::disk::{LOSSES, SimDisk};
+use test_sim::executor::Executor;
+use test_sim::random::Random;
 
 const ROUNDS: usize = 5;
 const COMMIT_BYTES: u32 = 16 * 1024;

@@ -1,7 +1,7 @@
 //! The disk keeps what it promised and loses the rest.
 
-use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{Disk, DiskError, OpenMode, Operation, Resize};
+use storage_segments::aligned_buffer::AlignedBuffer;
+use storage_segments::disk::{Disk, DiskError, OpenMode, Operation, Resize};
 
 use super::{Faults, LOSSES, Loss, SimDisk};
 use crate::executor::Executor;

@@ -1,6 +1,6 @@
 //! Remarks on bridges whose client id another machine may have too.
 
-use config::Config;
+use daemon_config::Config;
 use health::Finding;
 
 /// No warning, because the host name may well be unique.

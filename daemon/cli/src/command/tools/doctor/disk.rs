@@ -2,13 +2,13 @@
 
 use std::io::ErrorKind;
 
-use config::Config;
+use daemon_config::Config;
+use daemon_runtime::data_directory::{DataDirectoryError, inspect, is_unused};
+use daemon_runtime::io::blocking::Flush;
+use daemon_runtime::io::mount::{self, Mount, nearest_existing};
+use daemon_runtime::io::probe::needed_flush;
 use health::Finding;
 use health::disk::{free_space, volatile};
-use runtime::data_directory::{DataDirectoryError, inspect, is_unused};
-use runtime::io::blocking::Flush;
-use runtime::io::mount::{self, Mount, nearest_existing};
-use runtime::io::probe::needed_flush;
 use rustix::fs::{Access, access};
 
 use super::{AS_ROOT, flushes};

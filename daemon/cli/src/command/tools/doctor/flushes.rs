@@ -4,10 +4,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use daemon_runtime::io::flush_trial::{FlushTrial, TrialWrite};
+use daemon_runtime::io::write_cache::WriteCaches;
 use health::Finding;
 use kafka_lite::order::StableSort;
-use runtime::io::flush_trial::{FlushTrial, TrialWrite};
-use runtime::io::write_cache::WriteCaches;
 
 use super::AS_ROOT;
 

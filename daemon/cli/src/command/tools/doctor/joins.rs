@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::mirror_status::{Lane, Mirror};
-use config::mirror::MirrorConfig;
+use daemon_config::mirror::MirrorConfig;
+use daemon_outbound::sample::Sampler;
 use health::Finding;
 use health::keys::PartitionerSample;
 use kafka_lite::partitioner::partition_of;
 use mirror::PartitionMapping;
-use mirror::limits::KEY_LANES_MAX;
 use mirror::options::sticky_partition;
-use mirror::origin::origins;
-use outbound::sample::Sampler;
+use mirror_policy::limits::KEY_LANES_MAX;
+use mirror_state::origin::origins;
 
 use super::rights::Subject;
 use super::shared_keys::Leaders;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use admin_api::process::{Layout, ShardPlacement};
+use daemon_runtime::numa::{self, Node};
 use health::Finding;
 use health::text::count;
-use runtime::numa::{self, Node};
 
 use super::super::broker::Snapshot;
 

@@ -1,9 +1,9 @@
 //! Whether other machines can use a listener without a login or in clear text, and whether the
 //! certificates in the files are valid.
 
-use config::listener::{ListenerProtocol, exposures};
-use config::tls::file_set::FileSet;
-use config::{Config, WebSocketOrigins};
+use daemon_config::listener::{ListenerProtocol, exposures};
+use daemon_config::tls::file_set::FileSet;
+use daemon_config::{Config, WebSocketOrigins};
 use health::Finding;
 use health::certificates;
 

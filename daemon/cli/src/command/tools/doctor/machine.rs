@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use config::Config;
+use daemon_config::Config;
 use health::Finding;
 use health::text::size;
 
@@ -21,7 +21,7 @@ pub(super) fn examine(config: Option<&Config>, broker: Option<&Snapshot>) -> Vec
     let read = |file| std::fs::read_to_string(file).unwrap_or_default();
     let is_disabled = read("/proc/sys/kernel/io_uring_disabled").starts_with(['1', '2']);
     let driver = broker.and_then(Snapshot::driver);
-    let is_available = runtime::machine::has_io_uring();
+    let is_available = daemon_runtime::machine::has_io_uring();
     let controllers = read("/sys/fs/cgroup/cgroup.controllers");
     let has_cgroup = controllers.split_whitespace().any(|name| name == "memory")
         || Path::new("/sys/fs/cgroup/memory/memory.limit_in_bytes").exists();
@@ -32,13 +32,16 @@ pub(super) fn examine(config: Option<&Config>, broker: Option<&Snapshot>) -> Vec
         memory_cgroup(has_cgroup, is_raspberry_pi),
     ];
     checks.extend(config.map(memory_of));
-    checks.push(clock(now_ms(), runtime::sys::clock::is_synchronized()));
+    checks.push(clock(
+        now_ms(),
+        daemon_runtime::sys::clock::is_synchronized(),
+    ));
     checks
 }
 
 fn kernel(release: &str, architecture: &str) -> Finding {
     let detail = format!("Linux {release}, {architecture}");
-    match runtime::machine::kernel_version(release) {
+    match daemon_runtime::machine::kernel_version(release) {
         Some(version) if version < IO_URING_KERNEL_MIN => {
             Finding::warning("kernel", detail).advise("upgrade to 5.13 or later for io_uring")
         }
@@ -73,9 +76,9 @@ fn memory_cgroup(is_enabled: bool, is_raspberry_pi: bool) -> Finding {
 }
 
 fn memory_of(config: &Config) -> Finding {
-    let automatic = config::memory::automatic_memory_bytes;
+    let automatic = daemon_config::memory::automatic_memory_bytes;
     let limit = config.memory_bytes.unwrap_or_else(automatic);
-    memory(limit, runtime::machine::memory_bytes())
+    memory(limit, daemon_runtime::machine::memory_bytes())
 }
 
 fn memory(limit_bytes: u64, machine_bytes: u64) -> Finding {

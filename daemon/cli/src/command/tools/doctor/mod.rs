@@ -23,12 +23,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use config::security::Security;
-use config::uplink::Uplink;
-use config::value::{ADMIN, TimeUnit, duration, remote_address};
-use config::{Config, HostPort, passwords};
+use daemon_config::security::Security;
+use daemon_config::uplink::Uplink;
+use daemon_config::value::{ADMIN, duration, remote_address};
+use daemon_config::{Config, HostPort, passwords};
 use health::text::count;
 use health::{Finding, Status};
+use kafka_lite::duration::TimeUnit;
 use serde_json::Value;
 
 use super::access::{Account, named_files};
@@ -82,7 +83,7 @@ fn wait_duration(text: &str) -> Result<Duration, String> {
 
 /// A path that keeps its meaning in the broker's working directory. An invalid one stays as it is.
 fn absolute(text: &str) -> String {
-    let path = config::value::path(text).ok();
+    let path = daemon_config::value::path(text).ok();
     let path = path.and_then(|path| std::path::absolute(path).ok());
     path.map_or_else(|| text.to_owned(), |path| path.display().to_string())
 }
@@ -169,7 +170,7 @@ fn listener_of(broker: &Snapshot, key: &str) -> Option<HostPort> {
 fn kafka_without_admin(config: &Config) -> Finding {
     match &config.kafka_listen {
         Some(address) => kafka(dialable(address.clone())),
-        None if !config::local_socket::is_bound(&config.data_dir) => {
+        None if !daemon_config::local_socket::is_bound(&config.data_dir) => {
             Finding::failed("kafka", "there is no local socket; is the broker running?")
         }
         None => Finding::ok("kafka", "the local socket exists"),
@@ -177,10 +178,10 @@ fn kafka_without_admin(config: &Config) -> Finding {
 }
 
 fn kafka(address: HostPort) -> Finding {
-    match outbound::kafka::Connection::open(
+    match daemon_outbound::kafka::Connection::open(
         &address,
         &Security::default(),
-        &outbound::Meter::default(),
+        &daemon_outbound::Meter::default(),
     ) {
         Ok(_) => Finding::ok("kafka", format!("{address} responds")),
         Err(problem) => Finding::failed("kafka", problem.detail),
@@ -274,9 +275,9 @@ fn configuration(target: &Target, loaded: &Result<Config, String>) -> Finding {
             return Finding::failed(NAME, error).advise("correct it; some checks need it");
         }
     };
-    let mut warnings = config::warnings::warnings(config);
+    let mut warnings = daemon_config::warnings::warnings(config);
     if target.config.is_none() {
-        warnings.extend(config::warnings::ignored_files(config));
+        warnings.extend(daemon_config::warnings::ignored_files(config));
     }
     if let Some(warning) = warnings.first() {
         return Finding::warning(NAME, warning).advise("`sluice config check` lists all warnings");

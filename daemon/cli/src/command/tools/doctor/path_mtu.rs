@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use config::proxy::ProxyConfig;
-use config::registry::RemoteRegistry;
-use config::{Config, HostPort};
-use health::Finding;
-use outbound::path_mtu::{
+use daemon_config::proxy::ProxyConfig;
+use daemon_config::registry::RemoteRegistry;
+use daemon_config::{Config, HostPort};
+use daemon_outbound::path_mtu::{
     MTU_BYTES_MAX, PACKET_BYTES, PathMtu, Protocol, SMALL_PACKET_BYTES, measure,
 };
+use health::Finding;
 
 const NAME: &str = "path MTU";
 

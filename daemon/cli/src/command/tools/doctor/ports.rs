@@ -5,8 +5,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 
-use config::local_ports::{KAFKA_KEY, OpenPort, open_ports};
-use config::{Config, HostPort};
+use daemon_config::local_ports::{KAFKA_KEY, OpenPort, open_ports};
+use daemon_config::{Config, HostPort};
 use health::Finding;
 
 use super::super::broker::Snapshot;
@@ -112,7 +112,7 @@ fn listening_sockets(table: &str, port: u16) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use config::HostPort;
+    use daemon_config::HostPort;
 
     use super::in_use;
     use crate::command::tools::check;

@@ -7,9 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::mirror_status::{Lane, Mirror};
-use config::mirror::MirrorConfig;
-use config::security::Security;
-use config::{Config, HostPort};
+use daemon_config::mirror::MirrorConfig;
+use daemon_config::security::Security;
+use daemon_config::{Config, HostPort};
+use daemon_outbound::Meter;
+use daemon_outbound::kafka::{Connection, Problem};
+use daemon_outbound::sample::Sampler;
+use daemon_runtime::data_directory::{stored_cluster_id, stored_topics};
 use health::Finding;
 use health::text::count;
 use kafka_lite::api::create_topics::CreateTopicsResponse;
@@ -20,11 +24,8 @@ use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::Compression;
-use mirror::{HeaderFormat, SiteSpelling};
-use outbound::Meter;
-use outbound::kafka::{Connection, Problem};
-use outbound::sample::Sampler;
-use runtime::data_directory::{stored_cluster_id, stored_topics};
+use mirror_state::SiteSpelling;
+use mirror_state::origin::HeaderFormat;
 
 use super::super::broker::Snapshot;
 use super::rights::{self, Subject};

@@ -7,9 +7,11 @@
 use std::collections::BTreeSet;
 
 use admin_api::mirror_status::Mirror;
-use config::downlink::topics_of;
-use config::limits::TRIAL_PARTITION;
-use config::mirror::MirrorConfig;
+use daemon_config::downlink::topics_of;
+use daemon_config::limits::TRIAL_PARTITION;
+use daemon_config::mirror::MirrorConfig;
+use daemon_outbound::excess_rights;
+use daemon_outbound::kafka::{Connection, NAMED_TOPICS_VERSION, Problem};
 use health::Finding;
 use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use kafka_lite::api::describe_acls::DescribeAclsResponse;
@@ -20,9 +22,7 @@ use kafka_lite::api::produce::{
     PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
 };
 use kafka_lite::error_code::ErrorCode;
-use mirror::SiteSpelling;
-use outbound::excess_rights;
-use outbound::kafka::{Connection, NAMED_TOPICS_VERSION, Problem};
+use mirror_state::SiteSpelling;
 
 use crate::command::acl;
 

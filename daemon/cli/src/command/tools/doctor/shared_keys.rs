@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
-use config::HostPort;
+use daemon_config::HostPort;
+use daemon_outbound::kafka::{Connection, Problem};
+use daemon_outbound::sample::Sampler;
 use health::Finding;
 use health::text::count;
 use kafka_lite::api::describe_configs::DescribeConfigsResponse;
 use kafka_lite::record_batch::Record;
-use mirror::cleanup::{CLEANUP_POLICY, CleanupPolicy as Policy};
-use mirror::configs_request;
-use mirror::origin::origins;
-use outbound::kafka::{Connection, Problem};
-use outbound::sample::Sampler;
+use mirror_client::configs_request;
+use mirror_policy::cleanup::{CLEANUP_POLICY, CleanupPolicy as Policy};
+use mirror_state::origin::origins;
 
 use super::rights::Subject;
 

@@ -1,8 +1,8 @@
 //! Whether the bucket of `[tier]` can be reached with its credentials. Nothing is written.
 
-use config::Config;
+use daemon_config::Config;
+use daemon_outbound::bucket::Client;
 use health::Finding;
-use outbound::bucket::Client;
 use tier::key::Site;
 use tier::{Store, TierError};
 

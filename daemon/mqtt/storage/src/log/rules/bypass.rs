@@ -5,13 +5,13 @@
 
 use std::rc::Rc;
 
-use config::Config;
-use mqtt::history::{Bypassed, History};
-use mqtt::mapping::{CATCH_ALL_TOPIC, Diversion, Mapping};
-use mqtt::renaming::Renaming;
-use node::ingest::{TopicTransform, is_name_transformed, topic_transforms};
-use node::shard::Shard;
-use node::site::routes;
+use daemon_config::Config;
+use daemon_node::ingest::{TopicTransform, is_name_transformed, topic_transforms};
+use daemon_node::shard::Shard;
+use daemon_node::site::routes;
+use mqtt_mapping::history::{Bypassed, History};
+use mqtt_mapping::mapping::{CATCH_ALL_TOPIC, Diversion, Mapping};
+use mqtt_mapping::renaming::Renaming;
 use tracing::warn;
 
 use super::{history, state};

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::controller;
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::{CatalogSnapshot, Command, Planner};
-use mqtt::history::{History, SPACE};
-use node::controller;
-use node::shard::Shard;
+use mqtt_mapping::history::{History, SPACE};
 
 /// Stores what `edit` makes of the history, if it returns true and `old` is still the stored one.
 ///

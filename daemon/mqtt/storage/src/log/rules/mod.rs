@@ -1,4 +1,4 @@
-//! The MQTT rules in force on one shard: [`mqtt::history`], as the catalog has it.
+//! The MQTT rules in force on one shard: [`mqtt_mapping::history`], as the catalog has it.
 //!
 //! The settings only say which rules are wanted. The home commits them in the same way
 //! after a start, a failover or a reload.
@@ -16,16 +16,16 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::Config;
-use mqtt::history::{Bypassed, Decoder, History, Rules, SPACE};
-use mqtt::mapping::{Publisher, Target};
-use mqtt::message::Message;
-use mqtt::session::PartitionName;
-use node::ingest::{deployment, topic_transforms};
-use node::shard::Shard;
-use node::shard::service::Loading;
-use runtime::notify::Notify;
-use runtime::task;
+use daemon_config::Config;
+use daemon_node::ingest::{deployment, topic_transforms};
+use daemon_node::shard::Shard;
+use daemon_node::shard::service::Loading;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
+use mqtt_mapping::history::{Bypassed, Decoder, History, Rules, SPACE};
+use mqtt_mapping::mapping::{Publisher, Target};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::message::Message;
 use security::kafka::publish::SubscribedTopic;
 
 pub use self::bypass::bypasses;

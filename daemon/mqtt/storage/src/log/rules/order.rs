@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use daemon_node::shard::Shard;
+use daemon_runtime::notify::Notify;
+use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
-use mqtt::history::{History, Order};
 use mqtt::routing::Pending;
-use mqtt::session::PartitionName;
-use node::shard::Shard;
-use runtime::notify::Notify;
-use runtime::task;
+use mqtt_mapping::history::{History, Order};
+use mqtt_mapping::partition::PartitionName;
 use tracing::warn;
 
 use super::commit::commit;

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use backpressure::memory_budget::MemoryBudget;
+use daemon_config::pool::Kind;
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
 use kafka_lite::catalog::{Topic, TopicId};
 use mqtt::retained::{Desired, DesiredCache, DesiredValue};
-use mqtt::session::PartitionName;
-use node::memory::Kind;
-use node::shard::{Shard, ShardId};
-use runtime::memory_budget::MemoryBudget;
+use mqtt_mapping::partition::PartitionName;
 
 use super::topics;
 use crate::base::partitions::{PartitionRef, locate, name_of};

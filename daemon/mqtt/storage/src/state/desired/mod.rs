@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::shard::Shard;
 use kafka_lite::catalog::Topic;
-use mqtt::commands::restore::{Lineage, SPACE, entry_key};
-use mqtt::mapping::OutgoingRule;
 use mqtt::retained::{DesiredPage, DesiredValue};
-use mqtt::session::{Cursor, PartitionName};
-use node::shard::Shard;
+use mqtt::session::Cursor;
+use mqtt_mapping::commands::restore::{Lineage, SPACE, entry_key};
+use mqtt_mapping::mapping::OutgoingRule;
+use mqtt_mapping::partition::PartitionName;
 
 pub(crate) use self::index::DesiredIndex;
 use self::index::query;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_node::shard::Shard;
 use kafka_lite::order::StableSort as _;
 use mqtt::retained::{DesiredPage, DesiredValue, PassRead};
-use node::shard::Shard;
 
 use super::index::{DesiredIndex, INDEX_SHARD};
 use crate::base::limits::MQTT_RETAINED_PER_STEP;

@@ -1,8 +1,8 @@
 //! Charges the pool for the index and its cache, and gives the index the limits that follow.
 
+use daemon_config::pool::Kind;
+use daemon_node::shard::Shard;
 use mqtt::retained::{Retained, RetainedLimits};
-use node::memory::Kind;
-use node::shard::Shard;
 
 use super::index;
 

@@ -6,10 +6,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use backpressure::memory_budget::Reservation;
+use daemon_node::shard::Shard;
 use mqtt::limits::STREAMED_PAYLOAD_BYTES;
 use mqtt::retained::{DesiredPage, DesiredValue, Located, Page, PageLimits, Retained, Snapshot};
-use node::shard::Shard;
-use runtime::memory_budget::Reservation;
 
 use super::{index, index_shard, place, read, reader};
 use crate::base::limits::{

@@ -14,17 +14,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_node::health;
+use daemon_node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
+use daemon_node::shard::Shard;
+use daemon_node_base::ShardId;
+use daemon_runtime::promise::{Fulfil, promise};
 use kafka_lite::error_code::ErrorCode;
 use mqtt::live::CutId;
-use mqtt::packed::PackedMessage;
-use mqtt::record::StoredMessage;
 use mqtt::retained::{AcceptedValue, Table, Ticket};
-use node::health;
-use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
-use node::shard::{Shard, ShardId};
-use runtime::promise::{Fulfil, promise};
-use storage::Urgency;
-use storage::disk::Clock;
+use mqtt_mapping::packed::PackedMessage;
+use mqtt_mapping::record::StoredMessage;
+use storage_journal::flush::Urgency;
+use storage_segments::disk::Clock;
 
 use super::writer::{self, Commit, Report};
 use super::{index, index_shard, pack};

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::filter_set::FilterSet;
+use daemon_node::shard::Shard;
 use mqtt::live::CutId;
 use mqtt::retained::{Located, Page, PageLimits, Retained, Snapshot};
-use node::shard::Shard;
+use mqtt_wire::filter_set::FilterSet;
 
 use super::{index, index_shard, place};
 use crate::base::limits::{

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use cluster::{Admission, Conditions, Outcome, Refusal};
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
-use storage::Urgency;
-use storage::notify::Changes;
+use storage_journal::flush::Urgency;
+use storage_segments::notify::Changes;
 
 use crate::cluster::node::Hosted;
 use crate::cluster::scenario::DIRECT_BYTES;

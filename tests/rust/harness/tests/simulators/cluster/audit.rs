@@ -7,8 +7,8 @@ use kafka_lite::producer::ProducerTable;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use replication::VoterSet;
 use storage::{AppendError, Engine, LogEvents, OpenError, ReadError};
-use tests::sim::disk::SimDisk;
-use tests::sim::executor::Executor;
+use test_sim::disk::SimDisk;
+use test_sim::executor::Executor;
 
 use crate::cluster::model::{PartitionModel, is_quorum, term_at};
 use crate::cluster::moves::losses;

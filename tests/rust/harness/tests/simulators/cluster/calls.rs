@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::notify::{Changes, unless};
+use storage_segments::notify::{Changes, unless};
 
 use crate::cluster::node::Process;
 use crate::cluster::scenario::ms;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster::time::{ClusterTime, LocalTime, Nodes, SKEW_MAX_MS};
 use replication::planted::Bug;
-use tests::sim::random::Random;
+use test_sim::random::Random;
 
 use crate::cluster::planted::assert_found;
 use crate::cluster::play_alone;

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use replication::Raft;
 use replication::planted::{Bug, is_planted};
-use storage::{OpenError, Options};
-use tests::sim::disk::{LOSSES, Loss, SimDisk};
-use tests::sim::executor::Executor;
+use storage::OpenError;
+use storage_journal::options::Options;
+use test_sim::disk::{LOSSES, Loss, SimDisk};
+use test_sim::executor::Executor;
 
 use crate::cluster::corruption::choose_position;
 use crate::cluster::node::Ending;

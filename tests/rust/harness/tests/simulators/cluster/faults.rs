@@ -6,8 +6,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use storage::notify::{Changes, unless};
-use tests::sim::disk::{Faults, LOSSES};
+use storage_segments::notify::{Changes, unless};
+use test_sim::disk::{Faults, LOSSES};
 
 use crate::cluster::node::Ending;
 use crate::cluster::scenario::ms;

@@ -4,9 +4,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer};
-use storage::{Engine, Entry, SideKind};
-use tests::sim::disk::{Faults, SimDisk};
-use tests::sim::executor::Executor;
+use storage::{Engine, Entry};
+use storage_journal::side_table::SideKind;
+use test_sim::disk::{Faults, SimDisk};
+use test_sim::executor::Executor;
 
 use crate::cluster::audit::IgnoredEvents;
 use crate::cluster::node::SimLog;

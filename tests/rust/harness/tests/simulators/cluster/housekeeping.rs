@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use storage::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
-use storage::retention::WallClock;
 use storage::{ChangeError, CompactionRequest};
-use tests::sim::executor::Executor;
+use storage_segments::compaction::{CompactionFacts, CompactionRules, Pace, plan_compaction};
+use storage_segments::retention::WallClock;
+use test_sim::executor::Executor;
 
 use crate::cluster::audit::{read_and_compare, read_stable_and_compare};
 use crate::cluster::mirroring::below_hold;

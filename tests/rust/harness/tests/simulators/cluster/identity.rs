@@ -11,7 +11,7 @@ use cluster::link::{NodeCard, VERSIONS};
 use kafka_lite::catalog::{Catalog, Command, NodeRegistration, NodeState};
 use kafka_lite::topic_config::ConfigMap;
 use replication::planted::Bug;
-use tests::sim::random::Random;
+use test_sim::random::Random;
 
 use crate::cluster::planted::assert_found;
 use crate::cluster::play_alone;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use replication::planted::Bug;
-use tests::sim::disk::LOSSES;
+use test_sim::disk::LOSSES;
 
 use crate::cluster::node::Ending;
 use crate::cluster::planted::assert_found;

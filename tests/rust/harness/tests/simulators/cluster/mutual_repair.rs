@@ -11,8 +11,8 @@ use bytes::Bytes;
 use cluster::SpareLogs;
 use kafka_lite::producer::batch_headers;
 use replication::planted::Bug;
-use storage::OnCorruption;
-use tests::sim::disk::LOSSES;
+use storage_journal::options::OnCorruption;
+use test_sim::disk::LOSSES;
 
 use crate::cluster::corruption::scrub_until_clean;
 use crate::cluster::node::{Ending, SimLog};

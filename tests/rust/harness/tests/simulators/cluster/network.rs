@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::link::Beat;
-use storage::notify::{Changes, unless};
+use storage_segments::notify::{Changes, unless};
 
 use crate::cluster::world::World;
 

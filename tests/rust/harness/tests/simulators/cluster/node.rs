@@ -6,11 +6,11 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use cluster::{Event, Groups, Host, Members, Observer, Outcome, Replica, Settings};
-use storage::disk::Clock;
-use storage::notify::Changes;
 use storage::{AppendError, Engine, LogEvents, PartitionLog, Suspicion};
-use tests::sim::disk::{Loss, SimDisk};
-use tests::sim::executor::{Executor, LocalFuture};
+use storage_segments::disk::Clock;
+use storage_segments::notify::Changes;
+use test_sim::disk::{Loss, SimDisk};
+use test_sim::executor::{Executor, LocalFuture};
 
 use crate::cluster::append::Waiter;
 use crate::cluster::faults::Moment;
@@ -590,8 +590,9 @@ impl Observer for Listener {
         &self,
         node: replication::NodeId,
         request: cluster::BatchRequest,
-    ) -> std::pin::Pin<Box<dyn Future<Output = Result<storage::Holding, cluster::NoResponse>>>>
-    {
+    ) -> std::pin::Pin<
+        Box<dyn Future<Output = Result<storage_segments::segment::Holding, cluster::NoResponse>>>,
+    > {
         let (world, key) = (self.world.upgrade().unwrap(), log_key(self.partition));
         let route = (self.node, node.0 as usize);
         Box::pin(async move {

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use storage::PackOutcome;
-use tests::sim::executor::Executor;
+use test_sim::executor::Executor;
 
 use crate::cluster::faults::Fault;
 use crate::cluster::housekeeping::tolerate;

@@ -9,8 +9,8 @@ use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, Liveness};
 use cluster::message::GroupMessage;
 use cluster::{GroupFrame, GroupHeader};
 use replication::Message;
-use storage::disk::Clock;
-use storage::notify::{Changes, unless};
+use storage_segments::disk::Clock;
+use storage_segments::notify::{Changes, unless};
 
 use crate::cluster::faults::{Fault, Moment, cause};
 use crate::cluster::network::{Lane, Packet};

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use cluster::{Conditions, Outcome};
 use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
-use storage::notify::{Changes, unless};
+use storage_segments::notify::{Changes, unless};
 
 use crate::cluster::append::Batch;
 use crate::cluster::node::Hosted;

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use cluster::{Members, Settings};
 use replication::NodeId;
-use storage::{LogConfig, LogKey, Options};
-use tests::sim::random::Random;
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::log_key::LogKey;
+use test_sim::random::Random;
 
 use crate::cluster::faults::{FAULTS, Fault};
 
@@ -39,7 +40,7 @@ pub(crate) struct Scenario {
     /// Keys seldom repeat, so compaction thins batches but leaves no holes between them.
     pub(crate) has_many_keys: bool,
     pub(crate) producers_maximum: usize,
-    pub(crate) on_corruption: storage::OnCorruption,
+    pub(crate) on_corruption: storage_journal::options::OnCorruption,
     commits_in_flight: usize,
     append_buffer_bytes: usize,
     floor_timeout_ms: usize,
@@ -107,8 +108,8 @@ impl Scenario {
             moves_replicas: one_of(&[0, 1]) == 1,
             flash_remainder: 7,
             has_many_keys: one_of(&[0, 0, 1]) == 1,
-            producers_maximum: storage::limits::PRODUCERS_GATEWAY,
-            on_corruption: storage::OnCorruption::Halt,
+            producers_maximum: storage_segments::limits::PRODUCERS_GATEWAY,
+            on_corruption: storage_journal::options::OnCorruption::Halt,
             commits_in_flight: one_of(&[1, 2]),
             append_buffer_bytes: one_of(&[16 * 1024, 64 * 1024]),
             floor_timeout_ms: one_of(&[200, 200, 1000, FLOOR_HOLDS_MS]),

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use cluster::{AppendCallback, Conditions, Leadership, Outcome, Refusal, StateLog, StateWriter};
 use kafka_lite::error_code::ErrorCode;
-use storage::notify::{Changes, unless};
+use storage_segments::notify::{Changes, unless};
 
 use crate::cluster::append::{Batch, Waiter};
 use crate::cluster::node::Hosted;
@@ -151,7 +151,13 @@ impl StateWriter for Writer {
         1_000
     }
 
-    fn append(&self, batch: Bytes, term: u32, _: storage::Urgency, done: AppendCallback) {
+    fn append(
+        &self,
+        batch: Bytes,
+        term: u32,
+        _: storage_journal::flush::Urgency,
+        done: AppendCallback,
+    ) {
         let (appends, turn) = (self.0.clone(), self.0.appending.take());
         let executor = appends.world.nodes[appends.hosted.node].executor();
         executor.spawn(appends.run(turn, Batch::decode(batch), term, done));

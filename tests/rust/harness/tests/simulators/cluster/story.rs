@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use tests::sim::disk::Loss;
+use test_sim::disk::Loss;
 
 use crate::cluster::node::{Ending, Hosted};
 use crate::cluster::scenario::{GROWING_PARTITION, ms, node_id};

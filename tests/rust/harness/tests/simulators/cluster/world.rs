@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::Outcome;
-use storage::disk::Clock;
-use tests::sim::executor::Executor;
-use tests::sim::random::Random;
+use storage_segments::disk::Clock;
+use test_sim::executor::Executor;
+use test_sim::random::Random;
 
 use crate::cluster::append::Response;
 use crate::cluster::coordinator::Coordinators;

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::CommitInterval;
-use tests::sim::disk::DiskModel;
+use storage_journal::options::CommitInterval;
+use test_sim::disk::DiskModel;
 
 use crate::commits::world::{Figures, MS, World};
 use crate::commits::{AUTO, closed_log, compact_scrub_and_copy};

@@ -17,11 +17,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::compaction::{CompactionPlan, CompactionRules, Pace};
-use storage::disk::Clock;
-use storage::retention::WallClock;
-use storage::{CommitInterval, CompactionRequest, Urgency};
-use tests::sim::disk::DiskModel;
+use storage::CompactionRequest;
+use storage_journal::flush::Urgency;
+use storage_journal::options::CommitInterval;
+use storage_segments::compaction::{CompactionPlan, CompactionRules, Pace};
+use storage_segments::disk::Clock;
+use storage_segments::retention::WallClock;
+use test_sim::disk::DiskModel;
 
 use world::{Figures, Log, MS, World, batch, create_log};
 

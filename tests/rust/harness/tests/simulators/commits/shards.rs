@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use storage::SharedDisk;
-use storage::disk::Clock;
+use storage_segments::disk::Clock;
+use storage_segments::shared_disk::SharedDisk;
 
 use crate::commits::world::{Figures, MS, World};
 use crate::commits::{CARD_FLUSH, closed_log, compact_scrub_and_copy};

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-use storage::disk::Clock;
-use storage::{
-    AppendError, CommitInterval, Engine, Entry, LogConfig, LogEvents, LogKey, Options,
-    PartitionLog, SideKind, Urgency,
-};
-use tests::sim::disk::{DiskModel, SimDisk};
-use tests::sim::executor::Executor;
-use tests::sim::random::Random;
+use storage::{AppendError, Engine, Entry, LogEvents, PartitionLog};
+use storage_journal::flush::Urgency;
+use storage_journal::options::{CommitInterval, LogConfig, Options};
+use storage_journal::side_table::SideKind;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
+use test_sim::disk::{DiskModel, SimDisk};
+use test_sim::executor::Executor;
+use test_sim::random::Random;
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 

@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-use tests::sim::disk::{LOSSES, Loss};
-use tests::sim::random::Random;
+use test_sim::disk::{LOSSES, Loss};
+use test_sim::random::Random;
 
 /// Logs in a history; log `n` was placed on shard `n` of four.
 pub(crate) const LOGS: usize = 4;

@@ -13,13 +13,12 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use storage::disk::{Clock, DiskError};
-use storage::{
-    AppendError, ChangeError, Engine, LogConfig, LogEvents, LogKey, OpenError, Options,
-    prepare_shards,
-};
-use tests::sim::disk::{Faults, SimDisk};
-use tests::sim::executor::Executor;
+use storage::{AppendError, ChangeError, Engine, LogEvents, OpenError, prepare_shards};
+use storage_journal::options::{LogConfig, Options};
+use storage_segments::disk::{Clock, DiskError};
+use storage_segments::log_key::LogKey;
+use test_sim::disk::{Faults, SimDisk};
+use test_sim::executor::Executor;
 
 use crate::histories::history::{End, FLUSH_MESSAGES, Fault, LOGS, Life, Settings, UNFLUSHED_LOG};
 use crate::histories::model::{Known, Model};

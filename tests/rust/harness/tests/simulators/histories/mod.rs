@@ -21,8 +21,8 @@ use std::rc::Rc;
 use std::sync::Mutex;
 
 use storage::{Engine, PartitionLog};
-use tests::sim::disk::{Loss, SimDisk};
-use tests::sim::executor::Executor;
+use test_sim::disk::{Loss, SimDisk};
+use test_sim::executor::Executor;
 
 use crate::failure::failure_of;
 use crate::histories::history::{End, Fault, History, Life, Settings, Step, What};

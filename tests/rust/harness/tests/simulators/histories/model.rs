@@ -16,7 +16,7 @@ use std::fmt;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchHeader, BatchView, field};
-use storage::LogKey;
+use storage_segments::log_key::LogKey;
 
 use crate::histories::SimLog;
 use crate::histories::history::{COMPACTED_LOG, FLUSH_MESSAGES, LOGS, UNFLUSHED_LOG};

@@ -6,14 +6,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
-use storage::compaction::{
+use storage::{AppendError, ChangeError, CompactionRequest, Entry, PackOutcome, ReadError};
+use storage_journal::side_table::SideKind;
+use storage_segments::compaction::{
     CompactionFacts, CompactionPlan, CompactionRules, Pace, plan_compaction,
 };
-use storage::disk::Clock;
-use storage::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
-use storage::{
-    AppendError, ChangeError, CompactionRequest, Entry, PackOutcome, ReadError, SideKind,
-};
+use storage_segments::disk::Clock;
+use storage_segments::retention::{LogFacts, RetentionRules, WallClock, plan_retention};
 
 use crate::histories::SimLog;
 use crate::histories::history::{COMPACTED_LOG, Step, What};

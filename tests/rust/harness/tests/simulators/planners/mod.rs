@@ -15,7 +15,7 @@ use std::panic::{self, AssertUnwindSafe};
 use cluster::control::Operation;
 use kafka_lite::catalog::NodeRole;
 use test_seeds::{KnownFailure, KnownFailures};
-use tests::sim::random::Random;
+use test_sim::random::Random;
 
 use crate::planners::site::Site;
 

@@ -11,7 +11,7 @@ use kafka_coordinator::group::{
     partition_for,
 };
 use kafka_lite::primitive::Uuid;
-use storage::notify::Changes;
+use storage_segments::notify::Changes;
 
 use super::{Service, TOPIC_ID, partition_count};
 use crate::cluster::calls::call;

@@ -13,8 +13,8 @@ use cluster::{GroupCoordinator, GroupHost};
 use kafka_coordinator::group::{Coordinator, Now, Options};
 use kafka_lite::catalog::TopicId;
 use replication::planted::Bug;
-use storage::disk::Clock;
-use tests::sim::executor::Executor;
+use storage_segments::disk::Clock;
+use test_sim::executor::Executor;
 
 use crate::cluster::node::Process;
 use crate::cluster::scenario::{DATA_PARTITIONS, Scenario, ms};

@@ -11,7 +11,8 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use mirror::{PartitionMapping, Progress, StateKey};
+use mirror::PartitionMapping;
+use mirror_state::progress::{Progress, StateKey};
 use replication::planted::Bug;
 
 use self::runner::Runner;

@@ -10,12 +10,15 @@ use bytes::Bytes;
 use cluster::Leadership;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::Compression;
-use mirror::{
-    Address, Claimed, LaneKey, LinkOutput, Mirror, Now, Options, Output, Site, SourceKey,
-    SourceStart, StateRequest, StateResponse, Usage, WriterId,
-};
-use storage::disk::Clock;
+use mirror::{Mirror, Options, Output, SourceStart};
+use mirror_client::LinkOutput;
+use mirror_policy::brokers::Address;
+use mirror_policy::time::Now;
+use mirror_state::SourceKey;
+use mirror_state::origin::Site;
+use mirror_state::progress::{Claimed, LaneKey, StateRequest, StateResponse, Usage, WriterId};
 use storage::join_parts;
+use storage_segments::disk::Clock;
 
 use super::state::State;
 use super::uplink::Connections;
@@ -334,7 +337,9 @@ fn build(mirror: &mut Mirror, now: &Now, lane: LaneKey, read: Result<Vec<Bytes>,
         Ok(pieces) => pieces,
         Err(reason) => return mirror.handle_read_failed(now, lane, &reason),
     };
-    if let Some(mut draft) = mirror.take_draft(now, lane, &pieces, mirror::schemas::Binary::new()) {
+    if let Some(mut draft) =
+        mirror.take_draft(now, lane, &pieces, mirror_state::schemas::Binary::new())
+    {
         let result = draft.add(&pieces);
         mirror.handle_drafted(now, lane, draft, result);
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use cluster::{OnCorruption, StateLog, StateRecord};
-use mirror::{Admitted, Sender, StateKeeper, StateRequest, StateResponse};
+use mirror_state::progress::{Admitted, Sender, StateKeeper, StateRequest, StateResponse};
 
 use super::runner::{Runner, writer};
 use super::{Mirroring, Mistake, STATE_PARTITION};

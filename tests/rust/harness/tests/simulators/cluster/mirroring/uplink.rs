@@ -9,8 +9,8 @@ use std::time::Duration;
 use kafka_lite::api::ApiKey;
 use kafka_lite::header::RequestHeader;
 use kafka_lite::primitive::EncodedFrame;
-use mirror::ConnectionId;
-use storage::notify::Changes;
+use mirror_client::ConnectionId;
+use storage_segments::notify::Changes;
 
 use super::Mirroring;
 use super::runner::Runner;
@@ -77,7 +77,7 @@ impl Runner {
                 Some(None) => {
                     self.connections.close(id);
                     self.input(|mirror, now| {
-                        mirror.handle_closed(now, id, mirror::CloseCause::Other, "reset")
+                        mirror.handle_closed(now, id, mirror_client::CloseCause::Other, "reset")
                     });
                 }
             }

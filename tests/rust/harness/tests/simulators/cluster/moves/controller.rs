@@ -13,8 +13,8 @@ use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Command};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::ConfigMap;
 use replication::NodeId;
-use storage::disk::Clock;
-use storage::notify::Changes;
+use storage_segments::disk::Clock;
+use storage_segments::notify::Changes;
 
 use super::{CONTROLLER, FOUNDER, id, moves, replicas, second_role};
 use crate::cluster::append::Batch;

@@ -11,7 +11,7 @@ use cluster::control::{RebuildRequest, plan_rebuild};
 use kafka_lite::catalog::{NodeRole, Topic};
 use replication::Raft;
 use storage::OpenError;
-use tests::sim::disk::LOSSES;
+use test_sim::disk::LOSSES;
 
 use super::operator::{join, switch_off};
 use super::{CONTROLLER, TOPIC, id, moves, number, placement, second_role, topic};

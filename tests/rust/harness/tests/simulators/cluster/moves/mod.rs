@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use cluster::control::{JoinRequest, controller_members};
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration, NodeRole, Topic};
-use storage::notify::Changes;
+use storage_segments::notify::Changes;
 
 use self::controller::Controller;
 pub(crate) use self::controller::start;

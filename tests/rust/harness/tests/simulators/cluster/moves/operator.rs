@@ -10,7 +10,7 @@ use kafka_lite::catalog::{
     Availability, Catalog, CatalogSnapshot, Command, PartitionAssignment, Planner, Replica,
 };
 use kafka_lite::topic_config::ConfigMap;
-use storage::notify::unless;
+use storage_segments::notify::unless;
 
 use super::{Controller, FOUNDER, TOPIC, id, join_request, losses, moves, number, topic};
 use crate::cluster::calls::call;

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use cluster::forward::Sequence;
 use mqtt::inbound::{Admission, Inbound, PublishToken};
-use mqtt::message::{Message, Qos};
 use mqtt::ordering::closing::{self, Closed};
 use mqtt::ordering::exact::{self, Publisher};
 use mqtt::ordering::wills::{self, Connecting, WillHost};
 use mqtt::ordering::{Appended, Host, Publication, Turns, recovery};
-use mqtt::reason::ReasonCode;
 use mqtt::session::{Intent, Session, SessionKey};
 use mqtt::store::{Change, Intents, SessionStore};
 use mqtt::will::LastWill;
-use storage::notify::Changes;
+use mqtt_wire::message::{Message, Qos};
+use mqtt_wire::reason::ReasonCode;
+use storage_segments::notify::Changes;
 
 use super::forwarding::Record;
 use super::history::{Reading, Value};

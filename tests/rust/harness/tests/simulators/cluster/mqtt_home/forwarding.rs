@@ -9,10 +9,10 @@ use cluster::forward::{ChainPosition, Chains, Forwarded, Pipeline, Sequence, Ste
 use cluster::{Conditions, Outcome};
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::ordering::{Appended, Host, Publication, Turns};
-use mqtt::reason::ReasonCode;
-use mqtt::session::PartitionName;
-use storage::disk::Clock;
-use storage::notify::{Changes, unless};
+use mqtt_mapping::partition::PartitionName;
+use mqtt_wire::reason::ReasonCode;
+use storage_segments::disk::Clock;
+use storage_segments::notify::{Changes, unless};
 
 use super::history::{History, Value};
 use super::service::Service;

@@ -15,7 +15,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
 use mqtt::planted::{Bug, plant};
-use storage::notify::Changes;
+use storage_segments::notify::Changes;
 
 use self::history::History;
 use self::service::Service;

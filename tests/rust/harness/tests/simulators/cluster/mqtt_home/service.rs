@@ -11,12 +11,13 @@ use kafka_lite::error_code::ErrorCode;
 use mqtt::ordering::home::{self, Role, Shards, Tenure};
 use mqtt::ordering::wills::{self, WillHost, WillPublication};
 use mqtt::ordering::{Appended, Host, Publication, Searched, Turns};
-use mqtt::session::{Intent, PartitionName, SessionKey};
+use mqtt::session::{Intent, SessionKey};
 use mqtt::store::{Attempt, Change, SessionStore, WillTask, Wills};
 use mqtt::will::LastWill;
-use storage::disk::Clock;
-use storage::notify::{Changes, unless};
-use tests::sim::executor::Executor;
+use mqtt_mapping::partition::PartitionName;
+use storage_segments::disk::Clock;
+use storage_segments::notify::{Changes, unless};
+use test_sim::executor::Executor;
 
 use super::connection::Connection;
 use super::forwarding::{self, Forwarding, Record};

@@ -15,10 +15,10 @@ use kafka_coordinator::transaction::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::OpenTransaction;
 use kafka_lite::wall_clock::ExpiryClock;
-use storage::LogKey;
-use storage::disk::Clock;
-use storage::notify::Changes;
-use tests::sim::executor::Executor;
+use storage_segments::disk::Clock;
+use storage_segments::log_key::LogKey;
+use storage_segments::notify::Changes;
+use test_sim::executor::Executor;
 
 use super::offsets::Groups;
 use super::{OFFSETS_PARTITION, Transactions};

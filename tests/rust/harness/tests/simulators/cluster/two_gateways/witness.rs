@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use replication::planted::Bug;
-use tests::sim::disk::Loss;
+use test_sim::disk::Loss;
 
 use super::{DEFAULT_SEEDS, run_seeds};
 use crate::cluster::faults::Fault;
