@@ -34,7 +34,8 @@ MODULES = (
     *("mtd", "bch", "nandcore", "nand", "nandsim", "ubi", "deflate", "lzo", "zstd", "ubifs"),
 )
 KERNEL = os.environ.get("CROSS_KERNEL", "linux-image-amd64")
-BOARD = Board("x86-64", "amd64", KERNEL, 4, "qemu-system-x86_64 -cpu Nehalem", MODULES)
+QEMU = "qemu-system-x86_64 -cpu Nehalem"
+BOARD = Board("x86-64", "amd64", KERNEL, 4, QEMU, MODULES, console="ttyS0", transport="pci")
 DISK_BYTES = 512 << 20
 MKFS = {
     "ext4": "mkfs.ext4 -q -F -b 4096 -E lazy_itable_init=0",

@@ -1,4 +1,4 @@
-"""An emulated ARM machine that runs the broker on a Debian kernel. It reaches only the test."""
+"""An emulated machine that runs the broker on a Debian kernel. It reaches only the test."""
 
 import lzma
 import re
@@ -33,6 +33,9 @@ class Board(NamedTuple):
     page_kib: int
     qemu: str
     modules: tuple[str, ...] = MODULES
+    console: str = "ttyAMA0"
+    # The last word in the names of QEMU's virtio devices.
+    transport: str = "device"
 
 
 QEMU_64 = "qemu-system-aarch64 -machine virt -cpu"
@@ -148,14 +151,17 @@ class Machine:
         tree = self.directory / "system-tree"
         for name in ("bin", "lib"):
             (tree / name).mkdir(parents=True)
+        self._install_broker(tree)
+        self._write_configuration(tree, settings)
+        image = self.directory / "system.img"
+        run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-L", "system", "-d", tree, image, "128M")
+
+    def _install_broker(self, tree):
         (tree / "bin/sluice").write_bytes(binary_of(self.board.target))
         (tree / "bin/sluice").chmod(0o755)
         if self.board.target == "armv7":
             for name in ARMHF_LIBRARIES:
                 shutil.copy(f"/usr/arm-linux-gnueabihf/lib/{name}", tree / "lib")
-        self._write_configuration(tree, settings)
-        image = self.directory / "system.img"
-        run("mke2fs", "-q", "-t", "ext4", "-b", "4096", "-L", "system", "-d", tree, image, "128M")
 
     def _write_configuration(self, tree, settings):
         (tree / "sluice.toml").write_text(
@@ -182,19 +188,19 @@ class Machine:
         self.boots += 1
         network, address = self._network()
         # No CMA: Debian reserves it for graphics, which would take a quarter of the memory.
-        parameters = f"console=ttyAMA0 quiet panic=-1 cma=0 MEMORY_MAX={self.memory_max}"
-        parameters += f" ADDRESS={address}"
+        parameters = f"console={self.board.console} quiet panic=-1 cma=0 no_timer_check"
+        parameters += f" MEMORY_MAX={self.memory_max} ADDRESS={address}"
         command = [
             *prefix,
             *self.board.qemu.split(),
             *("-smp", str(self.cpus), "-m", str(self.megabytes), "-no-reboot"),
             *("-display", "none", "-monitor", "none", "-serial", "stdio"),
             *("-kernel", self.boot_files / "vmlinuz", "-initrd", "initrd", "-append", parameters),
-            *("-netdev", network, "-device", "virtio-net-device,netdev=network"),
+            *("-netdev", network, "-device", f"virtio-net-{self.board.transport},netdev=network"),
         ]
         for disk in ("system", "data"):
             command += ["-drive", f"file={disk}.img,format=raw,if=none,id={disk}"]
-            command += ["-device", f"virtio-blk-device,drive={disk}"]
+            command += ["-device", f"virtio-blk-{self.board.transport},drive={disk}"]
         with self._console_file().open("wb") as console:
             self.process = subprocess.Popen(
                 command,

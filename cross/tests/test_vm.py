@@ -10,7 +10,7 @@ from artifacts import TARGETS
 from machine import BOARDS, PATIENCE_SECONDS, REMOTE_ADDRESS, Machine
 from member import SiteWithMachine, why_not
 
-from support import Broker, bursts, mqtt_client, pool
+from support import Broker, mqtt_client
 from support.full_workload import FullWorkload
 from support.kafka import Connection, Record, batch
 
@@ -200,26 +200,6 @@ def test_a_cluster_node_with_everything_at_once_survives_ten_kills(tmp_path, boa
         site.wait_until_healthy()
         assert 0 <= MEMORY_MAX - checked_status(node.machine)["memory_max"] < 16384
         site.assert_within_memory()
-
-
-@pytest.mark.parametrize("board", boards("arm64-4k"))
-@pytest.mark.parametrize(
-    ("device_count", "count", "size"), [(1_000, 20, 8_000), (5_000, 1, 12_000)]
-)
-def test_backlogs_fit_a_cgroup_that_counts_sockets(tmp_path, board, device_count, count, size):
-    """The loads of `test_full_pool.py`. Only version 2 of cgroups kills for receive queues."""
-    settings = 'memory = "130M"\nshards = 1\n'
-    with pool.many_files(), Machine(tmp_path, board, 512, MEMORY_MAX, settings) as machine:
-        machine.boot()
-        devices = [
-            mqtt_client.Client(
-                machine.mqtt_port, f"device-{number}", timeout=PATIENCE_SECONDS, keep_alive=0
-            )
-            for number in range(device_count)
-        ]
-        bursts.send_readings(devices, count, size)
-        print(checked_status(machine))
-        pool.close_all(devices)
 
 
 @pytest.mark.parametrize("board", boards("armv7"))

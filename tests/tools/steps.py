@@ -138,14 +138,14 @@ def miri() -> list[Case]:
 
 
 def cross_cases(step: str, *parts: str) -> list[Case]:
-    """`numa` needs the static build, not the binary under test."""
-    prefixes = {"numa": "env -u SLUICE "}
+    """`numa` and `sockets` need the static build, not the binary under test."""
+    prefixes = dict.fromkeys(["numa", "sockets"], "env -u SLUICE ")
     scripts = {part: f"{prefixes.get(part, '')}cross/test {part}" for part in parts}
     return [shell(f"{step}: {part}", script, 4 * HOUR) for part, script in scripts.items()]
 
 
 def cross() -> list[Case]:
-    parts = "dependencies workflows rust-version yocto packages numa disks reproducible"
+    parts = "dependencies workflows rust-version yocto packages numa sockets disks reproducible"
     return cross_cases("cross", *parts.split())
 
 
