@@ -10,6 +10,7 @@ mod in_force;
 mod login_trial;
 mod modules;
 mod pacing;
+mod refusal;
 mod renewal;
 
 use std::sync::atomic::Ordering;
@@ -378,6 +379,8 @@ impl Task {
             let (ledger, nodes_up) = self.ledger().await?;
             self.hold_if_outdated(&ledger).await;
             let action = lock(&self.link).inbox.poll(now, &ledger, &nodes_up);
+            // Before a result, whose reader may ask for the status at once.
+            Box::pin(self.store_refusal(&ledger)).await;
             match action {
                 None => return Ok(()),
                 Some(Action::Run(order, claim)) => self.run(now, &order, claim).await,

@@ -73,6 +73,11 @@ pub fn flows(shard: Rc<Shard>) -> impl Future<Output = Vec<Flow>> {
     })
 }
 
+fn order_refusal(shard: &Shard) -> Option<String> {
+    let refusal = fleet::refusal::RefusedOrder::stored(&shard.catalog())?;
+    (shard.config().takes_orders() && !refusal.is_superseded).then_some(refusal.reason)
+}
+
 fn node_facts(shard: &Shard, readers: storage_policy::readers::Report) -> ShardFacts {
     let report = (shard.is_clustered() && shard.id() == 0).then(|| peers::status::report(shard));
     let mut facts = ShardFacts {
@@ -98,6 +103,7 @@ fn node_facts(shard: &Shard, readers: storage_policy::readers::Report) -> ShardF
         .map(|one| (one.reader.clone(), one.lag.waited_seconds))
         .collect();
     if shard.id() == 0 {
+        facts.order_refusal = order_refusal(shard);
         facts.pool = Some(crate::memory::facts(shard));
         facts.losses = crate::losses::report(shard).losses;
         facts.missing_listeners = crate::shared_settings::missing_listeners(shard);

@@ -296,9 +296,9 @@ async fn commit(
     let revision = checked.after(&step).map_err(Refusal::Invalid)?.applied();
     let mut entries = checked.entries(&step).map_err(Refusal::Invalid)?;
     entries.push((FILES_KEY.to_owned(), Some(files)));
+    let is_restore = order.as_ref().is_some_and(|order| order.is_restore);
     // The operator's new word takes the place of whatever a new card still lacks of its copy.
-    let ends_restore = matches!(step, Step::Apply(_) | Step::Keep)
-        && !order.as_ref().is_some_and(|order| order.is_restore);
+    let ends_restore = matches!(step, Step::Apply(_) | Step::Keep) && !is_restore;
     let plan = move |catalog: &CatalogSnapshot| {
         if History::of(catalog).as_ref() != Ok(&checked) {
             let reason =
@@ -312,7 +312,9 @@ async fn commit(
             .entry(copy::SPACE, PENDING_KEY)
             .filter(|_| ends_restore);
         let ended = pending.map(|_| Ok((copy::SPACE, PENDING_KEY.to_owned(), None)));
+        let refusal = super::refusal::after_change(catalog, order.is_some());
         settings
+            .chain(refusal.filter(|_| !is_restore).map(Ok))
             .chain(accepted)
             .chain(ended)
             .collect::<Result<Vec<Entry>, Refusal>>()

@@ -8,6 +8,7 @@ pub mod base;
 pub mod ledger;
 pub mod order;
 pub mod order_copy;
+pub mod refusal;
 pub mod requests;
 
 use std::cell::Cell;

@@ -26,6 +26,7 @@ use crate::ledger::{Claim, Ledger, Standing, position};
 use crate::limits::{BACKOFF_INTERVALS_MAX, BACKOFF_MAX};
 use crate::modules::Indexes;
 use crate::order::{Order, OrderResult, Rejection, Slot};
+use crate::refusal::RefusedOrder;
 use crate::renewal::Mailbox;
 
 const UNKNOWN: &str = "the site has accepted the request, but its outcome is unknown: the node \
@@ -126,6 +127,22 @@ impl Inbox {
                 && ledger.standing(&self.keys, Slot::Settings, &signed.claim) == Standing::New
         };
         self.settings.order.as_ref().is_some_and(is_new) && !self.settings.has_result()
+    }
+
+    /// The refusal that the catalog should have in place of `stored`. Only the newest order for
+    /// settings changes it.
+    pub fn refusal(&self, ledger: &Ledger, stored: Option<&RefusedOrder>) -> Option<RefusedOrder> {
+        let claim = self.settings.order.as_ref().map(|signed| signed.claim);
+        let newest = claim.filter(|claim| {
+            let standing = ledger.standing(&self.keys, Slot::Settings, claim);
+            matches!(standing, Standing::New | Standing::AcceptedBy(_))
+                && stored.is_none_or(|stored| stored.serial != claim.serial)
+        });
+        let Some(Claim { serial, .. }) = newest else {
+            return stored.cloned();
+        };
+        let mut results = self.settings.unsent.iter().chain(&self.settings.published);
+        RefusedOrder::of(results.find(|result| result.serial == serial)?)
     }
 
     /// Ends the pause after settings that could not be applied yet, because records wait for them.

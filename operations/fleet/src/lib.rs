@@ -22,6 +22,7 @@ mod ledger;
 pub mod limits;
 pub mod modules;
 mod order;
+pub mod refusal;
 pub mod renewal;
 pub mod rollout;
 #[cfg(test)]

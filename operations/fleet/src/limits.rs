@@ -10,6 +10,10 @@ pub const ORDER_BYTES_MAX: usize = 256 << 10;
 /// limit of a batch. The rest is cut off.
 pub const RESULT_BODY_BYTES_MAX: usize = 500 << 10;
 
+/// Bytes of the reason for which an order has failed, in the catalog, in each status record and in
+/// the memory of the fleet's page. The rest is cut off, and the cut is marked.
+pub const REASON_BYTES_MAX: usize = 600;
+
 /// Public keys of a site. Each costs a verification for every foreign record; more are refused.
 pub const KEYS_MAX: usize = 8;
 

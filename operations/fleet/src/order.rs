@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::in_force::SettingsReport;
 use crate::key::{PublicKey, SigningKey};
-use crate::limits::{ORDER_BYTES_MAX, RESULT_BODY_BYTES_MAX};
+use crate::limits::{ORDER_BYTES_MAX, REASON_BYTES_MAX, RESULT_BODY_BYTES_MAX};
 use crate::rollout::Stage;
 
 const FORMAT: u8 = 1;
@@ -225,6 +225,12 @@ impl Order {
         }
     }
 
+    /// Reads the value of a record without its signature, for a reader that only shows it.
+    pub fn read_unverified(value: &[u8]) -> Option<Self> {
+        let (_, payload) = split_signature(value).filter(|_| value.len() <= ORDER_BYTES_MAX)?;
+        serde_json::from_slice(payload).ok()
+    }
+
     /// Whether the call changes nothing.
     pub fn is_read(&self) -> bool {
         self.method == "GET"
@@ -290,6 +296,18 @@ impl OrderResult {
     /// Whether the route has succeeded.
     pub const fn is_success(&self) -> bool {
         matches!(self.status, 200..=299)
+    }
+
+    /// Why the route has failed, in at most [`REASON_BYTES_MAX`].
+    pub fn reason(&self) -> String {
+        match self.body.trim() {
+            "" => format!("HTTP {}", self.status),
+            body if body.len() <= REASON_BYTES_MAX => body.to_owned(),
+            body => {
+                let end = body.floor_char_boundary(REASON_BYTES_MAX - '…'.len_utf8());
+                format!("{}…", body.split_at(end).0)
+            }
+        }
     }
 
     /// The value of its record.

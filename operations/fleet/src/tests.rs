@@ -3,6 +3,7 @@
 mod gate;
 mod new_cards;
 mod orders;
+mod refusals;
 mod rollouts;
 mod simulation;
 

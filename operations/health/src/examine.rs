@@ -94,6 +94,7 @@ fn of_site(facts: &Facts, site: &SiteFacts) -> Vec<Finding> {
     findings.extend(if_known("transforms", &site.transforms, |all| {
         all.transforms.iter().flat_map(links::transform)
     }));
+    findings.extend(crate::refused_order::examine(&facts.shards));
     findings.extend(flows::examine(&facts.flows, &findings));
     findings
 }

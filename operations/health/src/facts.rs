@@ -107,6 +107,8 @@ pub struct ShardFacts {
     pub damage: Damage,
     /// The list of losses; only on shard 0.
     pub losses: Vec<storage_policy::losses::Row>,
+    /// Why the site has refused its newest ordered settings; only on shard 0.
+    pub order_refusal: Option<String>,
     /// Requests are throttled for lack of memory.
     pub is_memory_tight: bool,
     /// The node's pool of memory; only on shard 0.

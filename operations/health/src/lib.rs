@@ -35,6 +35,7 @@ pub mod mqtt;
 pub mod node;
 mod outlook;
 mod readers;
+pub mod refused_order;
 pub mod subscribers;
 pub mod tables;
 pub mod takeovers;

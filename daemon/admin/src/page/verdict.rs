@@ -66,6 +66,7 @@ pub(super) fn restrict(facts: &mut Facts, caller: &Caller) -> bool {
     if !is_allowed {
         facts.process.settings.clear();
         facts.flows.hides_names = true;
+        health::refused_order::hide_reason(&mut facts.shards);
     }
     if !is_allowed || caller.is_anonymous_from_network() {
         facts.hide_clients();

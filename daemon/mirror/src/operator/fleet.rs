@@ -18,6 +18,7 @@ use daemon_node::verdict::{self, Scope};
 use daemon_runtime::lock::lock;
 use daemon_runtime::metrics::{Sample, Value as Measured};
 use daemon_runtime::task;
+use fleet::refusal::RefusedOrder;
 use fleet_status::findings;
 use fleet_status::limits::PROBLEM_BYTES_MAX;
 use health::wear::Life;
@@ -90,6 +91,7 @@ pub(crate) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             Vec::from_iter(facts.findings.iter().map(|finding| finding.name.clone())),
             facts.lacks_settings,
             facts.order,
+            facts.refusal.clone(),
             facts.renewal.clone(),
             facts.events_run,
         ));
@@ -155,6 +157,9 @@ struct Facts {
     problems: usize,
     /// The serial of the order in force, and whether the settings have been changed since.
     order: Option<(u64, bool)>,
+    refusal: Option<RefusedOrder>,
+    /// `fleet.site`, if the node takes orders under another name than the mirror's.
+    fleet_site: Option<String>,
     /// It cannot take the settings that were in force.
     lacks_settings: bool,
     overdue: Option<Lag>,
@@ -199,6 +204,7 @@ impl Facts {
             .await
             .into_iter()
             .find(is_own);
+        let takes_orders = shard.config().takes_orders();
         let renewal = json!(*lock(&shard.process().site.renewal));
         Self {
             mirror: mirror.unwrap_or_default(),
@@ -209,6 +215,9 @@ impl Facts {
                 .filter(|check| check.needs_attention())
                 .count(),
             order: daemon_site::ledger::serial_in_force(shard),
+            refusal: RefusedOrder::stored(&shard.catalog()).filter(|_| takes_orders),
+            fleet_site: (takes_orders.then(|| shard.config().centre_site()))
+                .filter(|name| *name != config.site_name()),
             lacks_settings: shard.process().site.lacks_settings.load(Ordering::Relaxed),
             overdue: overdue(shard).await,
             renewal,
@@ -273,6 +282,9 @@ impl Facts {
             "problems": (self.problems > 0).then_some(self.problems),
             "serial": self.order.map(|(serial, _)| serial),
             "changed": self.order.map(|(_, is_changed)| is_changed),
+            "refusal": self.refusal,
+            "fleet_site": self.fleet_site,
+            "mirror": config.name,
             "lacks_settings": self.lacks_settings.then_some(true),
             "modules": (!self.modules.is_empty()).then_some(&self.modules),
             "run": *RUN,

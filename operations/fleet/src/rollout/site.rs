@@ -96,6 +96,8 @@ struct Verdict {
 
 #[derive(Deserialize)]
 struct Check {
+    #[serde(default)]
+    name: String,
     status: String,
     detail: String,
 }
@@ -176,6 +178,7 @@ impl Site {
         let verdict: Verdict = serde_json::from_str(&self.result(Slot::Request)?.body).ok()?;
         let problem = |check: Check| match check.status.as_str() {
             "ok" | "skipped" => None,
+            _ if check.name == crate::refusal::CHECK => None,
             "warning" => Some((Level::Warning, check.detail)),
             _ => Some((Level::Error, check.detail)),
         };
