@@ -40,6 +40,8 @@ pub struct Login {
     pub has_default_brokers: bool,
     /// Why the command must not ask the default admin listener.
     pub admin_refusal: Option<String>,
+    /// The arguments with which another command reaches the same brokers. None is a secret.
+    pub arguments: Vec<String>,
 }
 
 impl Login {

@@ -7,6 +7,7 @@ mod join;
 mod key;
 mod metrics;
 mod modules;
+mod order_topics;
 mod page;
 mod reader;
 mod renewals;
@@ -16,22 +17,25 @@ mod serve;
 mod site_bundles;
 mod site_status;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use daemon_config::HostPort;
 use daemon_config::value::{Protocol, listen_address};
 use daemon_console::terminal::{complain, show};
 use fleet_status::findings::shorten;
 use fleet_status::limits::PROBLEM_BYTES_MAX;
-use fleet_status::{Gateway, State};
+use fleet_status::{Gateway, Invocation, Observation, OrderState, State};
 use health::text::duration;
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
+use self::order_topics::OrderTopics;
 use self::reader::Fleet;
-use self::renewals::SentBundles;
-use daemon_cli::command::client::{CommandError, TableOptions, topic_name};
+use daemon_cli::command::client::{CommandError, TableOptions, path_parser, topic_name};
 use daemon_cli::command::time::{now_ms, rfc3339};
-use daemon_client::ClientError;
+use daemon_client::{ClientError, Cluster};
+use daemon_client::login::Login;
 use daemon_console::output::{Format, Table};
 
 /// What `--serve` takes.
@@ -47,7 +51,7 @@ Examples:
   sluice fleet status --brokers kafka.example.com:9092
   sluice fleet status plant-7
   sluice fleet status --output json | jq -r '.[] | select(.state == \"silent\") | .site'
-  sluice fleet status --serve 127.0.0.1:9645";
+  sluice fleet status --serve 127.0.0.1:9645 --profile centre.toml --key fleet.key";
 
 const TEXT_COLUMNS: &[&str] = &[
     "SITE",
@@ -62,6 +66,7 @@ const TEXT_COLUMNS: &[&str] = &[
     "WRITTEN/DAY",
     "FLASH-LIFE",
     "SETTINGS",
+    "ORDER",
     "RENEWAL",
     "EXPIRY",
     "PROBLEM",
@@ -72,6 +77,7 @@ const OPTIONAL_COLUMNS: &[&str] = &[
     "WRITTEN/DAY",
     "FLASH-LIFE",
     "SETTINGS",
+    "ORDER",
     "RENEWAL",
     "EXPIRY",
     "PROBLEM",
@@ -105,6 +111,9 @@ const JSON_COLUMNS: &[&str] = &[
     "expiry",
     "findings",
     "omitted_findings",
+    "newest_order_state",
+    "newest_order_serial",
+    "newest_order_reason",
 ];
 
 /// The commands on a fleet.
@@ -155,6 +164,9 @@ pub struct StatusArguments {
         value_parser = |text: &str| listen_address(text, EXPORTER)
     )]
     serve: Option<HostPort>,
+    /// The key that advised commands name; this command does not read it
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
+    key: Option<PathBuf>,
     #[command(flatten)]
     options: TableOptions,
 }
@@ -192,6 +204,14 @@ fn failed(line: String) -> CommandError {
 }
 
 impl StatusArguments {
+    fn invocation(&self) -> Invocation {
+        Invocation {
+            topic: self.topic.clone(),
+            key: self.key.as_ref().map(|file| file.display().to_string()),
+            connection: Login::current().arguments.clone(),
+        }
+    }
+
     fn list(&self) -> Result<(), CommandError> {
         let (mut fleet, topic) = (Fleet::default(), &self.topic);
         let mut cluster = self.options.connect()?;
@@ -208,12 +228,15 @@ impl StatusArguments {
                 "skipped {count} records of topic {topic} that are not status records of format 1"
             ));
         }
-        let (now_ms, is_text) = (now_ms(), self.options.output == Format::Text);
+        let (observation, invocation) = (Observation::at(now_ms()), self.invocation());
+        let orders = self.read_orders(&mut cluster, &fleet);
+        fleet.judge_orders(&orders);
+        let is_text = self.options.output == Format::Text;
         let mut table = Table::new(if is_text { TEXT_COLUMNS } else { JSON_COLUMNS })
             .hiding_zeros(OPTIONAL_COLUMNS);
         let all = fleet.by_name();
         let mut gateways = Vec::from_iter(all.iter().map(|gateway| &**gateway));
-        gateways.stable_sort_by_key(|gateway| gateway.urgency(now_ms));
+        gateways.stable_sort_by_key(|gateway| gateway.urgency(&observation));
         if let Some(site) = &self.site {
             gateways.retain(|gateway| gateway.site == *site);
             if gateways.is_empty() {
@@ -223,42 +246,62 @@ impl StatusArguments {
                 )));
             }
             if is_text {
-                return Ok(site_status::print(site, &gateways, now_ms)?);
+                return Ok(site_status::print(site, &gateways, &observation, &invocation)?);
             }
         }
-        let sent = SentBundles::read(&mut cluster, &gateways, now_ms);
         for gateway in &gateways {
             table.push(match is_text {
-                true => text_row(gateway, &sent, now_ms),
-                false => json_row(gateway, &sent, now_ms),
+                true => text_row(gateway, &orders, &observation),
+                false => json_row(gateway, &orders, &observation, &invocation),
             });
         }
         self.options.output().table(&table)?;
-        if is_text
-            && gateways
-                .iter()
-                .any(|gateway| gateway.state(now_ms) != State::Ok)
-        {
-            show("\n`sluice fleet status SITE` shows all problems of a site, and what to do.\n");
-        }
         if is_text && !gateways.is_empty() {
-            let counts = State::ALL.map(|state| {
-                let count = gateways.iter().filter(|one| one.state(now_ms) == state);
-                format!("{} {}", count.count(), state.name())
-            });
-            show(format_args!("\n{}\n", counts.join(", ")));
+            show_summary(&gateways, &observation);
         }
         Ok(())
     }
+
+    /// Reads the orders of the sites to be shown. If that fails, their state is unknown.
+    fn read_orders(&self, cluster: &mut Cluster, fleet: &Fleet) -> OrderTopics {
+        let mut orders = OrderTopics::default();
+        let read = match &self.site {
+            Some(site) => orders.read(cluster, fleet.of_site(site).map(Gateway::fleet_site)),
+            None => orders.read(cluster, fleet.fleet_sites()),
+        };
+        if let Err(error) = read {
+            complain(format_args!("cannot read the sites' orders: {error}"));
+        }
+        orders
+    }
 }
 
-fn text_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
+fn show_summary(gateways: &[&Gateway], observation: &Observation) {
+    let has_more = |gateway: &&Gateway| {
+        let order = gateway.order_state(observation);
+        gateway.state(observation) != State::Ok
+            || order.is_some_and(|state| state != OrderState::InForce)
+    };
+    if gateways.iter().any(has_more) {
+        show("\n`sluice fleet status SITE` shows all problems of a site, and what to do.\n");
+    }
+    // No state is unknown just after a read.
+    let states = (State::ALL.into_iter()).filter(|state| *state != State::Unknown);
+    let counts = Vec::from_iter(states.map(|state| {
+        let in_state = (gateways.iter()).filter(|gateway| gateway.state(observation) == state);
+        format!("{} {}", in_state.count(), state.name())
+    }));
+    show(format_args!("\n{}\n", counts.join(", ")));
+}
+
+fn text_row(gateway: &Gateway, orders: &OrderTopics, observation: &Observation) -> Vec<Value> {
+    let now_ms = observation.now_ms();
     let rounded = |bytes: u64| format!("{} MB", bytes.div_ceil(1_000_000));
     vec![
         json!(gateway.site),
         json!(gateway.node),
         json!(gateway.host),
-        json!(gateway.state(now_ms).name()),
+        json!(gateway.state(observation).name()),
         json!(format!("{} ago", duration(gateway.age_seconds(now_ms)))),
         json!(gateway.version),
         json!(gateway.lag_records),
@@ -267,7 +310,8 @@ fn text_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
         json!(gateway.written_bytes_per_day().map(rounded)),
         json!(gateway.flash_life_seconds().map(health::wear::life_text)),
         json!(gateway.settings().map(|settings| settings.to_string())),
-        json!(sent.describe_if_used(gateway)),
+        json!(gateway.order_state(observation).map(OrderState::name)),
+        json!(renewals::describe_if_used(gateway, orders, observation)),
         json!(
             expiry(gateway)
                 .as_deref()
@@ -281,11 +325,13 @@ fn text_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
     ]
 }
 
-fn json_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
+fn json_row(gateway: &Gateway, orders: &OrderTopics, observation: &Observation, invocation: &Invocation) -> Vec<Value> {
+    let (now_ms, order) = (observation.now_ms(), gateway.newest_order(observation));
+    let reason = order.as_ref().map(|order| order.reason.as_str());
     vec![
         json!(gateway.site),
         json!(gateway.node),
-        json!(gateway.state(now_ms).name()),
+        json!(gateway.state(observation).name()),
         json!(gateway.problem()),
         json!(rfc3339(gateway.seen_ms)),
         json!(gateway.age_seconds(now_ms)),
@@ -305,16 +351,19 @@ fn json_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
         json!(gateway.revision),
         json!(gateway.serial),
         json!(gateway.is_changed_locally),
-        json!(sent.describe(gateway)),
+        json!(renewals::describe(gateway, orders, observation)),
         json!(gateway.renewal.as_ref().and_then(|status| status.bundle)),
         json!(expiry(gateway)),
         json!(Vec::from_iter(
             gateway
-                .silence(now_ms)
+                .silence(observation, invocation)
                 .into_iter()
-                .chain(gateway.advised_findings())
+                .chain(gateway.advised_findings(invocation))
         )),
         json!(gateway.omitted_findings),
+        json!(order.as_ref().map(|order| order.state.name())),
+        json!(order.as_ref().and_then(|order| order.serial)),
+        json!(reason.filter(|reason| !reason.is_empty())),
     ]
 }
 

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use daemon_runtime::metrics::{Collector, Family, Kind, prometheus};
-use fleet_status::{Gateway, State};
+use fleet_status::{Gateway, Observation, State};
 
-/// The value of a metric for one gateway, at a time.
-type Measure = fn(&Gateway, i64) -> Option<u64>;
+/// The value of a metric for one gateway.
+type Measure = fn(&Gateway, &Observation) -> Option<u64>;
 
 /// The metrics with the labels `site` and `node`.
 static OF_GATEWAYS: [(&Family, Measure); 11] = [
-    (&STATE, |gateway, now_ms| {
-        Some(state_number(gateway.state(now_ms)))
+    (&STATE, |gateway, observation| {
+        state_number(gateway.state(observation))
     }),
     (&LAST_SEEN, |gateway, _| {
         u64::try_from(gateway.seen_ms.div_euclid(1000)).ok()
@@ -37,14 +37,14 @@ pub(super) fn render_outage() -> String {
 
 /// The response to a scrape. Samples take several times the memory of their text, so only those of
 /// one metric exist at a time.
-pub(super) fn render(gateways: &[Arc<Gateway>], skipped_records: u64, now_ms: i64) -> String {
+pub(super) fn render(gateways: &[Arc<Gateway>], skipped_records: u64, observation: &Observation) -> String {
     let mut text = text_of(|collector| {
         collector.number(&CENTRE_UP, &[], 1);
         collector.number(&SKIPPED, &[], skipped_records);
         for state in State::ALL {
             let in_state = gateways
                 .iter()
-                .filter(|gateway| gateway.state(now_ms) == state);
+                .filter(|gateway| gateway.state(observation) == state);
             collector.number(
                 &GATEWAYS,
                 &[("state", state.name())],
@@ -64,7 +64,7 @@ pub(super) fn render(gateways: &[Arc<Gateway>], skipped_records: u64, now_ms: i6
     for (family, measure) in OF_GATEWAYS {
         text += &text_of(|collector| {
             for gateway in gateways {
-                if let Some(value) = measure(gateway, now_ms) {
+                if let Some(value) = measure(gateway, observation) {
                     let node = gateway.node.to_string();
                     collector.number(family, &[("site", &gateway.site), ("node", &node)], value);
                 }
@@ -80,12 +80,13 @@ fn text_of(collect: impl FnOnce(&mut Collector)) -> String {
     prometheus::render(&collector.into_samples())
 }
 
-const fn state_number(state: State) -> u64 {
+const fn state_number(state: State) -> Option<u64> {
     match state {
-        State::Ok => 0,
-        State::Warning => 1,
-        State::Error => 2,
-        State::Silent => 3,
+        State::Unknown => None,
+        State::Ok => Some(0),
+        State::Warning => Some(1),
+        State::Error => Some(2),
+        State::Silent => Some(3),
     }
 }
 
@@ -111,7 +112,7 @@ static INFO: Family = Family {
 };
 static STATE: Family = Family {
     name: "sluice_fleet_gateway_state",
-    help: "0 ok, 1 warning, 2 error, 3 silent.",
+    help: "0 ok, 1 warning, 2 error, 3 silent; missing while the state is unknown.",
     kind: Kind::Gauge,
 };
 static LAST_SEEN: Family = Family {

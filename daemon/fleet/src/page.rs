@@ -12,8 +12,6 @@ use web::pages::Context;
 use web::pages::fleet::{self, Listing};
 use web::query::Query;
 
-use daemon_cli::command::time::now_ms;
-
 pub(super) const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
 /// The rules by which other web sites are kept from reading the page.
@@ -70,7 +68,7 @@ pub(super) fn respond(
         ));
     }
     let context = Context {
-        now_ms: now_ms(),
+        now_ms: listing.observation.now_ms(),
         query: Query::parse(request.uri().query().unwrap_or_default().as_bytes()),
         ..Context::default()
     };

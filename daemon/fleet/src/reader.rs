@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_status::{Gateway, decode_key};
+use fleet_status::{Gateway, decode_key, judge_orders};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::primitive::Uuid;
@@ -12,6 +12,8 @@ use kafka_lite::record_batch::Record;
 use daemon_client::fetch::{Delivery, Fetcher, Position, Verdict};
 use daemon_client::offsets::{TopicPartition, Wanted, list_same};
 use daemon_client::{ClientError, Cluster};
+
+use super::order_topics::OrderTopics;
 
 /// Gateways that are kept in memory. The records of further ones count as skipped.
 const GATEWAYS_MAX: usize = 1_000_000;
@@ -98,6 +100,19 @@ impl Fleet {
             self.gateways.insert(key, (partition, Arc::new(gateway)));
         } else {
             self.skipped_records += 1;
+        }
+    }
+
+    /// The names of the sites in orders, once for each gateway.
+    pub(super) fn fleet_sites(&self) -> impl Iterator<Item = &str> {
+        (self.gateways.values()).map(|(_, gateway)| gateway.fleet_site())
+    }
+
+    /// Tells each gateway what became of its site's newest order.
+    pub(super) fn judge_orders(&mut self, orders: &OrderTopics) {
+        let mut all = Vec::from_iter(self.gateways.values_mut().map(|(_, gateway)| gateway));
+        for gateways in all.chunk_by_mut(|left, right| left.site == right.site) {
+            judge_orders(gateways, |site| orders.log(site));
         }
     }
 

@@ -1,4 +1,4 @@
-//! `sluice fleet status --serve`: follows the topic, and serves the page and `/metrics`.
+//! `sluice fleet status --serve`: follows the topics, and serves the page and `/metrics`.
 //!
 //! Invariants        1. a client never waits for the centre. 2. threads, the size of a request and
 //!                      the time of a connection are bounded.
@@ -14,7 +14,7 @@ use daemon_config::HostPort;
 use daemon_console::terminal::complain;
 use daemon_runtime::lock::lock;
 use daemon_runtime::metrics::prometheus::CONTENT_TYPE;
-use fleet_status::Gateway;
+use fleet_status::{Gateway, Invocation, Observation};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
@@ -25,6 +25,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use web::pages::fleet::Listing;
 
+use super::order_topics::OrderTopics;
 use super::page::{self, Guard, PLAIN_TEXT};
 use super::reader::Fleet;
 use super::{StatusArguments, metrics};
@@ -37,9 +38,6 @@ use daemon_console::interrupt::Interrupt;
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Age of the last read at which the centre counts as down, also if a read still hangs.
-const STALE_AFTER: Duration = Duration::from_secs(60);
-
 /// Connections that are served at once; further ones wait in the listener's backlog. A browser
 /// opens up to six, and may leave some idle.
 const WORKERS: usize = 32;
@@ -51,50 +49,63 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_BYTES_MAX: usize = 32 << 10;
 
 /// The result of the last read that has succeeded.
+#[derive(Default)]
 struct Snapshot {
-    read_at: Instant,
-    read_at_ms: i64,
-    metrics: Bytes,
+    /// `None` while the topic does not exist.
+    metrics: Option<Bytes>,
     gateways: Vec<Arc<Gateway>>,
 }
 
 /// What the reader leaves for the clients.
 #[derive(Clone, Default)]
 struct Latest {
-    snapshot: Option<Arc<Snapshot>>,
+    snapshot: Arc<Snapshot>,
+    observation: Observation,
     /// Why the last read has failed.
     fault: Option<String>,
+    invocation: Arc<Invocation>,
+}
+
+/// The connection to the centre, and what has been read there.
+#[derive(Default)]
+struct Reader {
+    cluster: Option<Cluster>,
+    fleet: Fleet,
+    orders: OrderTopics,
 }
 
 pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(), CommandError> {
     let interrupt = Interrupt::watch()?;
     let failed = |error: io::Error| CommandError::Usage(format!("--serve {address}: {error}"));
-    let latest = Arc::new(Mutex::new(Latest::default()));
+    let mut last = Latest {
+        invocation: Arc::new(arguments.invocation()),
+        ..Latest::default()
+    };
+    let latest = Arc::new(Mutex::new(last.clone()));
     let bound = listen(address, &latest).map_err(failed)?;
     complain(format_args!(
         "serving http://{bound}/ and http://{bound}/metrics"
     ));
-    let (mut fleet, mut cluster, mut last) = (Fleet::default(), None, Latest::default());
+    let (mut reader, mut logged) = (Reader::default(), None);
     while !interrupt.is_raised() {
-        let fault = match read(arguments, &mut cluster, &mut fleet) {
-            Ok(true) => None,
-            Ok(false) => Some(format!("topic {} does not exist", arguments.topic)),
-            Err(error) => Some(error.to_string()),
+        let read = reader.read(arguments);
+        let read_at = Instant::now();
+        last.fault = read.as_ref().err().map(ClientError::to_string);
+        let problem = match read {
+            Ok(exists) => {
+                last.observation.handle_read(now_ms());
+                last.snapshot = Arc::new(reader.snapshot(exists, &last.observation));
+                (!exists).then(|| format!("topic {} does not exist", arguments.topic))
+            }
+            Err(_) => {
+                last.observation.handle_failure(now_ms());
+                last.fault.clone()
+            }
         };
-        if let Some(fault) = fault.as_ref().filter(|_| fault != last.fault) {
-            complain(format_args!("{fault}; retrying"));
+        if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
+            complain(format_args!("{problem}; retrying"));
         }
-        let (read_at, read_at_ms) = (Instant::now(), now_ms());
-        if fault.is_none() {
-            let gateways = fleet.by_name();
-            last.snapshot = Some(Arc::new(Snapshot {
-                read_at,
-                read_at_ms,
-                metrics: metrics::render(&gateways, fleet.skipped_records, read_at_ms).into(),
-                gateways,
-            }));
-        }
-        last.fault = fault;
+        logged = problem;
         lock(&latest).clone_from(&last);
         while read_at.elapsed() < READ_INTERVAL && !interrupt.is_raised() {
             std::thread::sleep(SIGNAL_INTERVAL);
@@ -103,18 +114,40 @@ pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(),
     Ok(())
 }
 
-/// Reads what is new; returns whether the topic exists. After a failure the next read reconnects.
-fn read(
-    arguments: &StatusArguments,
-    kept: &mut Option<Cluster>,
-    fleet: &mut Fleet,
-) -> Result<bool, ClientError> {
-    let mut cluster = kept
-        .take()
-        .map_or_else(|| arguments.options.connect(), Ok)?;
-    let exists = fleet.read(&mut cluster, &arguments.topic)?;
-    *kept = Some(cluster);
-    Ok(exists)
+impl Reader {
+    /// Reads what is new; returns whether the topic exists. A kept connection may have been closed,
+    /// which is no outage, so only the failure of a new one counts.
+    fn read(&mut self, arguments: &StatusArguments) -> Result<bool, ClientError> {
+        if let Some(kept) = self.cluster.take()
+            && let Ok(exists) = self.read_at(kept, &arguments.topic)
+        {
+            return Ok(exists);
+        }
+        self.read_at(arguments.options.connect()?, &arguments.topic)
+    }
+
+    /// Keeps the connection if it succeeds.
+    fn read_at(&mut self, mut cluster: Cluster, topic: &str) -> Result<bool, ClientError> {
+        let mut exists = self.fleet.read(&mut cluster, topic)?;
+        let started = Instant::now();
+        self.orders.read(&mut cluster, self.fleet.fleet_sites())?;
+        // The first read of all orders can take long, which must make no gateway silent.
+        if started.elapsed() > READ_INTERVAL {
+            exists = self.fleet.read(&mut cluster, topic)?;
+        }
+        self.fleet.judge_orders(&self.orders);
+        self.cluster = Some(cluster);
+        Ok(exists)
+    }
+
+    fn snapshot(&self, has_topic: bool, observation: &Observation) -> Snapshot {
+        let (gateways, skipped_records) = (self.fleet.by_name(), self.fleet.skipped_records);
+        let render = || metrics::render(&gateways, skipped_records, observation).into();
+        Snapshot {
+            metrics: has_topic.then(render),
+            gateways,
+        }
+    }
 }
 
 /// Serves clients on a thread of its own, until the process ends.
@@ -153,7 +186,8 @@ async fn accept(listener: Arc<TcpListener>, guard: Arc<Guard>, latest: Arc<Mutex
         };
         let (guard, latest) = (Arc::clone(&guard), Arc::clone(&latest));
         let service = service_fn(move |request| {
-            let last = lock(&latest).clone();
+            let mut last = lock(&latest).clone();
+            last.observation.handle_time(now_ms());
             ready(Ok::<_, Infallible>(respond(&request, &guard, &last)))
         });
         let connection = server.serve_connection(TokioIo::new(stream), service);
@@ -163,22 +197,23 @@ async fn accept(listener: Arc<TcpListener>, guard: Arc<Guard>, latest: Arc<Mutex
 }
 
 fn respond(request: &Request<Incoming>, guard: &Guard, last: &Latest) -> Response<Full<Bytes>> {
-    let snapshot = last.snapshot.as_deref();
-    let is_fresh = snapshot.is_some_and(|snapshot| snapshot.read_at.elapsed() < STALE_AFTER);
-    let unanswered = (!is_fresh).then_some("it has not responded yet");
-    let fault = last.fault.as_deref().or(unanswered);
     let found = match (request.method() == Method::GET, request.uri().path()) {
         (false, _) => None,
         (true, "/metrics") => {
-            let text = match snapshot.filter(|_| fault.is_none()) {
-                Some(snapshot) => snapshot.metrics.clone(),
-                None => metrics::render_outage().into(),
+            let text = match &last.snapshot.metrics {
+                Some(text) if last.observation.is_current() => text.clone(),
+                Some(_) | None => metrics::render_outage().into(),
             };
             Some(page::response(StatusCode::OK, CONTENT_TYPE, text))
         }
         (true, _) => {
-            let read = snapshot.map(|snapshot| (snapshot.read_at_ms, snapshot.gateways.as_slice()));
-            page::respond(request, guard, &Listing { read, fault })
+            let listing = Listing {
+                gateways: &last.snapshot.gateways,
+                observation: &last.observation,
+                fault: last.fault.as_deref(),
+                invocation: &last.invocation,
+            };
+            page::respond(request, guard, &listing)
         }
     };
     found.unwrap_or_else(|| {

@@ -2,28 +2,36 @@
 
 use std::io::{self, Write};
 
-use fleet_status::Gateway;
-use web::fleet_site::{figures, headline, last_report, old_note, title};
-
 use daemon_cli::command::tools::finding_lines;
 use daemon_console::terminal::stdout;
+use fleet_status::{Gateway, Invocation, Observation};
+use web::fleet_site::{figures, headline, last_report, old_note, order_line, title};
 
 /// Prints the gateways of one site.
-pub(super) fn print(site: &str, gateways: &[&Gateway], now_ms: i64) -> io::Result<()> {
-    let mut out = stdout();
-    writeln!(out, "{}", headline(site, gateways, now_ms))?;
+pub(super) fn print(
+    site: &str,
+    gateways: &[&Gateway],
+    observation: &Observation,
+    invocation: &Invocation,
+) -> io::Result<()> {
+    let (mut out, now_ms) = (stdout(), observation.now_ms());
+    writeln!(out, "{}", headline(site, gateways, observation))?;
+    if let Some(line) = order_line(gateways, observation, invocation) {
+        writeln!(out, "{line}")?;
+    }
     for gateway in gateways {
-        let state = gateway.state(now_ms).name();
+        let state = gateway.state(observation).name();
         let report = last_report(gateway, now_ms);
         writeln!(out, "\n{}: {state}, {report}", title(gateway))?;
-        if let Some(silence) = gateway.silence(now_ms) {
+        if let Some(silence) = gateway.silence(observation, invocation) {
             writeln!(out, "\n{}", finding_lines(&[silence]))?;
             writeln!(out, "\n{}", old_note(gateway, now_ms))?;
         }
         if !gateway.findings.is_empty() {
-            writeln!(out, "\n{}", finding_lines(&gateway.advised_findings()))?;
+            let findings = gateway.advised_findings(invocation);
+            writeln!(out, "\n{}", finding_lines(&findings))?;
         }
-        for note in gateway.notes() {
+        for note in gateway.notes(invocation) {
             writeln!(out, "{note}")?;
         }
         writeln!(out)?;

@@ -57,6 +57,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, c
     let profile = profile.unwrap_or_default();
     login.has_default_brokers = login::has_default_brokers(&matches, &profile);
     login.admin_refusal = login::admin_refusal(&matches, &profile);
+    login.arguments = login::connection_arguments(&matches);
     login.install();
     match matches.subcommand() {
         Some(("config", config)) => {

@@ -2,7 +2,7 @@
 //!
 //! They are plain text, which the page and the terminal escape.
 
-use fleet_status::{Gateway, Settings, State, order_date, time_text};
+use fleet_status::{Gateway, Invocation, Observation, OrderState, Settings, State, order_date, time_text};
 use health::wear::life_text;
 
 use crate::units::{age, bytes, count, duration, records_noun, time};
@@ -26,8 +26,12 @@ type Reading = Option<(String, String)>;
 
 /// The verdict on a site, in one sentence.
 #[must_use]
-pub fn headline(site: &str, gateways: &[&Gateway], now_ms: i64) -> String {
-    let states = Vec::from_iter(gateways.iter().map(|gateway| gateway.state(now_ms)));
+pub fn headline(site: &str, gateways: &[&Gateway], observation: &Observation) -> String {
+    if !observation.is_current() {
+        return format!("The state of {site} is unknown.");
+    }
+    let states = Vec::from_iter(gateways.iter().map(|gateway| gateway.state(observation)));
+    let order = (gateways.first()).and_then(|gateway| gateway.order_state(observation));
     let silent_count = states
         .iter()
         .filter(|state| **state == State::Silent)
@@ -45,8 +49,32 @@ pub fn headline(site: &str, gateways: &[&Gateway], now_ms: i64) -> String {
         }
         Some(State::Error) => format!("{site} is unhealthy."),
         Some(State::Warning) => format!("{site} needs attention."),
+        Some(State::Unknown) => {
+            format!("The state of {site} is unknown until it reports again.")
+        }
+        Some(State::Ok) if order == Some(OrderState::Waiting) => {
+            format!("{site} has yet to apply its newest order.")
+        }
         Some(State::Ok) | None => format!("All is well at {site}."),
     }
+}
+
+/// What became of the site's newest ordered settings, and why; `None` if it was never sent any.
+#[must_use]
+pub fn order_line(
+    gateways: &[&Gateway],
+    observation: &Observation,
+    invocation: &Invocation,
+) -> Option<String> {
+    let gateway = gateways.first()?;
+    let order = gateway.newest_order(observation)?;
+    let date = order.serial.map(order_date);
+    let date = date.map_or_else(String::new, |date| format!(", of {date} UTC"));
+    let state = order.state.name();
+    Some(match gateway.reword(&order.reason, invocation).as_str() {
+        "" => format!("Newest order{date}: {state}."),
+        reason => format!("Newest order{date}: {state} ({reason})."),
+    })
 }
 
 /// Its machine and its node id.
@@ -64,7 +92,7 @@ pub fn last_report(gateway: &Gateway, now_ms: i64) -> String {
     format!("last report {}", age(now_ms, gateway.seen_ms))
 }
 
-/// Introduces the findings and figures of a silent gateway.
+/// Introduces the findings and figures of a gateway that is silent, or whose state is unknown.
 #[must_use]
 pub fn old_note(gateway: &Gateway, now_ms: i64) -> String {
     let age = duration(gateway.age_seconds(now_ms) as f64);

@@ -169,6 +169,26 @@ pub fn has_default_brokers(matches: &ArgMatches, profile: &Profile) -> bool {
         && !profile.contains_key("brokers")
 }
 
+/// The flags for the brokers and the login that the call or its variables give, as arguments.
+/// Those of OAuth are left out, because their values may hold secrets.
+pub fn connection_arguments(matches: &ArgMatches) -> Vec<String> {
+    let flags = FLAGS.into_iter().map(|(name, ..)| (name, id(name)));
+    let mut arguments = Vec::new();
+    for (name, id) in flags.chain([("brokers", "brokers".to_owned())]) {
+        if source(matches, &id).is_none_or(|from| from == ValueSource::DefaultValue) {
+            continue;
+        }
+        let values = leaf(matches).get_raw(&id).into_iter().flatten();
+        for text in values.filter(|text| !text.is_empty()) {
+            match name {
+                "tls" => arguments.push(format!("--tls={}", text.display())),
+                _ => arguments.extend([format!("--{name}"), text.display().to_string()]),
+            }
+        }
+    }
+    arguments
+}
+
 /// Where the value of a flag is from; `None` if the command lacks the flag or its value.
 fn source(matches: &ArgMatches, flag: &str) -> Option<ValueSource> {
     let leaf = leaf(matches);

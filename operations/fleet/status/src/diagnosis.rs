@@ -5,7 +5,8 @@ use fleet::renewal::Phase;
 use health::text::{count, duration};
 use health::{Finding, Status};
 
-use crate::{Gateway, State, time_text};
+use crate::shell::is_plain_name;
+use crate::{Gateway, Invocation, Observation, State, time_text};
 
 /// The name of the finding that a gateway has stopped reporting.
 const SILENT: &str = "silent";
@@ -16,9 +17,10 @@ const SILENT_ADVICE: &str = "check its power and its link, and that the centre s
 impl Gateway {
     /// The names of its present problems. Those of a silent gateway may have ended long ago.
     #[must_use]
-    pub fn problem_names(&self, now_ms: i64) -> Vec<&str> {
-        match self.state(now_ms) {
+    pub fn problem_names(&self, observation: &Observation) -> Vec<&str> {
+        match self.state(observation) {
             State::Silent => vec![SILENT],
+            State::Unknown => Vec::new(),
             State::Error | State::Warning | State::Ok => {
                 Vec::from_iter(self.findings.iter().map(|finding| finding.name.as_str()))
             }
@@ -27,17 +29,19 @@ impl Gateway {
 
     /// Whether the problem with this name is more than a warning.
     #[must_use]
-    pub fn is_failure(&self, name: &str, now_ms: i64) -> bool {
+    pub fn is_failure(&self, name: &str, observation: &Observation) -> bool {
         let mut named = self.findings.iter().filter(|finding| finding.name == name);
-        self.state(now_ms) == State::Silent || named.any(|finding| finding.status == Status::Failed)
+        self.state(observation) == State::Silent
+            || named.any(|finding| finding.status == Status::Failed)
     }
 
     /// The finding of a silent gateway: since when, and what to check.
     #[must_use]
-    pub fn silence(&self, now_ms: i64) -> Option<Finding> {
-        if self.state(now_ms) != State::Silent {
+    pub fn silence(&self, observation: &Observation, invocation: &Invocation) -> Option<Finding> {
+        if self.state(observation) != State::Silent {
             return None;
         }
+        let now_ms = observation.now_ms();
         let mut detail = format!(
             "no status record has arrived since {} UTC, {} ago",
             time_text(self.seen_ms),
@@ -47,42 +51,65 @@ impl Gateway {
             let time = time_text(expiry_ms);
             detail += &format!("; one of its certificates expired at {time} UTC");
         }
-        let site = if self.has_plain_name() {
-            self.site.as_str()
-        } else {
-            "SITE"
+        let paused = self.paused_mirror.as_deref();
+        let advice = match paused.filter(|name| is_plain_name(name)) {
+            Some(mirror) => {
+                detail += &format!("; an order has paused its mirror {mirror}");
+                self.reword(&format!("run `sluice mirror resume {mirror}`"), invocation)
+            }
+            None => self.silence_advice(invocation),
         };
-        let advice = format!(
-            "{SILENT_ADVICE}; if the gateway is retired, remove it at the centre with `echo \
-             '{{\"key\":\"{site}/{}\",\"value\":null}}' | sluice produce sluice-fleet -f json`",
-            self.node
-        );
         Some(Finding::failed(SILENT, detail).advise(&advice))
     }
 
-    /// The findings of its last record. If the site takes orders, the advice names those.
+    /// For a silence of unknown cause.
+    fn silence_advice(&self, invocation: &Invocation) -> String {
+        let mut advice = SILENT_ADVICE.to_owned();
+        if self.takes_orders() {
+            let mirror = self.mirror.as_deref().filter(|name| is_plain_name(name));
+            let commands = format!(
+                "; `sluice mirror status` shows that, and `sluice mirror resume {}` ends a pause",
+                mirror.unwrap_or("MIRROR")
+            );
+            advice += &self.reword(&commands, invocation);
+        }
+        let site = Some(self.site.as_str()).filter(|name| is_plain_name(name));
+        let removal = invocation.removal(&format!("{}/{}", site.unwrap_or("SITE"), self.node));
+        format!("{advice}; if the gateway is retired, remove it at the centre with `{removal}`")
+    }
+
+    /// Its findings. If the site takes orders, their commands are those.
     #[must_use]
-    pub fn advised_findings(&self) -> Vec<Finding> {
-        let reword = |text: &str| match self.takes_orders() {
-            true => for_centre(text, &self.site),
-            false => quote_command(text),
-        };
+    pub fn advised_findings(&self, invocation: &Invocation) -> Vec<Finding> {
+        let reword = |text: &str| self.reword(text, invocation);
         let reworded = self.findings.iter().map(|finding| Finding {
+            name: finding.name.clone(),
+            status: finding.status,
+            detail: reword(&finding.detail),
             advice: finding.advice.as_deref().map(reword),
-            ..finding.clone()
         });
         reworded.collect()
     }
 
+    /// A text from the gateway, with commands that the operator can run.
+    #[must_use]
+    pub fn reword(&self, text: &str, invocation: &Invocation) -> String {
+        let site = self.fleet_site();
+        match self.takes_orders() {
+            true => invocation.complete(&for_centre(text, site), site),
+            false => quote_command(text),
+        }
+    }
+
     /// The sentences below its findings.
     #[must_use]
-    pub fn notes(&self) -> Vec<String> {
+    pub fn notes(&self, invocation: &Invocation) -> Vec<String> {
         let mut advice = self
             .findings
             .iter()
             .filter_map(|finding| finding.advice.as_deref());
         let has_command = advice.any(|text| quote_command(text).contains('`'));
-        let mut notes = Vec::from_iter(self.omission_note());
+        let mut notes = Vec::from_iter(self.omission_note(invocation));
         if has_command && !self.takes_orders() {
             notes.push("It takes no orders, so run these commands on the gateway.".to_owned());
         }
@@ -90,9 +117,9 @@ impl Gateway {
     }
 
     /// Says how to see the findings that its record only counts.
-    pub(crate) fn omission_note(&self) -> Option<String> {
+    pub(crate) fn omission_note(&self, invocation: &Invocation) -> Option<String> {
         let command = match self.takes_orders() {
-            true => for_centre("`sluice status`", &self.site),
+            true => self.reword("`sluice status`", invocation),
             false => "`sluice status` on the gateway".to_owned(),
         };
         let omitted = match (self.omitted_findings, self.has_only_problem) {
@@ -103,18 +130,15 @@ impl Gateway {
         Some(format!("{omitted}; {command} shows all."))
     }
 
-    fn takes_orders(&self) -> bool {
-        let has_keys = match &self.renewal {
+    /// Whether it has `fleet.keys`.
+    pub(crate) fn has_keys(&self) -> bool {
+        match &self.renewal {
             Some(renewal) => renewal.state != Phase::NoOrders,
             None => self.serial.is_some(),
-        };
-        has_keys && self.has_plain_name()
+        }
     }
 
-    /// Whether the name of its site is safe in a command that the operator copies.
-    fn has_plain_name(&self) -> bool {
-        let is_legal =
-            |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
-        self.site.chars().all(is_legal) && !self.site.starts_with('-')
+    fn takes_orders(&self) -> bool {
+        self.has_keys() && is_plain_name(self.fleet_site())
     }
 }

@@ -4,6 +4,7 @@
 
 use std::cmp::Reverse;
 
+use fleet::refusal::RefusedOrder;
 use fleet::renewal;
 use fleet::rollout::{Backlog, Level, NodeStatus};
 use health::text::duration;
@@ -11,9 +12,10 @@ use health::wear::Life;
 use health::{Finding, Status};
 use serde_json::Value;
 
-use crate::Settings;
-use crate::findings::{mark_cut, select};
+use crate::findings::{mark_cut, select, shorten};
 use crate::limits::{PROBLEM_BYTES_MAX, TEXT_CHARS_MAX, VALUE_BYTES_MAX};
+use crate::observation::seconds;
+use crate::{NewestOrder, Observation, OrderState, Settings};
 
 /// The name of the one problem that a release before 0.7.0 sends.
 const UNNAMED_PROBLEM: &str = "other";
@@ -47,13 +49,15 @@ pub enum State {
     Error,
     /// A check warns.
     Warning,
+    /// The centre cannot be read, or it has not reported since that was so.
+    Unknown,
     /// All is well.
     Ok,
 }
 
 impl State {
     /// The worst first.
-    pub const ALL: [Self; 4] = [Self::Silent, Self::Error, Self::Warning, Self::Ok];
+    pub const ALL: [Self; 5] = [Self::Silent, Self::Error, Self::Warning, Self::Unknown, Self::Ok];
 
     /// Its name in tables, JSON and metrics.
     #[must_use]
@@ -62,6 +66,7 @@ impl State {
             Self::Silent => "silent",
             Self::Error => "error",
             Self::Warning => "warning",
+            Self::Unknown => "unknown",
             Self::Ok => "ok",
         }
     }
@@ -72,6 +77,16 @@ impl State {
 pub struct Gateway {
     /// The name of its site.
     pub site: String,
+    /// Its `fleet.site`, if that is another name.
+    fleet_site: Option<String>,
+    /// The mirror that sends its records, which 0.8.0 does not name.
+    pub(crate) mirror: Option<String>,
+    /// That mirror, if an order has paused it since the record.
+    pub(crate) paused_mirror: Option<String>,
+    /// The refusal that it reports, which 0.8.0 does not.
+    pub(crate) refusal: Option<RefusedOrder>,
+    /// What the centre concludes from that and from the topic of orders.
+    pub(crate) order: Option<NewestOrder>,
     /// Its node id.
     pub node: u32,
     /// The name of the machine, which 0.3.0 does not send.
@@ -88,17 +103,18 @@ pub struct Gateway {
     pub modules: Vec<(String, String)>,
     /// When the first of its certificates expires, in seconds since 1970.
     expiry_seconds: Option<u64>,
-    lacks_settings: bool,
+    pub(crate) lacks_settings: bool,
     /// Differs between processes. Release 0.4.0 does not send it.
     run: Option<u64>,
     twin: Option<Twin>,
     overdue: Backlog,
-    /// The number of findings that need attention.
+    /// The number of findings that need attention, without a refusal.
     problems: u64,
     /// The record's timestamp, which the centre has set.
     pub seen_ms: i64,
     /// Its release.
     pub version: String,
+    /// Without a refusal.
     health: State,
     /// What it reports, and what only the centre can see: a second gateway and a wrong clock.
     pub findings: Vec<Finding>,
@@ -156,6 +172,12 @@ fn decode_renewal(value: &Value) -> Option<renewal::Status> {
     Some(status)
 }
 
+fn decode_refusal(value: &Value) -> Option<RefusedOrder> {
+    let mut refusal: RefusedOrder = serde_json::from_value(value.clone()).ok()?;
+    refusal.reason = shorten(&refusal.reason, fleet::limits::REASON_BYTES_MAX);
+    Some(refusal)
+}
+
 fn decode_modules(value: &Value) -> Vec<(String, String)> {
     let listed = value.get("modules").and_then(Value::as_object);
     let decode = |(name, hash): (&String, &Value)| Some((plain(name), plain(hash.as_str()?)));
@@ -190,7 +212,7 @@ fn decode_problem(problem: String, health: State) -> Finding {
         name: UNNAMED_PROBLEM.to_owned(),
         status: match health {
             State::Error => Status::Failed,
-            State::Silent | State::Warning | State::Ok => Status::Warning,
+            State::Silent | State::Warning | State::Unknown | State::Ok => Status::Warning,
         },
         detail: match problem.chars().count() == PROBLEM_BYTES_MAX {
             true => mark_cut(&problem),
@@ -229,6 +251,11 @@ impl Gateway {
         let offset_ms = clock_ms.map(|clock_ms| clock_ms.saturating_sub(seen_ms));
         let mut gateway = Self {
             site,
+            fleet_site: text("fleet_site"),
+            mirror: text("mirror"),
+            paused_mirror: None,
+            refusal: value.get("refusal").and_then(decode_refusal),
+            order: None,
             node,
             host: text("host"),
             revision: number("revision"),
@@ -261,8 +288,33 @@ impl Gateway {
             clock_offset_seconds: offset_ms.map(|ms| ms.saturating_add(500).div_euclid(1000)),
             is_clock_synchronized: value.get("ntp").and_then(Value::as_bool),
         };
+        gateway.remove_refusal();
         gateway.findings.extend(gateway.clock_finding());
         Some(gateway)
+    }
+
+    /// Takes its own warning about a refusal out of its health. A rollout does not count that, and
+    /// the centre may know of a later order.
+    fn remove_refusal(&mut self) {
+        let is_refusal = |finding: &Finding| finding.name == fleet::refusal::CHECK;
+        let warns = (self.refusal.as_ref()).is_some_and(|refusal| !refusal.is_superseded);
+        if let Some(index) = self.findings.iter().position(is_refusal) {
+            self.findings.remove(index);
+        } else if warns && self.omitted_findings > 0 {
+            self.omitted_findings -= 1;
+        } else {
+            return;
+        }
+        self.problems = self.problems.saturating_sub(1);
+        if self.findings.is_empty() && self.omitted_findings == 0 {
+            self.health = State::Ok;
+        }
+    }
+
+    /// The name of its site in orders.
+    #[must_use]
+    pub fn fleet_site(&self) -> &str {
+        self.fleet_site.as_deref().unwrap_or(&self.site)
     }
 
     /// Compares it with the previous record of its key. After a restart or a replacement, the new
@@ -308,26 +360,34 @@ impl Gateway {
     /// The time since its last record.
     #[must_use]
     pub fn age_seconds(&self, now_ms: i64) -> u64 {
-        u64::try_from(now_ms.saturating_sub(self.seen_ms).div_euclid(1000)).unwrap_or(0)
+        seconds(now_ms.saturating_sub(self.seen_ms))
     }
 
-    /// How it is at this time.
+    /// How it is, as far as the reads of the centre tell.
     #[must_use]
-    pub fn state(&self, now_ms: i64) -> State {
-        if self.age_seconds(now_ms) > self.ttl_seconds {
+    pub fn state(&self, observation: &Observation) -> State {
+        if observation.observed_seconds(self.seen_ms) > self.ttl_seconds {
             return State::Silent;
         }
-        match self.wrong_clock_seconds() {
-            Some(_) => self.health.min(State::Warning),
-            None => self.health,
+        if !observation.is_current() {
+            return State::Unknown;
         }
+        let has_refused = self.order_state(observation) == Some(OrderState::Refused);
+        let at_best = if has_refused || self.wrong_clock_seconds().is_some() {
+            State::Warning
+        } else if observation.confirms(self.seen_ms, self.ttl_seconds) {
+            State::Ok
+        } else {
+            State::Unknown
+        };
+        self.health.min(at_best)
     }
 
     /// A sort key that puts the worst first: by state, then by lag.
     #[must_use]
-    pub fn urgency(&self, now_ms: i64) -> impl Ord + use<> {
+    pub fn urgency(&self, observation: &Observation) -> impl Ord + use<> {
         (
-            self.state(now_ms),
+            self.state(observation),
             Reverse((self.lag_seconds, self.lag_records)),
         )
     }
@@ -338,9 +398,14 @@ impl Gateway {
         self.findings.first().map(|finding| finding.detail.as_str())
     }
 
-    /// Where the site settings in force are from.
+    /// Where the site settings in force are from. The result of an order precedes the next record.
     #[must_use]
-    pub const fn settings(&self) -> Option<Settings> {
+    pub fn settings(&self) -> Option<Settings> {
+        if let Some(order) = &self.order
+            && order.state == OrderState::InForce
+        {
+            return order.serial.map(Settings::Order);
+        }
         match (self.serial, self.is_changed_locally, self.revision) {
             (Some(serial), Some(true), _) => Some(Settings::ChangedSince(serial)),
             (Some(serial), _, _) => Some(Settings::Order(serial)),
@@ -361,12 +426,12 @@ impl Gateway {
         Some(NodeStatus {
             node: self.node,
             seen_ms: self.seen_ms,
-            is_silent: self.state(now_ms) == State::Silent,
+            is_silent: self.age_seconds(now_ms) > self.ttl_seconds,
             level: match self.health {
                 State::Ok => Level::Ok,
                 State::Warning if download.is_some() && problems == 0 => Level::Ok,
                 State::Warning => Level::Warning,
-                State::Error | State::Silent => Level::Error,
+                State::Error | State::Silent | State::Unknown => Level::Error,
             },
             problems,
             problem: worst.map(|finding| finding.detail.clone()),

@@ -29,3 +29,20 @@ const _: () =
 
 // JSON may double a text that has no control characters, and the other fields need space too.
 const _: () = assert!(3 * FINDINGS_BYTES_MAX <= VALUE_BYTES_MAX);
+
+/// Milliseconds between two reads of the centre above which it counts as unreadable, also if a
+/// read only hangs. The page's server reads every five seconds.
+pub const READ_GAP_MS_MAX: i64 = 20_000;
+
+/// Outages of the centre that a reader remembers. Earlier ones count towards silence again.
+pub const OUTAGES_MAX: usize = 1024;
+
+/// Milliseconds after the result of a pause within which a status record may still arrive. A later
+/// one shows that the pause has ended.
+pub const PAUSE_DELAY_MS_MAX: i64 = 10_000;
+
+/// Gateways of one site whose bundles the centre follows. Further ones are not shown as waiting.
+pub const BUNDLE_KEYS_MAX: usize = 64;
+
+/// Digits from which a search finds a module by its hash. Fewer would match by chance.
+pub const HASH_DIGITS_MIN: usize = 4;

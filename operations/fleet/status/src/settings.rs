@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::time_text;
+use crate::format_time;
 
 /// The source of the settings. A serial is the signer's clock in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,12 +18,13 @@ pub enum Settings {
 }
 
 impl Settings {
-    /// The name under which the overview counts it. The orders of one minute count as one, because
-    /// commands before 0.7.0 read their clock for each site.
+    /// The name under which the overview counts it. That of an order has all digits of its serial,
+    /// so that no two orders count as one.
     #[must_use]
     pub fn group(self) -> String {
         match self {
-            Self::Files | Self::Order(_) => self.to_string(),
+            Self::Files => self.to_string(),
+            Self::Order(serial) => format!("order {}", signed_at(serial, "%Y-%m-%d %H:%M:%S%.3f")),
             Self::Revision(_) => "applied at the site".to_owned(),
             Self::ChangedSince(_) => "changed since an order".to_owned(),
         }
@@ -46,5 +47,10 @@ impl fmt::Display for Settings {
 /// When the order with this serial was signed.
 #[must_use]
 pub fn order_date(serial: u64) -> String {
-    i64::try_from(serial).map_or_else(|_| serial.to_string(), time_text)
+    signed_at(serial, "%Y-%m-%d %H:%M:%S")
+}
+
+fn signed_at(serial: u64, pattern: &str) -> String {
+    let time_ms = i64::try_from(serial);
+    time_ms.map_or_else(|_| serial.to_string(), |ms| format_time(ms, pattern))
 }

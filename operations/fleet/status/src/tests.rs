@@ -1,11 +1,14 @@
 //! Records of this release, of earlier ones and of a site that writes anything.
 
+mod orders;
+mod outages;
+
 use health::{Finding, Status};
 use serde_json::{Value, json};
 
 use crate::findings::{select, shorten};
 use crate::limits::{FINDINGS_BYTES_MAX, SENTENCE_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::{Gateway, Settings, State};
+use crate::{Gateway, Invocation, Observation, Settings, State};
 
 /// 2027-01-04 01:46:20 UTC
 const NOW_MS: i64 = 1_799_027_180_682;
@@ -23,6 +26,13 @@ fn gateway(site: &str, fields: &Value) -> Gateway {
     Gateway::decode(key.as_bytes(), &record(fields), NOW_MS, Some(NOW_MS)).unwrap()
 }
 
+fn invocation() -> Invocation {
+    Invocation {
+        topic: "sluice-fleet".to_owned(),
+        ..Invocation::default()
+    }
+}
+
 fn paused() -> Finding {
     Finding::warning("mirror hq", "mirror hq is paused").advise("sluice mirror resume hq")
 }
@@ -34,7 +44,7 @@ fn findings_arrive_whole_and_the_worst_first() {
     let received = gateway("a", &json!({"findings": select(&checks), "problems": 2}));
     assert_eq!(received.findings, [full.clone(), paused()]);
     assert_eq!(received.problem(), Some(full.detail.as_str()));
-    assert_eq!(received.omission_note(), None);
+    assert_eq!(received.omission_note(&invocation()), None);
     assert!(select(&checks[1..2]).is_empty());
 }
 
@@ -86,13 +96,13 @@ fn the_problem_of_an_older_release_becomes_a_finding() {
     assert_eq!(received.findings[0].status, Status::Failed);
     assert!(
         received
-            .omission_note()
+            .omission_note(&invocation())
             .unwrap()
             .contains("2 more problems")
     );
     let short = gateway("a", &json!({"problem": "the disk is full"}));
     assert_eq!(short.problem(), Some("the disk is full"));
-    assert!(short.omission_note().unwrap().contains("no advice"));
+    assert!(short.omission_note(&invocation()).unwrap().contains("no advice"));
 }
 
 #[test]
@@ -100,7 +110,7 @@ fn advice_names_an_order_only_for_a_site_that_takes_them() {
     let advice = |site: &str, state: &str| {
         let fields = json!({"findings": [paused()], "renewal": {"state": state}});
         gateway(site, &fields)
-            .advised_findings()
+            .advised_findings(&invocation())
             .remove(0)
             .advice
             .unwrap()
@@ -110,7 +120,7 @@ fn advice_names_an_order_only_for_a_site_that_takes_them() {
         "`sluice fleet resume plant-7 hq`"
     );
     let local = gateway("a", &json!({"findings": [paused()]}));
-    assert!(local.notes()[0].ends_with("on the gateway."));
+    assert!(local.notes(&invocation())[0].ends_with("on the gateway."));
     for (site, state) in [
         ("plant-7", "no-orders"),
         ("a; b", "proven"),
@@ -127,16 +137,16 @@ fn a_silent_gateway_says_since_when_and_counts_for_no_other_problem() {
         "a",
         &json!({"findings": [paused()], "expiry": expiry_seconds}),
     );
-    assert_eq!(received.silence(NOW_MS + 900_000), None);
-    assert_eq!(received.problem_names(NOW_MS), ["mirror hq"]);
+    assert_eq!(received.silence(&Observation::at(NOW_MS + 900_000), &invocation()), None);
+    assert_eq!(received.problem_names(&Observation::at(NOW_MS)), ["mirror hq"]);
     let later_ms = NOW_MS + 1_800_000;
-    assert_eq!(received.problem_names(later_ms), ["silent"]);
-    let detail = received.silence(later_ms).unwrap().detail;
+    assert_eq!(received.problem_names(&Observation::at(later_ms)), ["silent"]);
+    let detail = received.silence(&Observation::at(later_ms), &invocation()).unwrap().detail;
     assert!(
         detail.ends_with("since 2027-01-04 01:46 UTC, 30 min ago"),
         "{detail}"
     );
-    let next_day = received.silence(NOW_MS + 86_400_000).unwrap();
+    let next_day = received.silence(&Observation::at(NOW_MS + 86_400_000), &invocation()).unwrap();
     assert!(next_day.detail.ends_with("expired at 2027-01-04 02:46 UTC"));
 }
 
@@ -145,8 +155,8 @@ fn a_wrong_clock_is_a_finding_after_those_of_the_gateway() {
     let value = record(&json!({"findings": [paused()]}));
     let names = |offset_ms: i64| {
         let received = Gateway::decode(b"a/1", &value, NOW_MS, Some(NOW_MS + offset_ms)).unwrap();
-        assert_eq!(received.state(NOW_MS), State::Warning);
-        received.problem_names(NOW_MS).join(", ")
+        assert_eq!(received.state(&Observation::at(NOW_MS)), State::Warning);
+        received.problem_names(&Observation::at(NOW_MS)).join(", ")
     };
     assert_eq!(names(-120_000), "mirror hq");
     assert_eq!(names(-121_000), "mirror hq, clock");
@@ -155,8 +165,8 @@ fn a_wrong_clock_is_a_finding_after_those_of_the_gateway() {
 #[test]
 fn an_order_shows_its_date() {
     let order = Settings::Order(NOW_MS.unsigned_abs());
-    assert_eq!(order.to_string(), "order 2027-01-04 01:46");
-    assert_eq!(
+    assert_eq!(order.to_string(), "order 2027-01-04 01:46:20");
+    assert_ne!(
         Settings::Order(NOW_MS.unsigned_abs() + 7).group(),
         order.group()
     );

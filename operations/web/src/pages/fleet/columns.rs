@@ -1,21 +1,16 @@
-//! The table of the overview: its columns, their order, and the cells of a gateway.
+//! The table of the overview: its columns and their order.
 
 use std::cmp::{Ordering, Reverse};
 
-use fleet_status::findings::shorten;
-use fleet_status::{Gateway, State, time_text};
-use health::wear::life_text;
+use fleet_status::{Gateway, Observation};
 use kafka_lite::order::StableSort;
 use maud::{Html, html};
 
-use super::{OVERVIEW_PATH, site_link};
-use crate::display::{shortened, visible};
-use crate::limits::{FLEET_PROBLEM_BYTES_MAX, FLEET_VERSION_BYTES_MAX};
+use super::OVERVIEW_PATH;
+use super::row::Row;
 use crate::natural_order::compare;
-use crate::pages::{badge, table_with_headings};
+use crate::pages::table_with_headings;
 use crate::query::Query;
-use crate::units;
-use crate::verdict::remote_prose;
 
 /// A column. Its first click puts those gateways first that an operator is looking for.
 struct Column {
@@ -25,15 +20,15 @@ struct Column {
     name: &'static str,
     /// Whether that first order goes from large values to small ones.
     is_descending: bool,
-    /// That order, at a time.
-    compare: fn(&Gateway, &Gateway, i64) -> Ordering,
+    /// That order.
+    compare: fn(&Gateway, &Gateway, &Observation) -> Ordering,
 }
 
 const HEALTH: Column = Column {
     title: "Health",
     name: "health",
     is_descending: false,
-    compare: |left, right, now_ms| left.urgency(now_ms).cmp(&right.urgency(now_ms)),
+    compare: |left, right, observation| left.urgency(observation).cmp(&right.urgency(observation)),
 };
 
 static COLUMNS: [Column; 8] = [
@@ -48,8 +43,8 @@ static COLUMNS: [Column; 8] = [
         title: "Problem",
         name: "problem",
         is_descending: false,
-        compare: |left, right, now_ms| {
-            let name = |gateway| Gateway::problem_names(gateway, now_ms).first().copied();
+        compare: |left, right, observation| {
+            let name = |gateway| Gateway::problem_names(gateway, observation).first().copied();
             known_first(name(left)).cmp(&known_first(name(right)))
         },
     },
@@ -110,18 +105,18 @@ impl Sorting {
     }
 
     /// Equal gateways keep their order.
-    pub(super) fn sort(&self, gateways: &mut [&Gateway], now_ms: i64) {
+    pub(super) fn sort(&self, gateways: &mut [&Gateway], observation: &Observation) {
         gateways.stable_sort_by(|left, right| match self.is_reversed {
-            true => (self.column.compare)(right, left, now_ms),
-            false => (self.column.compare)(left, right, now_ms),
+            true => (self.column.compare)(right, left, observation),
+            false => (self.column.compare)(left, right, observation),
         });
     }
 
     /// The table of these gateways, whose headings are links that sort it.
-    pub(super) fn table(&self, query: &Query, gateways: &[&Gateway], now_ms: i64) -> Html {
+    pub(super) fn table(&self, query: &Query, gateways: &[&Gateway], observation: &Observation) -> Html {
         let titles = COLUMNS.each_ref().map(|column| column.title);
         let headings = html! { @for column in &COLUMNS { (self.heading(query, column)) } };
-        let rows = html! { @for gateway in gateways { (row(gateway, now_ms)) } };
+        let rows = html! { @for gateway in gateways { (Row::new(gateway, observation).html()) } };
         html! { div.gateways { (table_with_headings(&titles, &headings, &rows)) } }
     }
 
@@ -142,52 +137,6 @@ impl Sorting {
                 aria-sort=[is_current.then_some(direction)] {
                 a href=(query.link(OVERVIEW_PATH, &changes)) {
                     (column.title.trim_start_matches('#'))
-                }
-            }
-        }
-    }
-}
-
-fn row(gateway: &Gateway, now_ms: i64) -> Html {
-    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "–".to_owned());
-    let state = gateway.state(now_ms);
-    html! {
-        tr.old[state == State::Silent] {
-            td.name {
-                a href=(site_link(&gateway.site)) { (shortened(&gateway.site)) }
-                small { (shortened(&crate::fleet_site::title(gateway))) }
-            }
-            td { (badge(state.name())) small { (units::age(now_ms, gateway.seen_ms)) } }
-            td.name.problem { (problem(gateway, state)) }
-            td.number {
-                (or_dash(gateway.lag_records.map(units::count)))
-                @if let Some(seconds) = gateway.lag_seconds.filter(|seconds| *seconds > 0) {
-                    small { "oldest " (units::duration(seconds as f64)) }
-                }
-            }
-            td.number { (or_dash(gateway.disk_percent().map(|used| format!("{used}%")))) }
-            td { (or_dash(gateway.flash_life_seconds().map(life_text))) }
-            td { (visible(&shorten(&gateway.version, FLEET_VERSION_BYTES_MAX))) }
-            td.name { (or_dash(gateway.settings().map(|settings| settings.to_string()))) }
-        }
-    }
-}
-
-fn problem(gateway: &Gateway, state: State) -> Html {
-    let worst = gateway
-        .problem()
-        .map(|text| shorten(text, FLEET_PROBLEM_BYTES_MAX));
-    let listed_count = gateway.findings.len().saturating_sub(1) as u64;
-    let other_count = listed_count.saturating_add(gateway.omitted_findings);
-    html! {
-        @if state == State::Silent {
-            "silent since " (time_text(gateway.seen_ms))
-            @if let Some(worst) = &worst { small { "before that: " (remote_prose(worst)) } }
-        } @else if let Some(worst) = &worst {
-            (remote_prose(worst))
-            @if other_count > 0 {
-                small {
-                    a href=(site_link(&gateway.site)) { (health::text::count(other_count, "more problem")) }
                 }
             }
         }

@@ -4,12 +4,13 @@
 
 mod columns;
 mod overview;
+mod row;
 mod selection;
 mod site;
 
 use std::sync::Arc;
 
-use fleet_status::{Gateway, State};
+use fleet_status::{Gateway, Invocation, Observation, State};
 use maud::{DOCTYPE, Html, html};
 
 pub use self::overview::overview;
@@ -28,11 +29,14 @@ pub const SITE_PATH: &str = "/site";
 /// What is known of the fleet.
 #[derive(Clone, Copy, Debug)]
 pub struct Listing<'a> {
-    /// The time of the last successful read of the centre, and its gateways by site and node. They
-    /// are judged at that time, so that an outage of the centre makes none of them silent.
-    pub read: Option<(i64, &'a [Arc<Gateway>])>,
-    /// Why the centre cannot be read now.
+    /// The gateways as of the last successful read of the centre, by site and node.
+    pub gateways: &'a [Arc<Gateway>],
+    /// When the centre was read.
+    pub observation: &'a Observation,
+    /// Why the last read has failed.
     pub fault: Option<&'a str>,
+    /// The flags of the page's server, which the advised commands get.
+    pub invocation: &'a Invocation,
 }
 
 fn page(title: &str, is_overview: bool, listing: &Listing<'_>, content: &Html) -> String {
@@ -71,12 +75,16 @@ fn page(title: &str, is_overview: bool, listing: &Listing<'_>, content: &Html) -
 }
 
 fn fault(listing: &Listing<'_>) -> Html {
+    let read_ms = listing.observation.read_ms();
     html! {
-        @if let Some(fault) = listing.fault {
+        @if read_ms.is_none() && listing.fault.is_none() {
+            p.banner.plain { "Reading the centre…" }
+        } @else if !listing.observation.is_current() {
             p.banner.failed {
-                "Cannot read the centre: " (shortened(fault)) "."
-                @if let Some((read_at_ms, _)) = listing.read {
-                    " This is the list of " (units::time(read_at_ms, units::SECONDS_TIME)) "."
+                "Cannot read the centre: "
+                (shortened(listing.fault.unwrap_or("it has not responded yet"))) "."
+                @if let Some(read_ms) = read_ms {
+                    " This is the list of " (units::time(read_ms, units::SECONDS_TIME)) "."
                 }
             }
         }
@@ -88,6 +96,7 @@ fn verdict(worst: State, content: &Html) -> Html {
     let colour = match worst {
         State::Silent | State::Error => "failed",
         State::Warning => "warning",
+        State::Unknown => "plain",
         State::Ok => "ok",
     };
     html! { div class={ "verdict " (colour) } { (content) } }

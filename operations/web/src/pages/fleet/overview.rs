@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleet_status::{Gateway, State};
+use fleet_status::{Gateway, Observation, OrderState, State};
 use maud::{Html, html};
 
 use super::columns::Sorting;
@@ -15,10 +15,11 @@ use crate::query::Query;
 use crate::units;
 
 /// The facets that have a list of their own, with its title and its text while it is empty.
-const GROUPED: [(Facet, &str, &str); 3] = [
+const GROUPED: [(Facet, &str, &str); 4] = [
     (Facet::Problem, "Problems", "No problems"),
     (Facet::Version, "Versions", "No gateways"),
     (Facet::Settings, "Settings", "None reported"),
+    (Facet::Order, "Newest order", "None sent"),
 ];
 
 /// The page for the parameters `filter`, `sort`, `reverse`, `after`, `groups` and those of the
@@ -26,21 +27,23 @@ const GROUPED: [(Facet, &str, &str); 3] = [
 #[must_use]
 pub fn overview(context: &Context, listing: &Listing<'_>) -> String {
     let query = &context.query;
-    let (now_ms, all) = listing.read.unwrap_or_default();
-    let selection = Selection::new(query, all, now_ms);
+    let (observation, all) = (listing.observation, listing.gateways);
+    let selection = Selection::new(query, all, observation);
     let kept = Facet::ALL
         .map(Facet::parameter)
         .into_iter()
         .chain(["sort", "reverse"]);
+    let has_unknown = (all.iter()).any(|gateway| gateway.state(observation) == State::Unknown);
     let content = html! {
         div #summary data-live {
             @if !all.is_empty() {
-                @if listing.fault.is_none() { (banner(all, now_ms)) }
+                @if observation.is_current() { (banner(all, observation)) }
                 div.groups {
                     @for (facet, title, if_empty) in GROUPED {
                         section aria-label=(title) {
                             h2 { span { (title) } span { "sites" } }
-                            (groups(query, &selection, facet, if_empty))
+                            @let is_unknown = facet == Facet::Problem && has_unknown;
+                            (groups(query, &selection, facet, if is_unknown { "None known" } else { if_empty }))
                         }
                     }
                 }
@@ -55,16 +58,16 @@ pub fn overview(context: &Context, listing: &Listing<'_>) -> String {
                     }
                 }
                 input type="search" name="filter" value=(query.text("filter"))
-                    aria-label="Search" placeholder="Site, machine, problem";
+                    aria-label="Search" placeholder="Site, problem, module";
                 button { "Search" }
             }
         }
         div #gateways data-live {
             @if !all.is_empty() {
-                (states(query, &selection, now_ms))
-                (gateways(context, &selection, now_ms))
+                (states(query, &selection, observation))
+                (gateways(context, &selection, observation))
             } @else {
-                @let title = if listing.read.is_some() { "No gateways" } else { "No gateways are known yet" };
+                @let title = if observation.read_ms().is_some() { "No gateways" } else { "No gateways are known yet" };
                 (empty(title, &html! {
                     "To add one, run " code { "sluice site init SITE --nodes HOST --centre HOST:PORT" }
                     ", and install its bundle with " code { "sudo sluice site join SITE/HOST.tar" }
@@ -90,20 +93,34 @@ fn sites(count: usize) -> String {
 }
 
 /// The verdict on the whole fleet, whatever is selected.
-fn banner(all: &[Arc<Gateway>], now_ms: i64) -> Html {
-    let mut gateways = Vec::from_iter(all.iter().map(|gateway| &**gateway));
-    let total = sites(site_count(&gateways));
-    gateways.retain(|gateway| gateway.state(now_ms) != State::Ok);
-    match gateways.iter().map(|gateway| gateway.state(now_ms)).min() {
-        None => verdict(State::Ok, &html! { h1 { "All is well at " (total) "." } }),
-        Some(worst) => {
-            let unwell = number(site_count(&gateways));
-            verdict(
-                worst,
-                &html! { h1 { "Needs attention: " (unwell) " of " (total) "." } },
-            )
+fn banner(all: &[Arc<Gateway>], observation: &Observation) -> Html {
+    let count = |is_counted: &dyn Fn(&Gateway) -> bool| {
+        let gateways = all.iter().map(|gateway| &**gateway);
+        site_count(&Vec::from_iter(gateways.filter(|gateway| is_counted(gateway))))
+    };
+    let total = sites(count(&|_| true));
+    let unwell = count(&|gateway| gateway.state(observation) < State::Unknown);
+    let unknown = count(&|gateway| gateway.state(observation) == State::Unknown);
+    let worst = all.iter().map(|gateway| gateway.state(observation)).min();
+    let content = html! {
+        @if unwell > 0 {
+            h1 { "Needs attention: " (number(unwell)) " of " (total) "." }
+        } @else if unknown > 0 {
+            h1 { "Unknown: " (number(unknown)) " of " (total) "." }
+        } @else {
+            h1 { "All is well at " (total) "." }
         }
-    }
+        @if unknown > 0 {
+            p { "No report has come from " (sites(unknown)) " since the centre could not be read." }
+        }
+        @for state in [OrderState::Refused, OrderState::Waiting, OrderState::Unknown] {
+            @let in_state = count(&|gateway| gateway.order_state(observation) == Some(state));
+            @if in_state > 0 {
+                p { "The newest order is " (state.name()) " at " (sites(in_state)) "." }
+            }
+        }
+    };
+    verdict(worst.unwrap_or(State::Ok), &content)
 }
 
 /// A link for each value of a facet. That of the chosen value removes the choice.
@@ -153,7 +170,7 @@ fn groups(query: &Query, selection: &Selection<'_>, facet: Facet, if_empty: &str
 }
 
 /// A link for each state, and one that removes each other choice.
-fn states(query: &Query, selection: &Selection<'_>, now_ms: i64) -> Html {
+fn states(query: &Query, selection: &Selection<'_>, observation: &Observation) -> Html {
     let gateways = selection.gateways(Some(Facet::State));
     let choose = |name, value| query.link(OVERVIEW_PATH, &[(name, value), ("after", "")]);
     let current = |value| (value == query.text("state")).then_some("page");
@@ -161,9 +178,12 @@ fn states(query: &Query, selection: &Selection<'_>, now_ms: i64) -> Html {
         nav.chips aria-label="States" {
             a href=(choose("state", "")) aria-current=[current("")] { (number(gateways.len())) " in all" }
             @for state in State::ALL {
-                @let in_state = gateways.iter().filter(|gateway| gateway.state(now_ms) == state);
-                a href=(choose("state", state.name())) aria-current=[current(state.name())] {
-                    (number(in_state.count())) " " (state.name())
+                @let in_state = gateways.iter().filter(|gateway| gateway.state(observation) == state);
+                @let count = in_state.count();
+                @if state != State::Unknown || count > 0 || current(state.name()).is_some() {
+                    a href=(choose("state", state.name())) aria-current=[current(state.name())] {
+                        (number(count)) " " (state.name())
+                    }
                 }
             }
             @for (facet, ..) in GROUPED {
@@ -177,12 +197,12 @@ fn states(query: &Query, selection: &Selection<'_>, now_ms: i64) -> Html {
     }
 }
 
-fn gateways(context: &Context, selection: &Selection<'_>, now_ms: i64) -> Html {
+fn gateways(context: &Context, selection: &Selection<'_>, observation: &Observation) -> Html {
     let query = &context.query;
     let mut gateways = selection.gateways(None);
     let site_count = site_count(&gateways);
     let sorting = Sorting::of(query);
-    sorting.sort(&mut gateways, now_ms);
+    sorting.sort(&mut gateways, observation);
     let (skipped, refusal) = match query.number::<usize>("after") {
         // The list may have shrunk while a later page was open.
         Ok(after) => (
@@ -205,7 +225,7 @@ fn gateways(context: &Context, selection: &Selection<'_>, now_ms: i64) -> Html {
                 "Gateways " (number(skipped + 1)) " to " (number(end))
                 " of " (number(gateways.len())) ", at " (sites(site_count))
             }
-            (sorting.table(query, gateways.get(skipped..end).unwrap_or_default(), now_ms))
+            (sorting.table(query, gateways.get(skipped..end).unwrap_or_default(), observation))
         }
         (context.pager(OVERVIEW_PATH, next.as_deref()))
     }

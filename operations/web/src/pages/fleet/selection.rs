@@ -8,9 +8,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_status::{Gateway, Settings};
+use fleet_status::{Gateway, Observation, Search, Settings};
 use kafka_lite::order::StableSort;
 
+use super::row::Row;
 use crate::natural_order;
 use crate::query::Query;
 
@@ -21,6 +22,7 @@ pub(super) enum Facet {
     Problem,
     Version,
     Settings,
+    Order,
 }
 
 /// The gateways that have one value of a facet.
@@ -36,13 +38,13 @@ pub(super) struct Group<'a> {
 /// The gateways that match the search of a URL.
 pub(super) struct Selection<'a> {
     query: &'a Query,
-    now_ms: i64,
+    observation: &'a Observation,
     /// By site and node.
     found: Vec<&'a Gateway>,
 }
 
 impl Facet {
-    pub(super) const ALL: [Self; 4] = [Self::State, Self::Problem, Self::Version, Self::Settings];
+    pub(super) const ALL: [Self; 5] = [Self::State, Self::Problem, Self::Version, Self::Settings, Self::Order];
 
     /// Its name in a URL.
     pub(super) const fn parameter(self) -> &'static str {
@@ -51,14 +53,15 @@ impl Facet {
             Self::Problem => "problem",
             Self::Version => "version",
             Self::Settings => "settings",
+            Self::Order => "order",
         }
     }
 
-    fn values(self, gateway: &Gateway, now_ms: i64) -> Vec<Cow<'_, str>> {
+    fn values<'a>(self, gateway: &'a Gateway, observation: &Observation) -> Vec<Cow<'a, str>> {
         match self {
-            Self::State => vec![gateway.state(now_ms).name().into()],
+            Self::State => vec![gateway.state(observation).name().into()],
             Self::Problem => gateway
-                .problem_names(now_ms)
+                .problem_names(observation)
                 .into_iter()
                 .map(Cow::from)
                 .collect(),
@@ -66,25 +69,24 @@ impl Facet {
             Self::Settings => {
                 Vec::from_iter(gateway.settings().map(Settings::group).map(Cow::from))
             }
+            Self::Order => {
+                let state = gateway.order_state(observation);
+                Vec::from_iter(state.map(|state| Cow::from(state.name())))
+            }
         }
     }
 }
 
 impl<'a> Selection<'a> {
     /// `all` is ordered by site.
-    pub(super) fn new(query: &'a Query, all: &'a [Arc<Gateway>], now_ms: i64) -> Self {
-        let filter = query.text("filter").to_lowercase();
-        let words = Vec::from_iter(filter.split_whitespace());
+    pub(super) fn new(query: &'a Query, all: &'a [Arc<Gateway>], observation: &'a Observation) -> Self {
         let mut found = Vec::from_iter(all.iter().map(|gateway| &**gateway));
-        if !words.is_empty() {
-            found.retain(|gateway| {
-                let text = searched_text(gateway, now_ms);
-                words.iter().all(|word| text.contains(word))
-            });
+        if let Some(search) = Search::new(query.text("filter")) {
+            found.retain(|gateway| search.matches(&Row::new(gateway, observation).searched()));
         }
         Self {
             query,
-            now_ms,
+            observation,
             found,
         }
     }
@@ -98,17 +100,18 @@ impl<'a> Selection<'a> {
         {
             if let Some(chosen) = self.query.get(facet.parameter()) {
                 gateways
-                    .retain(|gateway| facet.values(gateway, self.now_ms).contains(&chosen.into()));
+                    .retain(|gateway| facet.values(gateway, self.observation).contains(&chosen.into()));
             }
         }
         gateways
     }
 
-    /// Failures come first, then the most widespread problem; or the newest version or order.
+    /// Failures come first, then the most widespread problem; the newest version or settings; or
+    /// the worst state of an order.
     pub(super) fn groups(&self, facet: Facet) -> Vec<Group<'a>> {
         let mut by_value: BTreeMap<Cow<'a, str>, Group<'a>> = BTreeMap::new();
         for gateway in self.gateways(Some(facet)) {
-            for value in facet.values(gateway, self.now_ms) {
+            for value in facet.values(gateway, self.observation) {
                 let group = by_value.entry(value).or_insert_with_key(|value| Group {
                     value: value.clone(),
                     site_count: 1,
@@ -117,7 +120,7 @@ impl<'a> Selection<'a> {
                 });
                 group.site_count += usize::from(group.last.site != gateway.site);
                 group.has_failure |=
-                    facet == Facet::Problem && gateway.is_failure(&group.value, self.now_ms);
+                    facet == Facet::Problem && gateway.is_failure(&group.value, self.observation);
                 group.last = gateway;
             }
         }
@@ -131,6 +134,7 @@ impl<'a> Selection<'a> {
             Facet::Version => groups
                 .stable_sort_by(|left, right| natural_order::compare(&right.value, &left.value)),
             Facet::Settings => groups.stable_sort_by_key(|group| Reverse(group.last.settings())),
+            Facet::Order => groups.stable_sort_by_key(|group| group.last.order_state(self.observation)),
         }
         groups
     }
@@ -141,25 +145,4 @@ pub(super) fn site_count(gateways: &[&Gateway]) -> usize {
     gateways
         .chunk_by(|left, right| left.site == right.site)
         .count()
-}
-
-/// All that a search can find, in lower case.
-fn searched_text(gateway: &Gateway, now_ms: i64) -> String {
-    let settings = gateway.settings().map(|settings| settings.to_string());
-    let serial = gateway.serial.map(|serial| serial.to_string());
-    let mut texts = vec![
-        gateway.site.as_str(),
-        gateway.state(now_ms).name(),
-        &gateway.version,
-    ];
-    texts.extend(
-        [&gateway.host, &settings, &serial]
-            .into_iter()
-            .flatten()
-            .map(String::as_str),
-    );
-    for finding in &gateway.findings {
-        texts.extend([finding.name.as_str(), finding.detail.as_str()]);
-    }
-    texts.join(" ").to_lowercase()
 }
