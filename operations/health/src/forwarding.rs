@@ -34,6 +34,8 @@ pub struct Forwarding {
     pub transforms_with_dead_letters: Vec<String>,
     /// Of the partitions that the shard leads.
     pub dead_letters: Vec<DeadLetters>,
+    /// The cause of the last dead letter in those partitions, by the name of its bridge.
+    pub bridge_causes: BTreeMap<String, String>,
     /// Mirrors without `schemas.url`, each with a subject whose ids only the local registry knows.
     pub untranslated: Vec<(String, String)>,
     /// Mirrors, each with a topic of which the centre refuses timestamps.
@@ -117,6 +119,8 @@ pub struct DeadLetters {
     pub topic: String,
     /// Their number.
     pub records: u64,
+    /// Why the centre has refused the last of them.
+    pub cause: Option<String>,
 }
 
 fn shards(facts: &Facts) -> impl Iterator<Item = &Forwarding> {
@@ -208,6 +212,17 @@ fn unwritten_keys(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
+/// The cause of the last dead letter, for advice. Another broker's words must not look like a
+/// command.
+fn cause_text(cause: Option<&String>) -> String {
+    cause.map_or_else(String::new, |text| format!(" (last: {})", text.replace('`', "'")))
+}
+
+/// As [`cause_text`], for a bridge. Only the leader of its dead-letter topic knows the cause.
+pub(crate) fn bridge_cause_text(facts: &Facts, bridge: &str) -> String {
+    cause_text(shards(facts).find_map(|shard| shard.bridge_causes.get(bridge)))
+}
+
 fn dead_letters(facts: &Facts) -> Option<Finding> {
     let all = || shards(facts).flat_map(|one| &one.dead_letters);
     let most = all().max_by_key(|one| one.records)?;
@@ -219,8 +234,9 @@ fn dead_letters(facts: &Facts) -> Option<Finding> {
     if let others @ 1.. = all().count() - 1 {
         detail = format!("{detail} (and {others} more topics)");
     }
+    let cause = cause_text(most.cause.as_ref());
     let advice = format!(
-        "fix the cause at the centre, then run `sluice mirror retry {mirror}`; or give them up \
+        "fix the cause at the centre{cause}, then run `sluice mirror retry {mirror}`; or give them up \
          with `sluice mirror forget {mirror} --topic {topic}`"
     );
     Some(Finding::warning("losses", detail).advise(advice))

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::Finding;
 use crate::centre_refusals::{Denial, LinkRefusal, explain_link};
 use crate::text::{count, duration, next_attempt};
+use crate::{Facts, Finding};
 
 /// A transaction that is open for longer gets a warning. Most clients time out after a minute.
 const OPEN_TRANSACTION_SECONDS_MAX: u64 = 120;
@@ -165,16 +165,17 @@ pub(crate) fn bridge(bridge: &Bridge) -> Finding {
     }
 }
 
-pub(crate) fn bridge_letters(Bridge { name, forward, .. }: &Bridge) -> Option<Finding> {
+pub(crate) fn bridge_letters(facts: &Facts, Bridge { name, forward, .. }: &Bridge) -> Option<Finding> {
     let letters = forward
         .as_ref()?
         .unretried_dead_letters
         .filter(|letters| *letters > 0)?;
     let letters = count(letters, "message");
     let detail = format!("bridge {name} could not forward {letters}, now in a dead-letter topic");
+    let cause = crate::forwarding::bridge_cause_text(facts, name);
     let advice = format!(
-        "fix the cause in the header `_error` of each, or give them up with `sluice mqtt forget \
-         {name} --topic TOPIC.dead-letter`; then run `sluice mqtt retry {name}`"
+        "fix the cause in the header `_error` of each{cause}, or give them up with `sluice mqtt \
+         forget {name} --topic TOPIC.dead-letter`; then run `sluice mqtt retry {name}`"
     );
     Some(Finding::warning("losses", detail).advise(advice))
 }

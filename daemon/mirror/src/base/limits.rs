@@ -144,6 +144,13 @@ pub(crate) const UNTIMED_WARNING_TIME: Duration = Duration::from_secs(3600);
 /// letters count for every mirror of that topic.
 pub(crate) const LETTER_RUNS_MAX: usize = 4096;
 
+/// Writers of one dead-letter topic whose last cause is remembered. The advice for earlier ones
+/// names none.
+pub(crate) const LETTER_CAUSES_MAX: usize = 8;
+
+/// Bytes of such a cause, which crosses the link in each status record. The rest is cut off.
+pub(crate) const LETTER_CAUSE_BYTES_MAX: usize = 300;
+
 /// Pause before the addresses of the centre's brokers are written again, as on a full disk.
 pub(crate) const BROKERS_WRITE_RETRY: Duration = Duration::from_secs(300);
 

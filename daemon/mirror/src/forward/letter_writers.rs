@@ -12,12 +12,12 @@ use daemon_node::shard::Shard;
 use daemon_runtime::remote_waits::ReadSignal;
 use daemon_runtime::task;
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::{BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
 use mirror_state::dead_letter::LetterWriter;
 use mirror_state::origin::incarnation_of;
 
-use crate::base::limits::{LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
+use crate::base::limits::{LETTER_CAUSES_MAX, LETTER_CAUSE_BYTES_MAX, LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
 use crate::base::names;
 use crate::forward::Forwarders;
 
@@ -31,6 +31,8 @@ struct Letters {
     end_offset: Cell<i64>,
     /// The consecutive letters of each writer, ascending.
     runs: RefCell<VecDeque<(Range<i64>, LetterWriter)>>,
+    /// The cause of the last letter of each mirror and bridge, the latest first.
+    causes: RefCell<VecDeque<(LetterWriter, String)>>,
 }
 
 /// Whether mirrors, downlinks and bridges would write their dead letters to this partition.
@@ -68,6 +70,14 @@ impl LetterWriters {
         let letters = all.get(&partition.topic_id());
         let end = letters.map_or(0, |letters| letters.end_offset.get());
         end.max(partition.first_offset()) >= partition.last_stable_offset()
+    }
+
+    /// Why the last letter of each mirror and bridge was not delivered, the latest first. A writer
+    /// has the name that it had then.
+    pub(crate) fn causes(&self, partition: &Partition) -> Vec<(LetterWriter, String)> {
+        let all = self.0.borrow();
+        let letters = all.get(&partition.topic_id());
+        letters.map_or_else(Vec::new, |letters| letters.causes.borrow().clone().into())
     }
 
     /// All stored offsets of a dead-letter partition, by writer. Those that are not examined yet
@@ -146,10 +156,26 @@ impl Letters {
                 // An offset without a record is nobody's letter.
                 self.extend(record.offset, LetterWriter::Other);
                 let writer = LetterWriter::of(record.headers, incarnation);
+                self.note_cause(&writer, &record);
                 self.extend(record.offset.saturating_add(1), writer);
             }
             self.extend(view.header().next_offset(), LetterWriter::Other);
         }
+    }
+
+    /// The errors of other writers may quote a record, which must not reach the centre.
+    fn note_cause(&self, writer: &LetterWriter, record: &Record<'_>) {
+        if matches!(writer, LetterWriter::Downlink | LetterWriter::Other) {
+            return;
+        }
+        // The last header of such a letter is its error.
+        let error = record.headers.last().and_then(|header| header.value);
+        let error = String::from_utf8_lossy(error.unwrap_or_default());
+        let cause = fleet_status::findings::shorten(&error, LETTER_CAUSE_BYTES_MAX);
+        let mut causes = self.causes.borrow_mut();
+        causes.retain(|(known, _)| known != writer);
+        causes.push_front((writer.clone(), cause));
+        causes.truncate(LETTER_CAUSES_MAX);
     }
 
     /// Notes the writer of the offsets below `end` that were not examined yet.

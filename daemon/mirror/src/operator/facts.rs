@@ -6,6 +6,7 @@ use daemon_config::downlink::topics_of;
 use daemon_config::mirror::MirrorConfig;
 use daemon_config::site::mirror_keys::MissingKeys;
 use daemon_node::partition::Partition;
+use daemon_node::readers::names::Table;
 use daemon_node::shard::Shard;
 use health::forwarding::{
     DeadLetters, Forwarding, HarmfulTopic, IncompleteMirror, Rejected, Rejecter, StatusTopic,
@@ -85,6 +86,7 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
         if has_source {
             add_dead_letters(forwarders, &partition, facts);
         }
+        add_bridge_causes(shard, &partition, facts);
         add_orphaned_letters(shard, &partition, has_source, facts);
     }
 }
@@ -188,6 +190,15 @@ fn add_harmful_topics(shard: &Shard, config: &MirrorConfig, facts: &mut Forwardi
     }
 }
 
+fn add_bridge_causes(shard: &Shard, partition: &Partition, facts: &mut Forwarding) {
+    for (writer, cause) in Forwarders::of(shard).letter_writers.causes(partition) {
+        if let LetterWriter::Bridge(name) = writer {
+            let names = Table::Bridges.load(&shard.catalog());
+            (facts.bridge_causes).insert(names.current(&name).to_owned(), cause);
+        }
+    }
+}
+
 fn add_dead_letters(forwarders: &Forwarders, partition: &Partition, facts: &mut Forwarding) {
     let (mut mirrors, mut records) = (Vec::new(), 0);
     let runners = forwarders.runners.borrow();
@@ -209,7 +220,10 @@ fn add_dead_letters(forwarders: &Forwarders, partition: &Partition, facts: &mut 
         records += count.unsigned_abs();
     }
     if !mirrors.is_empty() {
+        let mut causes = forwarders.letter_writers.causes(partition).into_iter();
+        let cause = causes.find(|(writer, _)| !matches!(writer, LetterWriter::Bridge(_)));
         facts.dead_letters.push(DeadLetters {
+            cause: cause.map(|(_, cause)| cause),
             mirrors,
             topic: partition.topic().to_string(),
             records,
