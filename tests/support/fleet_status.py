@@ -105,9 +105,10 @@ def ordinary_fleet(site_count: int, seed: int = 1) -> Iterator[tuple[str, dict[s
 
 
 @contextlib.contextmanager
-def server(centre: Any, address: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Runs `--serve`, without waiting for it."""
-    command = [binary(), "fleet", "status", "--brokers", centre.bootstrap, "--serve", address]
+def server(centre: Any, address: str, *flags: object) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs `--serve`, without waiting for it. `flags` take the place of `--brokers`."""
+    flags = flags or ("--brokers", centre.bootstrap)
+    command = [binary(), "fleet", "status", *map(str, flags), "--serve", address]
     process = subprocess.Popen(command, env=environment())
     try:
         yield process
@@ -117,7 +118,7 @@ def server(centre: Any, address: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 @contextlib.contextmanager
-def exporter(centre: Any, port: int | None = None) -> Iterator[Callable[[], Any]]:
+def exporter(centre: Any, port: int | None = None, *flags: object) -> Iterator[Callable[[], Any]]:
     """Runs `--serve`, and yields a function that scrapes it."""
     address = f"127.0.0.1:{port or free_port()}"
 
@@ -129,6 +130,6 @@ def exporter(centre: Any, port: int | None = None) -> Iterator[Callable[[], Any]
             return Metrics(page.read().decode())
         return None
 
-    with server(centre, address):
+    with server(centre, address, *flags):
         wait_until(scrape, "the exporter")
         yield scrape

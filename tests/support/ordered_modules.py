@@ -11,6 +11,13 @@ from .transforms import listed, module
 
 NAME = "private"
 FILE = "/etc/sluice/site-files/private.wasm"
+# A transform whose module neither the operator nor a site has.
+MISSING_MODULE = """[[transform]]
+name = "missing"
+file = "/etc/sluice/site-files/missing.wasm"
+input.topic = "raw"
+on = "ingest"
+"""
 
 
 def variant(seed: int, padding_bytes: int = 16) -> bytes:

@@ -1,5 +1,8 @@
 """The pages of `sluice fleet status --serve` in a real browser."""
 
+import re
+from urllib.parse import quote_plus
+
 import pytest
 from playwright.sync_api import expect
 
@@ -18,7 +21,7 @@ from support.fleet_status import (
 MARKUP = '"><td><img id=planted src=x onerror=alert(1)><script>alert(2)</script>'
 CARD = {"kind": "SD", "capacity_bytes": 1 << 35, "cycles": 1000, "page_bytes": 16384}
 ESTIMATE = {"life_seconds": 3 * 365 * 86400, "bytes_per_day": 1, "basis_seconds": 600}
-SERIAL, ORDER = 1_798_000_000_000, "order 2026-12-23 04:26"
+SERIAL, ORDER = 1_798_000_000_000, "order 2026-12-23 04:26:40"
 NUMBERS = "revision problems serial run overdue overdue_age expiry uptime lag lag_age lost month"
 NUMBERS += " disk free written ttl"
 PHONE = {"width": 360, "height": 700}
@@ -61,7 +64,7 @@ def test_ten_thousand_gateways_are_grouped_sorted_and_searched(centre, page):
     }
     usual = {f"plant-{number}": {"host": f"gw{number}x", "revision": 0} for number in range(10_000)}
     for number in range(100, 400):
-        usual[f"plant-{number}"] |= {"version": "0.10.0", "serial": SERIAL + number}
+        usual[f"plant-{number}"] |= {"version": "0.10.0", "serial": SERIAL + number // 399}
     simulate(centre, [(site, fields | odd.get(site, {})) for site, fields in usual.items()])
     port, rows = free_port(), page.locator("tbody tr")
     sites = rows.locator("td:first-child a")
@@ -80,18 +83,19 @@ def test_ten_thousand_gateways_are_grouped_sorted_and_searched(centre, page):
         problems = ["silent failed 1", "storage failed 1", "mirror headquarters warning 2"]
         expect(group(page, "Problems")).to_have_text(problems)
         expect(group(page, "Versions")).to_have_text(["0.10.0 300", "0.1.0 9,700"])
+        orders = [f"{ORDER}.001 1", f"{ORDER}.000 299"]
         others = ["changed since an order 1", "applied at the site 1", "files 9,698"]
-        expect(group(page, "Settings")).to_have_text([f"{ORDER} 300", *others])
+        expect(group(page, "Settings")).to_have_text([*orders, *others])
         group(page, "Problems").last.click()
         expect(sites).to_have_text(["plant-9000", "plant-5"])
         expect(group(page, "Versions")).to_have_text(["0.1.0 2"])
         page.get_by_role("link", name="problem: mirror headquarters").click()
-        group(page, "Settings").first.click()
-        expect(page.locator("main")).to_contain_text("1 to 100 of 300, at 300 sites")
+        group(page, "Settings").nth(1).click()
+        expect(page.locator("main")).to_contain_text("1 to 100 of 299, at 299 sites")
         sort_by(page, "Site")
         sort_by(page, "Site")
-        expect(sites.first).to_have_text("plant-399")
-        group(page, "Settings").first.click()
+        expect(sites.first).to_have_text("plant-398")
+        group(page, "Settings").nth(1).click()
         for title, first in [
             ("Backlog", "plant-77"),
             ("Disk", "plant-9000"),
@@ -219,7 +223,9 @@ def test_an_outage_is_shown_and_other_web_sites_are_refused(tmp_path, page):
     with Broker(tmp_path) as centre:
         with exporter(centre, port):
             page.goto(f"http://127.0.0.1:{port}/")
-            expect(page.locator("main")).to_contain_text("topic sluice-fleet does not exist")
+            expect(page.locator(".empty b")).to_have_text("No gateways")
+            expect(page.locator("main")).to_contain_text("To add one, run")
+            expect(page.locator("main .banner")).to_have_count(0)
             centre.cli("topic", "create", TOPIC)
             simulate(centre, [("plant-7", {})])
             expect(page.locator("h1")).to_have_text("All is well at 1 site.")
@@ -232,3 +238,59 @@ def test_an_outage_is_shown_and_other_web_sites_are_refused(tmp_path, page):
             expect(page.locator("main")).not_to_contain_text("All is well")
             expect(page.locator("tbody td")).to_have_count(8)
         expect(page.get_by_role("alert")).to_contain_text("server does not respond")
+
+
+def test_a_search_finds_what_a_row_shows_and_modules(centre, page):
+    module_hash = "44c0ffee" * 8
+    usual = {"serial": SERIAL + 4000, "host": "gw"}
+    sites = {f"plant-{number}": usual for number in range(450)}
+    sites["plant-7"] = usual | {"modules": {"Anonymise": module_hash[:12]}}
+    sites["plant-8"] = usual | reporting(FULL_DISK, EXPIRING) | {"lag": 12345}
+    simulate(centre, sites.items())
+    port = free_port()
+    with exporter(centre, port):
+        page.goto(f"http://127.0.0.1:{port}/")
+        expect(page.locator("tbody tr").first).to_contain_text("04:26:44")
+        for words, found in [
+            ("44", [site for site in sites if "44" in site]),
+            ("anonymise", ["plant-7"]),
+            (module_hash[:8], ["plant-7"]),
+            (module_hash, ["plant-7"]),
+            ("12,345 error", ["plant-8"]),
+            ("gateway.pem", []),
+            ("2026-12-23 04:26 plant-449", ["plant-449"]),
+        ]:
+            search(page, words)
+            expect(page).to_have_url(re.compile(re.escape(quote_plus(words)) + "$"))
+            expect(page.locator("tbody td:first-child a")).to_have_text(found)
+
+
+def test_no_verdict_is_shown_that_an_outage_has_made_unknown(centre, page):
+    ttl_seconds = 30
+    simulate(centre, [("gone", {"age_ms": 7_200_000}), ("slow", {}), ("plant-7", {})])
+    port = free_port()
+    address, rows = f"http://127.0.0.1:{port}", page.locator("tbody tr")
+    with exporter(centre, port) as scrape:
+        page.goto(f"{address}/site?name=plant-7")
+        simulate(centre, [("plant-7", {"ttl": ttl_seconds, "lag": 777})])
+        expect(page.locator("main")).to_contain_text("777 records")
+        expect(page.locator("h1")).to_have_text("All is well at plant-7.")
+        centre.stop()
+        expect(page.locator("h1")).to_have_text("The state of plant-7 is unknown.")
+        expect(page.locator("main .ok")).to_have_count(0)
+        expect(page.locator("main")).to_contain_text(re.compile(r"last report (3[5-9]|[45]\d) s"))
+        page.goto(address)
+        states = rows.locator("td:nth-child(2) .badge")
+        expect(states).to_have_text(["silent", "unknown", "unknown"])
+        expect(page.locator("main")).not_to_contain_text("No problems")
+
+        centre.start()
+        expect(page.locator("h1")).to_have_text("Needs attention: 1 of 3 sites.")
+        assert states.all_inner_texts() == ["silent", "unknown", "unknown"]
+        assert scrape().total("sluice_fleet_gateways", state="unknown") == 2
+        simulate(centre, [("slow", {})])
+        expect(states).to_have_text(["silent", "silent", "ok"])
+        page.goto(f"{address}/site?name=slow")
+        expect(page.locator("h1")).to_have_text("All is well at slow.")
+    expect(page.get_by_role("alert")).to_be_visible()
+    expect(page.locator("h1")).to_be_hidden()
