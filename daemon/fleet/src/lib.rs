@@ -34,8 +34,8 @@ use self::order_topics::OrderTopics;
 use self::reader::Fleet;
 use daemon_cli::command::client::{CommandError, TableOptions, path_parser, topic_name};
 use daemon_cli::command::time::{now_ms, rfc3339};
-use daemon_client::{ClientError, Cluster};
 use daemon_client::login::Login;
+use daemon_client::{ClientError, Cluster};
 use daemon_console::output::{Format, Table};
 
 /// What `--serve` takes.
@@ -246,7 +246,12 @@ impl StatusArguments {
                 )));
             }
             if is_text {
-                return Ok(site_status::print(site, &gateways, &observation, &invocation)?);
+                return Ok(site_status::print(
+                    site,
+                    &gateways,
+                    &observation,
+                    &invocation,
+                )?);
             }
         }
         for gateway in &gateways {
@@ -325,7 +330,12 @@ fn text_row(gateway: &Gateway, orders: &OrderTopics, observation: &Observation) 
     ]
 }
 
-fn json_row(gateway: &Gateway, orders: &OrderTopics, observation: &Observation, invocation: &Invocation) -> Vec<Value> {
+fn json_row(
+    gateway: &Gateway,
+    orders: &OrderTopics,
+    observation: &Observation,
+    invocation: &Invocation,
+) -> Vec<Value> {
     let (now_ms, order) = (observation.now_ms(), gateway.newest_order(observation));
     let reason = order.as_ref().map(|order| order.reason.as_str());
     vec![

@@ -37,7 +37,11 @@ pub(super) fn render_outage() -> String {
 
 /// The response to a scrape. Samples take several times the memory of their text, so only those of
 /// one metric exist at a time.
-pub(super) fn render(gateways: &[Arc<Gateway>], skipped_records: u64, observation: &Observation) -> String {
+pub(super) fn render(
+    gateways: &[Arc<Gateway>],
+    skipped_records: u64,
+    observation: &Observation,
+) -> String {
     let mut text = text_of(|collector| {
         collector.number(&CENTRE_UP, &[], 1);
         collector.number(&SKIPPED, &[], skipped_records);

@@ -76,7 +76,11 @@ fn of_site(facts: &Facts, site: &SiteFacts) -> Vec<Finding> {
     findings.extend(if_known("mqtt", &site.mqtt, |mqtt| {
         std::iter::once(listeners::mqtt(facts, mqtt))
             .chain(mqtt.bridges.iter().map(links::bridge))
-            .chain(mqtt.bridges.iter().filter_map(|bridge| links::bridge_letters(facts, bridge)))
+            .chain(
+                mqtt.bridges
+                    .iter()
+                    .filter_map(|bridge| links::bridge_letters(facts, bridge)),
+            )
     }));
     findings.extend(site.sensors.and_then(crate::mqtt::Sensors::finding));
     findings.extend(listeners::http(facts));

@@ -215,7 +215,9 @@ fn unwritten_keys(facts: &Facts) -> Vec<Finding> {
 /// The cause of the last dead letter, for advice. Another broker's words must not look like a
 /// command.
 fn cause_text(cause: Option<&String>) -> String {
-    cause.map_or_else(String::new, |text| format!(" (last: {})", text.replace('`', "'")))
+    cause.map_or_else(String::new, |text| {
+        format!(" (last: {})", text.replace('`', "'"))
+    })
 }
 
 /// As [`cause_text`], for a bridge. Only the leader of its dead-letter topic knows the cause.

@@ -165,7 +165,10 @@ pub(crate) fn bridge(bridge: &Bridge) -> Finding {
     }
 }
 
-pub(crate) fn bridge_letters(facts: &Facts, Bridge { name, forward, .. }: &Bridge) -> Option<Finding> {
+pub(crate) fn bridge_letters(
+    facts: &Facts,
+    Bridge { name, forward, .. }: &Bridge,
+) -> Option<Finding> {
     let letters = forward
         .as_ref()?
         .unretried_dead_letters

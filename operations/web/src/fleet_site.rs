@@ -2,7 +2,9 @@
 //!
 //! They are plain text, which the page and the terminal escape.
 
-use fleet_status::{Gateway, Invocation, Observation, OrderState, Settings, State, order_date, time_text};
+use fleet_status::{
+    Gateway, Invocation, Observation, OrderState, Settings, State, order_date, time_text,
+};
 use health::wear::life_text;
 
 use crate::units::{age, bytes, count, duration, records_noun, time};

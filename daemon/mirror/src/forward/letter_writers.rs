@@ -17,7 +17,10 @@ use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
 use mirror_state::dead_letter::LetterWriter;
 use mirror_state::origin::incarnation_of;
 
-use crate::base::limits::{LETTER_CAUSES_MAX, LETTER_CAUSE_BYTES_MAX, LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES, MIRROR_STATE_RETRY};
+use crate::base::limits::{
+    LETTER_CAUSE_BYTES_MAX, LETTER_CAUSES_MAX, LETTER_RUNS_MAX, MIRROR_STATE_READ_BYTES,
+    MIRROR_STATE_RETRY,
+};
 use crate::base::names;
 use crate::forward::Forwarders;
 

@@ -57,7 +57,13 @@ pub enum State {
 
 impl State {
     /// The worst first.
-    pub const ALL: [Self; 5] = [Self::Silent, Self::Error, Self::Warning, Self::Unknown, Self::Ok];
+    pub const ALL: [Self; 5] = [
+        Self::Silent,
+        Self::Error,
+        Self::Warning,
+        Self::Unknown,
+        Self::Ok,
+    ];
 
     /// Its name in tables, JSON and metrics.
     #[must_use]

@@ -102,7 +102,12 @@ fn the_problem_of_an_older_release_becomes_a_finding() {
     );
     let short = gateway("a", &json!({"problem": "the disk is full"}));
     assert_eq!(short.problem(), Some("the disk is full"));
-    assert!(short.omission_note(&invocation()).unwrap().contains("no advice"));
+    assert!(
+        short
+            .omission_note(&invocation())
+            .unwrap()
+            .contains("no advice")
+    );
 }
 
 #[test]
@@ -137,16 +142,30 @@ fn a_silent_gateway_says_since_when_and_counts_for_no_other_problem() {
         "a",
         &json!({"findings": [paused()], "expiry": expiry_seconds}),
     );
-    assert_eq!(received.silence(&Observation::at(NOW_MS + 900_000), &invocation()), None);
-    assert_eq!(received.problem_names(&Observation::at(NOW_MS)), ["mirror hq"]);
+    assert_eq!(
+        received.silence(&Observation::at(NOW_MS + 900_000), &invocation()),
+        None
+    );
+    assert_eq!(
+        received.problem_names(&Observation::at(NOW_MS)),
+        ["mirror hq"]
+    );
     let later_ms = NOW_MS + 1_800_000;
-    assert_eq!(received.problem_names(&Observation::at(later_ms)), ["silent"]);
-    let detail = received.silence(&Observation::at(later_ms), &invocation()).unwrap().detail;
+    assert_eq!(
+        received.problem_names(&Observation::at(later_ms)),
+        ["silent"]
+    );
+    let detail = received
+        .silence(&Observation::at(later_ms), &invocation())
+        .unwrap()
+        .detail;
     assert!(
         detail.ends_with("since 2027-01-04 01:46 UTC, 30 min ago"),
         "{detail}"
     );
-    let next_day = received.silence(&Observation::at(NOW_MS + 86_400_000), &invocation()).unwrap();
+    let next_day = received
+        .silence(&Observation::at(NOW_MS + 86_400_000), &invocation())
+        .unwrap();
     assert!(next_day.detail.ends_with("expired at 2027-01-04 02:46 UTC"));
 }
 

@@ -298,7 +298,9 @@ fn figure(label: &str, value: &str, remark: &str) -> Html {
 fn badge(state: &str) -> Html {
     let colour = match state {
         "ok" | "up" | "running" | "Stable" | "in sync" | "connected" | "allow" => "ok",
-        "failed" | "down" | "stalled" | "no leader" | "deny" | "silent" | "error" | "refused" => "failed",
+        "failed" | "down" | "stalled" | "no leader" | "deny" | "silent" | "error" | "refused" => {
+            "failed"
+        }
         "idle" | "skipped" | "note" | "Empty" | "unknown" | "superseded" => "plain",
         _ => "warning",
     };

@@ -44,7 +44,11 @@ static COLUMNS: [Column; 8] = [
         name: "problem",
         is_descending: false,
         compare: |left, right, observation| {
-            let name = |gateway| Gateway::problem_names(gateway, observation).first().copied();
+            let name = |gateway| {
+                Gateway::problem_names(gateway, observation)
+                    .first()
+                    .copied()
+            };
             known_first(name(left)).cmp(&known_first(name(right)))
         },
     },
@@ -113,7 +117,12 @@ impl Sorting {
     }
 
     /// The table of these gateways, whose headings are links that sort it.
-    pub(super) fn table(&self, query: &Query, gateways: &[&Gateway], observation: &Observation) -> Html {
+    pub(super) fn table(
+        &self,
+        query: &Query,
+        gateways: &[&Gateway],
+        observation: &Observation,
+    ) -> Html {
         let titles = COLUMNS.each_ref().map(|column| column.title);
         let headings = html! { @for column in &COLUMNS { (self.heading(query, column)) } };
         let rows = html! { @for gateway in gateways { (Row::new(gateway, observation).html()) } };

@@ -96,7 +96,9 @@ fn sites(count: usize) -> String {
 fn banner(all: &[Arc<Gateway>], observation: &Observation) -> Html {
     let count = |is_counted: &dyn Fn(&Gateway) -> bool| {
         let gateways = all.iter().map(|gateway| &**gateway);
-        site_count(&Vec::from_iter(gateways.filter(|gateway| is_counted(gateway))))
+        site_count(&Vec::from_iter(
+            gateways.filter(|gateway| is_counted(gateway)),
+        ))
     };
     let total = sites(count(&|_| true));
     let unwell = count(&|gateway| gateway.state(observation) < State::Unknown);

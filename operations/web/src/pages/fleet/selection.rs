@@ -44,7 +44,13 @@ pub(super) struct Selection<'a> {
 }
 
 impl Facet {
-    pub(super) const ALL: [Self; 5] = [Self::State, Self::Problem, Self::Version, Self::Settings, Self::Order];
+    pub(super) const ALL: [Self; 5] = [
+        Self::State,
+        Self::Problem,
+        Self::Version,
+        Self::Settings,
+        Self::Order,
+    ];
 
     /// Its name in a URL.
     pub(super) const fn parameter(self) -> &'static str {
@@ -79,7 +85,11 @@ impl Facet {
 
 impl<'a> Selection<'a> {
     /// `all` is ordered by site.
-    pub(super) fn new(query: &'a Query, all: &'a [Arc<Gateway>], observation: &'a Observation) -> Self {
+    pub(super) fn new(
+        query: &'a Query,
+        all: &'a [Arc<Gateway>],
+        observation: &'a Observation,
+    ) -> Self {
         let mut found = Vec::from_iter(all.iter().map(|gateway| &**gateway));
         if let Some(search) = Search::new(query.text("filter")) {
             found.retain(|gateway| search.matches(&Row::new(gateway, observation).searched()));
@@ -99,8 +109,11 @@ impl<'a> Selection<'a> {
             .filter(|facet| Some(*facet) != ignored)
         {
             if let Some(chosen) = self.query.get(facet.parameter()) {
-                gateways
-                    .retain(|gateway| facet.values(gateway, self.observation).contains(&chosen.into()));
+                gateways.retain(|gateway| {
+                    facet
+                        .values(gateway, self.observation)
+                        .contains(&chosen.into())
+                });
             }
         }
         gateways
@@ -134,7 +147,9 @@ impl<'a> Selection<'a> {
             Facet::Version => groups
                 .stable_sort_by(|left, right| natural_order::compare(&right.value, &left.value)),
             Facet::Settings => groups.stable_sort_by_key(|group| Reverse(group.last.settings())),
-            Facet::Order => groups.stable_sort_by_key(|group| group.last.order_state(self.observation)),
+            Facet::Order => {
+                groups.stable_sort_by_key(|group| group.last.order_state(self.observation))
+            }
         }
         groups
     }
