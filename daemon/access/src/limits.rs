@@ -60,10 +60,6 @@ pub(crate) const REMEMBERED_TOPICS_MAX: usize = 16;
 /// revocation of a further one closes its connection, but leaves a will that is already waiting.
 pub(crate) const CHAIN_FINGERPRINTS_MAX: usize = 8;
 
-/// Passwords that are remembered as matching an expensive hash, about 100 bytes each: more than the
-/// catalog has users. Beyond that, another one is forgotten.
-pub(crate) const REMEMBERED_PASSWORDS_MAX: usize = 16 * 1024;
-
 /// Time after a start for which clients of a secured listener wait in its backlog while the node
 /// catches up with the controller. After it they are closed, so that they try another node.
 pub const CATCH_UP_GRACE: Duration = Duration::from_secs(3);

@@ -5,21 +5,19 @@
 //!                   2. nothing expensive is computed for a login that has been given up.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use daemon_config::security::random_bytes;
 use daemon_node::shard::Shard;
 use daemon_runtime::io::helper_thread::Helper;
+use security::remembered::{Fingerprint, RememberedPasswords};
 use security::user::PasswordCheck;
 use tracing::error;
 
-use super::limits::REMEMBERED_PASSWORDS_MAX;
 use super::{AccessService, lock};
 
-/// Fingerprints of passwords that matched an expensive hash, so that a reconnect is cheap.
-static REMEMBERED: Mutex<BTreeSet<Vec<u8>>> = Mutex::new(BTreeSet::new());
+static REMEMBERED: Mutex<RememberedPasswords> = Mutex::new(RememberedPasswords::new());
 
 /// The key of the fingerprints. Without one nothing is remembered.
 static KEY: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| random_bytes().ok().map(Vec::from));
@@ -45,50 +43,66 @@ impl Hashers {
     }
 }
 
-/// Whether the password passes the check.
-pub(super) async fn verify(shard: &Rc<Shard>, check: PasswordCheck, password: Vec<u8>) -> bool {
-    if check.is_expensive() {
-        return Box::pin(verify_expensive(shard, check, password)).await;
-    }
-    match shard.service::<AccessService>().hashers.ordinary.get() {
-        Some(hasher) => hasher.run(move || check.verify(&password)).await,
-        None => false,
-    }
+/// A password, and what it is compared with.
+pub(super) struct Attempt {
+    check: PasswordCheck,
+    password: Vec<u8>,
+    fingerprint: Option<Fingerprint>,
 }
 
-async fn verify_expensive(shard: &Rc<Shard>, check: PasswordCheck, password: Vec<u8>) -> bool {
-    let fingerprint = KEY
-        .as_ref()
-        .and_then(|key| check.fingerprint(key, &password));
-    if is_remembered(fingerprint.as_deref()) {
-        return true;
+impl Attempt {
+    pub(super) fn new(check: PasswordCheck, password: Vec<u8>) -> Self {
+        let key = KEY.as_ref();
+        Self {
+            fingerprint: key.and_then(|key| check.fingerprint(key, &password)),
+            check,
+            password,
+        }
     }
-    let waiting = Arc::new(());
-    let requester = Arc::downgrade(&waiting);
-    let job = move || {
-        // Another client of the same user may have been ahead in the queue.
-        if is_remembered(fingerprint.as_deref()) {
-            return true;
+
+    pub(super) fn is_expensive(&self) -> bool {
+        self.check.is_expensive()
+    }
+
+    /// Whether the password has passed the same check before.
+    pub(super) fn is_remembered(&self) -> bool {
+        (self.fingerprint).is_some_and(|fingerprint| lock(&REMEMBERED).contains(&fingerprint))
+    }
+
+    /// Whether the password passes the check.
+    pub(super) async fn verify(self, shard: &Rc<Shard>) -> bool {
+        if self.is_expensive() {
+            return Box::pin(self.verify_expensive(shard)).await;
         }
-        let is_right = requester.strong_count() > 0 && check.verify(&password);
-        if is_right {
-            let mut remembered = lock(&REMEMBERED);
-            if remembered.len() >= REMEMBERED_PASSWORDS_MAX {
-                remembered.pop_first();
-            }
-            remembered.extend(fingerprint);
-        }
-        is_right
-    };
-    let verified = shard.call_async(0, move |zero| async move {
-        match zero.service::<AccessService>().hashers.expensive.get() {
-            Some(hasher) => hasher.run(job).await,
+        match shard.service::<AccessService>().hashers.ordinary.get() {
+            Some(hasher) => hasher.run(move || self.hash(true)).await,
             None => false,
         }
-    });
-    verified.await
-}
+    }
 
-fn is_remembered(fingerprint: Option<&[u8]>) -> bool {
-    fingerprint.is_some_and(|one| lock(&REMEMBERED).contains(one))
+    async fn verify_expensive(self, shard: &Rc<Shard>) -> bool {
+        let waiting = Arc::new(());
+        let requester = Arc::downgrade(&waiting);
+        let job = move || self.hash(requester.strong_count() > 0);
+        let verified = shard.call_async(0, move |zero| async move {
+            match zero.service::<AccessService>().hashers.expensive.get() {
+                Some(hasher) => hasher.run(job).await,
+                None => false,
+            }
+        });
+        verified.await
+    }
+
+    /// It must not run on a shard.
+    fn hash(&self, is_awaited: bool) -> bool {
+        // Another client of the same user may have been ahead in the queue.
+        if self.is_remembered() {
+            return true;
+        }
+        let is_right = is_awaited && self.check.verify(&self.password);
+        if is_right && let Some(fingerprint) = self.fingerprint {
+            lock(&REMEMBERED).insert(fingerprint);
+        }
+        is_right
+    }
 }

@@ -108,15 +108,18 @@ impl Session {
 
     /// Whether this is the user's password. It takes as long for an unknown user.
     pub async fn verify_password(&self, shard: &Rc<Shard>, user: &str, password: Vec<u8>) -> bool {
-        let check = PasswordCheck::find(&shard.catalog(), user);
+        let attempt = password::Attempt::new(PasswordCheck::find(&shard.catalog(), user), password);
         self.use_catalog(shard.catalog());
+        if attempt.is_remembered() {
+            return true;
+        }
         // An expensive hash is remembered, so it helps even a client that has to retry.
-        let _turn = if check.is_expensive() {
+        let _turn = if attempt.is_expensive() {
             None
         } else {
             self.wait_for_hasher(shard).await
         };
-        password::verify(shard, check, password).await
+        attempt.verify(shard).await
     }
 
     /// An address has one turn at most, so none is ever taken over, and the wait needs no timer.

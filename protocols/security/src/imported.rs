@@ -143,9 +143,9 @@ impl ImportedHash {
         offered.ct_eq(&self.hash).into()
     }
 
-    /// A keyed digest of this hash and a password.
-    pub(crate) fn fingerprint(&self, key: &[u8], password: &[u8]) -> Vec<u8> {
-        Hash::Sha256.hmac(&Hash::Sha256.hmac(key, &self.hash), password)
+    /// Its hash and its salt.
+    pub(crate) fn identity(&self) -> Vec<u8> {
+        [&self.hash[..], &self.salt].concat()
     }
 }
 

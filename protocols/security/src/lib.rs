@@ -29,6 +29,7 @@ pub mod principal;
 pub mod proof;
 pub mod quota;
 pub mod refused_logins;
+pub mod remembered;
 pub mod revocation;
 pub mod sasl;
 pub mod throttled_time;

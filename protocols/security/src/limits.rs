@@ -81,3 +81,7 @@ pub const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Denials of one request that are reported one by one. Further ones are only counted.
 pub const DENIALS_PER_REQUEST_MAX: usize = 32;
+
+/// Passwords that are remembered as correct, about 55 bytes each: more than the catalog has users.
+/// Beyond that, another one is forgotten.
+pub const REMEMBERED_PASSWORDS_MAX: usize = 16 * 1024;

@@ -17,6 +17,7 @@ use subtle::ConstantTimeEq;
 
 use crate::imported::ImportedHash;
 use crate::limits::{ITERATIONS, NAME_BYTES_MAX, SALT_BYTES_DEFAULT};
+use crate::remembered::Fingerprint;
 
 /// The space of the catalog in which each key is a user.
 pub const SPACE: &str = ACCESS_SPACES[0];
@@ -278,13 +279,16 @@ impl PasswordCheck {
         std::hint::black_box(is_match) && !self.is_decoy
     }
 
-    /// A keyed digest by which a password that matched an imported hash is recognised again.
+    /// A keyed digest by which a password that has passed this check is recognised again. An
+    /// unknown user has none, because its reference may be that of another user.
     #[must_use]
-    pub fn fingerprint(&self, key: &[u8], password: &[u8]) -> Option<Vec<u8>> {
-        match &self.reference {
-            Reference::Imported(hash) if !self.is_decoy => Some(hash.fingerprint(key, password)),
-            Reference::Imported(_) | Reference::Scram(_) => None,
-        }
+    pub fn fingerprint(&self, key: &[u8], password: &[u8]) -> Option<Fingerprint> {
+        let credential = match &self.reference {
+            Reference::Scram(credential) => encode(std::slice::from_ref(credential)),
+            Reference::Imported(hash) => hash.identity(),
+        };
+        let digest = Hash::Sha256.hmac(&Hash::Sha256.hmac(key, &credential), password);
+        digest.try_into().ok().filter(|_| !self.is_decoy)
     }
 }
 
@@ -375,7 +379,7 @@ pub(crate) fn decode(stored: &[u8]) -> Vec<Credential> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Credential, Hash, decode, default_share, encode};
+    use super::{Credential, Hash, PasswordCheck, Reference, decode, default_share, encode};
 
     fn credential(hash: Hash) -> Credential {
         Credential::new(
@@ -397,6 +401,24 @@ mod tests {
             both.iter()
                 .all(|one| one.verify(b"pencil") && !one.verify(b"pen"))
         );
+    }
+
+    #[test]
+    fn a_fingerprint_depends_on_the_key_the_credential_and_the_password() {
+        let fingerprint = |hash, is_decoy, key: &[u8], password: &[u8]| {
+            let reference = Reference::Scram(credential(hash));
+            let check = PasswordCheck {
+                reference,
+                is_decoy,
+            };
+            check.fingerprint(key, password)
+        };
+        let known = fingerprint(Hash::Sha256, false, b"key", b"pencil");
+        assert!(known.is_some() && known == fingerprint(Hash::Sha256, false, b"key", b"pencil"));
+        assert_ne!(known, fingerprint(Hash::Sha512, false, b"key", b"pencil"));
+        assert_ne!(known, fingerprint(Hash::Sha256, false, b"other", b"pencil"));
+        assert_ne!(known, fingerprint(Hash::Sha256, false, b"key", b"pen"));
+        assert_eq!(None, fingerprint(Hash::Sha256, true, b"key", b"pencil"));
     }
 
     #[test]
