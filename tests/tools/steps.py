@@ -132,7 +132,7 @@ def miri() -> list[Case]:
     script = f"""
         rustup toolchain install --no-self-update --profile minimal -c miri,rust-src {NIGHTLY} &&
         cargo +{NIGHTLY} miri test --locked --lib --manifest-path tests/rust/miri/Cargo.toml \\
-            --target-dir "$TARGET" allocator"""
+            --target-dir "$TARGET" -- allocator cached_system"""
     flags = "-Zmiri-permissive-provenance -Zmiri-disable-stacked-borrows -Zmiri-ignore-leaks"
     return [shell("miri: allocator", script, MIRIFLAGS=flags, TARGET=str(target_directory()))]
 

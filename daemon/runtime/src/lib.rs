@@ -7,6 +7,7 @@
 pub mod activity_files;
 pub mod atomic_file;
 mod avahi;
+mod block_cache;
 pub mod clock_files;
 pub mod data_directory;
 pub mod event_rate;

@@ -23,6 +23,15 @@ pub const HELPER_STACK_BYTES: usize = 256 * 1024;
 /// Frame buffers in bytes that a shard keeps for reuse at most. More are freed.
 pub const FRAME_POOL_BYTES_MAX: usize = 8 * 1024 * 1024;
 
+/// Bytes of the smallest freed block that a shard caches. The C library reuses smaller ones itself.
+pub const CACHED_BLOCK_BYTES_MIN: usize = 16 * 1024;
+
+/// Freed blocks that a shard caches: those of a window of large messages. The oldest is freed.
+pub const CACHED_BLOCKS_MAX: usize = 64;
+
+/// A cached block that is unused for this long is freed within the same time again.
+pub const CACHED_BLOCK_INTERVAL: Duration = Duration::from_millis(1500);
+
 /// Bytes that a TLS stream encrypts or fetches from its socket at once: four records, so that a
 /// system call is worth its cost. The rest waits for the next call.
 pub const TLS_CHUNK_BYTES: usize = 64 * 1024;

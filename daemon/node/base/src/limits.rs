@@ -51,6 +51,13 @@ pub const READERS_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the bucket to give the timestamp of a waiting record; a later round tries again.
 pub const BACKLOG_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Freed large blocks that the shards cache, in per cent of the memory limit. They count as
+/// resident memory, and are freed when the budgets become tight.
+pub const CACHED_BLOCKS_PERCENT: u64 = 6;
+
+/// The same in bytes for one shard, however much memory there is.
+pub const CACHED_BLOCKS_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
 /// Time between two looks of a busy shard at the resident memory.
 pub const PRESSURE_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 

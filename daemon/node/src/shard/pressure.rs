@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use daemon_config::pool::{Kind, prices};
 use daemon_node_base::limits::{
-    IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
-    PRESSURE_WITH_SOCKETS_PERCENT,
+    CACHED_BLOCKS_BYTES_MAX, CACHED_BLOCKS_PERCENT, IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL,
+    PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL, PRESSURE_WITH_SOCKETS_PERCENT,
 };
 use daemon_runtime::frame_pool::free_kept_frames;
+use daemon_runtime::sys::cached_system::review_cached_blocks;
 use daemon_runtime::sys::memory::{self, ResidentMemory};
 use storage_segments::disk::Clock;
 
@@ -52,6 +53,12 @@ impl Shard {
         let resident_bytes = pressure.resident.bytes();
         let is_near = resident_bytes > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
+        let cached_bytes = match is_near {
+            true => 0,
+            false => share(CACHED_BLOCKS_PERCENT).div_euclid(self.shard_count().into()),
+        };
+        let cached_bytes = usize::try_from(cached_bytes.min(CACHED_BLOCKS_BYTES_MAX));
+        review_cached_blocks(now, cached_bytes.unwrap_or_default());
         let has_grown = resident_bytes > Some(pressure.relieved_bytes.get() + share(1));
         let due = match self.budgets.is_busy() || has_grown {
             true => pressure.next_relief.get(),

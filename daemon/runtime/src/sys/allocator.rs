@@ -5,7 +5,7 @@
 //! so memory never moves to another shard. The C library serves all other threads, and a shard
 //! whose range is full. See docs/internals/decisions/shard-heaps.md.
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::{Cell, RefCell};
 use std::ffi::c_void;
 use std::io;
@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 
+use super::cached_system::CachedSystem;
 use crate::heap::{Block, Heap, block_bytes};
 
 /// Ranges start at a multiple of this, so that no huge page belongs to two of them.
@@ -223,14 +224,14 @@ unsafe impl GlobalAlloc for Allocator {
         match allocate_own(layout) {
             Some((memory, _)) => memory,
             // SAFETY: the caller keeps the contract of `alloc`.
-            None => unsafe { System.alloc(layout) },
+            None => unsafe { CachedSystem.alloc(layout) },
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some((memory, is_zeroed)) = allocate_own(layout) else {
             // SAFETY: the caller keeps the contract of `alloc_zeroed`.
-            return unsafe { System.alloc_zeroed(layout) };
+            return unsafe { CachedSystem.alloc_zeroed(layout) };
         };
         if !is_zeroed {
             // SAFETY: the block is new and has at least this size.
@@ -244,14 +245,14 @@ unsafe impl GlobalAlloc for Allocator {
             // SAFETY: the caller keeps the contract of `dealloc`.
             Some(ranges) => unsafe { ranges.release(memory, layout) },
             // SAFETY: as above; memory outside the heaps came from the C library.
-            None => unsafe { System.dealloc(memory, layout) },
+            None => unsafe { CachedSystem.dealloc(memory, layout) },
         }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size_bytes: usize) -> *mut u8 {
         if !RANGES.get().is_some_and(|ranges| ranges.contains(memory)) {
             // SAFETY: the caller keeps the contract of `realloc`, and it is the C library's memory.
-            return unsafe { System.realloc(memory, layout, size_bytes) };
+            return unsafe { CachedSystem.realloc(memory, layout, size_bytes) };
         }
         let Ok(resized) = Layout::from_size_align(size_bytes, layout.align()) else {
             return ptr::null_mut();

@@ -13,6 +13,7 @@
 
 pub mod allocator;
 pub mod buffer;
+pub mod cached_system;
 pub mod clock;
 #[cfg(all(target_arch = "x86_64", any(test, target_env = "musl"), not(miri)))]
 mod copy;
