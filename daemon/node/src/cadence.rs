@@ -68,7 +68,10 @@ pub(crate) fn count_bytes(shard: &Shard, topic: &Arc<str>, bytes: usize) {
 
 /// Counts as unanswered for the address with this hash until it is dropped.
 #[derive(Debug)]
-pub struct AddressWrite(u8);
+pub struct AddressWrite {
+    hash: u8,
+    is_answered_on_drop: bool,
+}
 
 /// Whether this node or, for all it knows, another replica has a flush budget.
 pub fn may_have_budget(shard: &Shard) -> bool {
@@ -135,7 +138,7 @@ impl WriteCadence {
             }
             let (of_address, first) = AddressWrite::begin(address, connect_age);
             urgency = of_address;
-            writes.address_hash = first.0;
+            writes.address_hash = first.hash;
             writes.first = Some(first);
         }
         let own = with_pool(writes.address_hash, |pool| {
@@ -217,13 +220,25 @@ impl AddressWrite {
             Some(age) => cadence.handle_first_publish(now, age),
             None => cadence.handle_shared_write(now, 1),
         });
-        (urgency.unwrap_or_default().max(Urgency::Lone), Self(hash))
+        let write = Self {
+            hash,
+            is_answered_on_drop: true,
+        };
+        (urgency.unwrap_or_default().max(Urgency::Lone), write)
+    }
+
+    /// Ends a CONNECT that has not waited for a commit. Only the response to its first publish
+    /// counts, or many sleeping sensors would look like one fast client.
+    pub fn leave_unanswered(mut self) {
+        self.is_answered_on_drop = false;
     }
 }
 
 impl Drop for AddressWrite {
     fn drop(&mut self) {
-        with_address(self.0, Cadence::handle_answered);
+        if self.is_answered_on_drop {
+            with_address(self.hash, Cadence::handle_answered);
+        }
     }
 }
 

@@ -40,13 +40,16 @@ pub(crate) struct Opened {
     pub(crate) opened: OpenedSession,
     pub(crate) session: Session,
     pub(crate) gaps: Gaps,
+    /// See [`Resumed::is_stored`].
+    was_stored: bool,
 }
 
 /// Opens the session of a CONNECT; the connection hears of it.
 pub(crate) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut connect: Box<Connect>) {
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
-        let stores_session = connect.session_expiry_seconds > 0 || connect.will.is_some();
+        let has_will = connect.will.is_some();
+        let stores_session = connect.session_expiry_seconds > 0 || has_will;
         let (urgency, opening) = connection.publishes.cadence.begin_connect(
             &shard,
             connection.peer().ip(),
@@ -58,7 +61,12 @@ pub(crate) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut conn
         }
         let requested_expiry = connect.session_expiry_seconds;
         let opened = open(&shard, &connection, &mut connect).await;
-        drop(opening);
+        match opening {
+            Some(write) if !has_will && opened.as_ref().is_ok_and(|it| it.was_stored) => {
+                write.leave_unanswered();
+            }
+            answered => drop(answered),
+        }
         if !connection.is_closed() {
             connection.handle_opened(&shard, &connect, opened);
         } else if let Ok(opened) = opened {
@@ -207,6 +215,7 @@ async fn open_admitted(
         },
         session: resumed.session,
         gaps: resumed.gaps,
+        was_stored: resumed.is_stored,
         client_id,
     })
 }

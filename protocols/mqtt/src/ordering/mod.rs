@@ -55,6 +55,8 @@ pub trait Host {
     fn sessions(&self) -> &RefCell<SessionStore>;
     /// Appends a change at the call, and resolves at its commit. Without records it confirms.
     fn commit(&self, change: Change) -> impl Future<Output = Result<(), ErrorCode>>;
+    /// Appends a change at the call. Nothing waits for it, so it may share a later flush.
+    fn commit_in_background(&self, change: Change);
 }
 
 /// The result of a search.

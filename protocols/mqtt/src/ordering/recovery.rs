@@ -31,7 +31,8 @@ pub(super) async fn recover(host: &impl Host, intent: &Intent) -> Result<Outcome
 }
 
 /// Settles a client's intents, calls `open` and commits its change. CONNACK may follow. It runs on
-/// the shard that owns the session, while the connection holds the client identifier.
+/// the shard that owns the session, while the connection holds the client identifier. The commit is
+/// not awaited if the session [is stored](Resumed::is_stored) already.
 ///
 /// # Errors
 /// That of `open`; a log cannot be read or written; or the home has changed.
@@ -62,7 +63,11 @@ pub async fn open_session(
         );
     }
     check_term()?;
-    let (resumed, change) = open(&mut store.borrow_mut())?;
+    let (resumed, mut change) = open(&mut store.borrow_mut())?;
+    if resumed.is_stored {
+        // The empty change that is left still confirms the home of a cluster.
+        host.commit_in_background(std::mem::take(&mut change));
+    }
     host.commit(change).await?;
     Ok(resumed)
 }

@@ -54,6 +54,8 @@ pub struct Change {
 pub struct Resumed {
     /// The Session Present flag.
     pub is_present: bool,
+    /// The log has all that CONNACK confirms, so that need not wait for the commit of the change.
+    pub is_stored: bool,
     /// Its state; empty for a new session.
     pub session: Session,
     /// What it need not read above its cursors.
@@ -278,6 +280,10 @@ impl SessionStore {
         let live = stored.filter(|session| !clean_start && !session.is_expired(&clock));
         if let (Some(client), Some(session)) = (client, live) {
             resumed.is_present = true;
+            resumed.is_stored = !client.is_unstored
+                && client.undeleted.is_empty()
+                && (session.expiry_seconds, session.user.as_deref()) == (expiry_seconds, user)
+                && has_ended_recently(session, &clock);
             resumed.session = session.clone();
             resumed.gaps = client.gaps.clone();
             resumed.received_ids = client.intents.keys().copied().collect();
@@ -481,6 +487,15 @@ impl Client {
             session.set_window(window);
         }
     }
+}
+
+/// Whether the stored end of a session leaves it three quarters of its life. That end counts again
+/// if a crash loses the record of its client's return. On a full shard, no life exceeds
+/// [`SESSION_ABANDONED_MS`].
+fn has_ended_recently(session: &Session, clock: impl ExpiryClock) -> bool {
+    let life_ms = (i64::from(session.expiry_seconds) * 1000).min(SESSION_ABANDONED_MS);
+    let age_ms = session.ended_at_ms.and_then(|at_ms| clock.age_ms(at_ms));
+    age_ms.is_some_and(|age_ms| (0..life_ms >> 2).contains(&age_ms))
 }
 
 fn memberships(client_id: &Arc<str>, session: &Session) -> Vec<(Arc<str>, Arc<str>)> {

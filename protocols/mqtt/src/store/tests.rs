@@ -704,3 +704,54 @@ fn gaps_survive_a_crash_and_end_with_their_session() {
     broker.crash(&mut Random(1), 0);
     assert_eq!(broker.open(CLIENT, false, 60, 0).gaps.count(), 0);
 }
+
+/// A store with a session of `user` that has ended at the time 0.
+fn store_after_a_visit(expiry_seconds: u32) -> SessionStore {
+    let mut store = SessionStore::default();
+    let opened = store.open((CLIENT, Some("user")), false, expiry_seconds, 0);
+    let (resumed, _) = opened.unwrap();
+    assert!(!resumed.is_stored);
+    let ended = Session {
+        ended_at_ms: Some(0),
+        ..resumed.session
+    };
+    let _committed = store.save(CLIENT, ended);
+    store
+}
+
+/// Whether CONNACK may precede the commit. A record is written in any case.
+fn is_stored(
+    mut store: SessionStore,
+    user: &str,
+    (clean, expiry): (bool, u32),
+    now_ms: i64,
+) -> bool {
+    let opened = store.open((CLIENT, Some(user)), clean, expiry, now_ms);
+    let (resumed, change) = opened.unwrap();
+    assert!(!change.records.is_empty());
+    resumed.is_stored
+}
+
+#[test]
+fn connack_waits_if_more_than_the_end_time_changes() {
+    let store = || store_after_a_visit(3600);
+    assert!(is_stored(store(), "user", (false, 3600), 1000));
+    assert!(!is_stored(store(), "other", (false, 3600), 1000));
+    for options in [(true, 3600), (false, 3601), (false, 0)] {
+        assert!(!is_stored(store(), "user", options, 1000));
+    }
+    let (mut unsaved, mut undeleted) = (store(), store());
+    unsaved.save_failed(&[CLIENT.to_owned()]);
+    assert!(!is_stored(unsaved, "user", (false, 3600), 1000));
+    undeleted.deletion_failed(&[(CLIENT.to_owned(), 1)]);
+    assert!(!is_stored(undeleted, "user", (false, 3600), 1000));
+}
+
+#[test]
+fn connack_waits_if_a_crash_would_cost_a_quarter_of_the_expiry() {
+    const HOUR_MS: i64 = 3_600_000;
+    for (expiry, quarter_ms) in [(4 * 3600, HOUR_MS), (u32::MAX, 42 * HOUR_MS)] {
+        let is_stored_at = |ms| is_stored(store_after_a_visit(expiry), "user", (false, expiry), ms);
+        assert!(is_stored_at(quarter_ms - 1) && !is_stored_at(quarter_ms));
+    }
+}

@@ -79,6 +79,14 @@ pub(crate) const MQTT_SELECTIONS_MAX: usize = 256;
 /// Bytes of these reads, beside the newest. The oldest are dropped, and read again if needed.
 pub(crate) const MQTT_SELECTIONS_BYTES_MAX: usize = 512 * 1024;
 
+/// Time for which the record of a client's return may wait for a flush, such as that of its first
+/// message. After it, the record gets a flush of its own.
+pub(crate) const MQTT_RETURN_SAVE_DELAY: Duration = Duration::from_millis(200);
+
+/// Messages at the start of a read that are all needed. The rest is then decoded without a match,
+/// so that the read can be shared.
+pub(crate) const MQTT_DENSE_MESSAGES_MIN: usize = 32;
+
 /// Bytes that are read at once for all subscribers of a partition.
 pub const MQTT_FEED_BYTES: usize = 256 * 1024;
 

@@ -11,7 +11,9 @@ use mqtt::session::Intent;
 use mqtt::store::{Change, SessionStore};
 use mqtt_mapping::partition::PartitionName;
 use mqtt_mapping::record::{DELIVERY, StoredMessage};
+use storage_journal::flush::Urgency;
 
+use crate::base::limits::MQTT_RETURN_SAVE_DELAY;
 use crate::base::partitions::{PartitionRef, locate};
 use crate::base::role;
 use crate::log::fetch::{Unreadable, scan};
@@ -19,12 +21,12 @@ use crate::log::{leader_reads, offsets};
 use crate::state::{StoredState, retained, sessions};
 
 /// Carries out the steps whose order the core decides, and commits with this urgency.
-pub struct ShardHost(pub Rc<Shard>, pub storage_journal::flush::Urgency);
+pub struct ShardHost(pub Rc<Shard>, pub Urgency);
 
 impl ShardHost {
     /// A host whose commits are prompt.
     pub fn new(shard: &Rc<Shard>) -> Self {
-        Self(Rc::clone(shard), storage_journal::flush::Urgency::Prompt)
+        Self(Rc::clone(shard), Urgency::Prompt)
     }
 
     fn locate(&self, name: PartitionName) -> Option<PartitionRef> {
@@ -99,5 +101,10 @@ impl Host for ShardHost {
 
     fn commit(&self, change: Change) -> impl Future<Output = Result<(), ErrorCode>> {
         sessions::commit_unless_stalled(&self.0, change, self.1)
+    }
+
+    fn commit_in_background(&self, change: Change) {
+        let urgency = Urgency::within(MQTT_RETURN_SAVE_DELAY);
+        sessions::commit_in_background(&self.0, change, urgency);
     }
 }

@@ -7,7 +7,8 @@
 //! 1. The records of a change are appended before the next change is made.
 //! 2. SUBACK, PUBREC, PUBCOMP and CONNACK follow the commit of what they confirm, or, if they
 //!    change nothing, a confirmation that this node is still the home. Only SUBACK and CONNACK do
-//!    not wait for a disk that stalls.
+//!    not wait for a disk that stalls. A return that only clears the session's recent end time
+//!    counts as no change.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -292,6 +293,7 @@ pub async fn open(
             session.catalog_version = catalog.version();
             let saved = store.save(client_id, session.clone());
             change.records.extend(saved.records);
+            resumed.is_stored = false;
         }
         charge(shard, store);
         Ok((resumed, change))
@@ -482,9 +484,14 @@ pub fn save_gaps(shard: &Rc<Shard>, client_id: &str, gaps: Vec<Gap>) {
         .borrow_mut()
         .save_gaps(client_id, gaps);
     if let Some(change) = change {
-        let committed = commit(shard, change, Urgency::POSITION);
-        task::spawn(async move {
-            let _reported: Result<(), _> = committed.await;
-        });
+        commit_in_background(shard, change, Urgency::POSITION);
     }
+}
+
+/// As [`commit`], for a change that nothing waits for. A failure is reported.
+pub(crate) fn commit_in_background(shard: &Rc<Shard>, change: Change, urgency: Urgency) {
+    let committed = commit(shard, change, urgency);
+    task::spawn(async move {
+        let _reported: Result<(), _> = committed.await;
+    });
 }

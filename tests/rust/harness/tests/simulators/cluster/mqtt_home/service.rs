@@ -263,6 +263,10 @@ impl Host for Service {
             is_done.then_some(()).ok_or(ErrorCode::NotLeaderOrFollower)
         }
     }
+
+    fn commit_in_background(&self, change: Change) {
+        drop(Host::commit(self, change));
+    }
 }
 
 impl WillHost for Service {
