@@ -111,6 +111,10 @@ pub const SESSION_LOSSES_PER_TURN: usize = 32;
 /// Other records between two matches that still share a range: one read covers them anyway.
 pub const MATCHED_GAP_MAX: i64 = 4;
 
+/// Filters of the subscribers that catch up together, up to which each record is compared with them
+/// before it is decoded. Beyond it all records are decoded.
+pub const SELECTION_FILTERS_MAX: usize = 16;
+
 /// Three matches within so many records are read together. Sparser ones are read one by one.
 pub const MATCHED_DENSE_RECORDS: i64 = 128;
 

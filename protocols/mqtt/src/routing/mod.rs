@@ -23,6 +23,7 @@ mod discovery;
 mod dispatch;
 mod lag;
 mod partition;
+mod selection;
 mod spread;
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,7 @@ pub use self::discovery::{Discovery, Holder};
 pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead};
 pub use self::lag::Lag;
 use self::partition::Partition;
+pub use self::selection::Selection;
 pub use self::spread::Spread;
 use crate::gaps::Gaps;
 use crate::lazy::SmallMap;

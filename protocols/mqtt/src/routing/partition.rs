@@ -88,6 +88,12 @@ impl Partition {
         self.readers.keys().copied()
     }
 
+    /// The members of the scans at these positions.
+    pub(super) fn members(&self, positions: Range<i64>) -> impl Iterator<Item = SubscriberId> {
+        let scans = self.scans.range(positions);
+        scans.flat_map(|(_, scan)| &scan.members).copied()
+    }
+
     pub(super) fn attach(&mut self, id: SubscriberId, is_online: bool, progress: Progress) {
         let reader = Reader {
             matched: progress.matched,

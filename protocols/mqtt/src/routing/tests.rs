@@ -10,7 +10,9 @@ use mqtt_wire::filter::matches;
 use mqtt_wire::filter_index::FilterIndex;
 use mqtt_wire::testing::{Random, offset, random_filter, random_topic};
 
-use super::{FilterChange, Followers, Interests, LiveRead, Progress, Router, SubscriberId};
+use super::{
+    FilterChange, Followers, Interests, LiveRead, Progress, Router, Selection, SubscriberId,
+};
 use crate::limits::{MATCHED_RANGES_MAX, ROUTING_LAG_RECORDS_MAX};
 use crate::simulation::partition;
 
@@ -23,6 +25,7 @@ struct World {
     /// `None` is a record that compaction has removed, or that is no message.
     log: Vec<Option<String>>,
     records_read: usize,
+    records_skipped: usize,
     notified: BTreeSet<SubscriberId>,
     /// If another shard reads the end of the log.
     dispatcher: Option<Dispatcher>,
@@ -85,6 +88,7 @@ impl World {
             name: partition(0),
             log: Vec::new(),
             records_read: 0,
+            records_skipped: 0,
             notified: BTreeSet::new(),
             dispatcher: None,
         }
@@ -158,9 +162,38 @@ impl World {
         self.route(from..self.end().min(from + offset(count)));
     }
 
+    /// A read that lacks the records outside `selection`, unless subscribers have joined since.
+    fn read_selected(&mut self, from: i64, count: usize, selection: Option<Selection>) {
+        let needed = self.router.select_catch_up(self.name, from);
+        let Some((selection, _)) = selection.zip(needed).filter(|(old, new)| old.covers(new))
+        else {
+            return self.read(from, count);
+        };
+        let span = from..self.end().min(from + offset(count));
+        let record = |at| Some((at, self.log[usize::try_from(at).unwrap()].as_deref()?));
+        let (selected, skipped): (Vec<_>, Vec<_>) = (span.clone().filter_map(record))
+            .partition(|(at, topic)| selection.contains(*at, || Some(*topic)));
+        for id in (self.router).route(self.name, span.clone(), selected.into_iter()) {
+            self.notified.insert(id);
+            // The daemon serves such a subscriber from this read.
+            let pending = self.router.pending(id, self.name).map(|it| it.offsets);
+            let served = pending.filter(|offsets| span.contains(&offsets.start));
+            let served = served.unwrap_or_default();
+            for (_, topic) in skipped.iter().filter(|(at, _)| served.contains(at)) {
+                assert!(!self.router.filters(id).any(|it| matches(it, topic)));
+            }
+        }
+        self.records_skipped += skipped.len();
+    }
+
     fn catch_up_once(&mut self) -> bool {
         let from = self.router.next_catch_up(self.name, 0, OFFLINE_MAX);
         from.inspect(|from| self.read(*from, 1000)).is_some()
+    }
+
+    fn begin_catch_up(&mut self) -> Option<(i64, Option<Selection>)> {
+        let from = self.router.next_catch_up(self.name, 0, OFFLINE_MAX)?;
+        Some((from, self.router.select_catch_up(self.name, from)))
     }
 
     fn settle(&mut self) {
@@ -254,11 +287,13 @@ fn run(seed: u64, dispatcher: Option<Dispatcher>) -> bool {
                     slowness: [1, 1, 200][random.below(3)],
                 });
             }
-            2 if world.dispatcher.is_none() => reads.extend(world.router.head(world.name)),
-            3 => reads.extend(world.router.next_catch_up(world.name, 0, OFFLINE_MAX)),
+            2 if world.dispatcher.is_none() => {
+                reads.extend(world.router.head(world.name).map(|from| (from, None)));
+            }
+            3 => reads.extend(world.begin_catch_up()),
             4 | 5 if !reads.is_empty() => {
-                let from = reads.swap_remove(random.below(reads.len()));
-                world.read(from, 1 + random.below(120));
+                let (from, selection) = reads.swap_remove(random.below(reads.len()));
+                world.read_selected(from, 1 + random.below(120), selection);
             }
             6 if !clients.is_empty() && random.one_in(10) => {
                 let number = random.below(clients.len());
@@ -309,6 +344,30 @@ fn each_subscriber_gets_its_records_once_and_in_order() {
         .filter(|seed| run(*seed, None))
         .count();
     assert!(full_count >= 10, "{full_count}");
+}
+
+#[test]
+fn a_catch_up_decodes_only_its_subscribers_records_and_those_that_are_sent_again() {
+    let mut world = World::new();
+    world.publish("reading", 100);
+    world.publish("cmd/1", 1);
+    world.publish("cmd/2", 1);
+    let id = world.device(1, true, 0);
+    let (from, selection) = world.begin_catch_up().unwrap();
+    world.read_selected(from, 1000, selection);
+    assert_eq!((world.records_skipped, world.take(id, 9)), (101, 100..101));
+
+    world.add(&[], true, Progress::at(0).including([7]));
+    let selection = world.router.select_catch_up(world.name, 0).unwrap();
+    let is_selected = |at| selection.contains(at, || Some("reading"));
+    assert_eq!(
+        [7, 8, 101, 102].map(is_selected),
+        [true, false, false, true]
+    );
+    world.device(2, true, 0);
+    let needed = world.router.select_catch_up(world.name, 0).unwrap();
+    assert!(needed.covers(&selection) && !selection.covers(&needed));
+    assert!(needed.contains(8, || None), "its topic is unknown");
 }
 
 #[test]

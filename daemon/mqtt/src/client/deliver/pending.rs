@@ -330,12 +330,13 @@ impl Context<'_> {
         while let Some(Ok(pending)) = self.sendable()
             && pending.offsets.start < turn_end
             && !self.follows_retained(pending.offsets.start)
+            && let Some(registration) = self.deliveries.registration.get()
         {
             // Boxed, so that its state takes no memory while the client is slow.
             let read = Box::pin(read_pending(
                 self.shard,
                 self.source.place,
-                &pending,
+                (registration, &pending),
                 is_wanted,
             ));
             let Some(read) = read.await? else {

@@ -167,7 +167,10 @@ fn offline_records_max(shard: &Shard, place: PartitionRef) -> i64 {
 async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> Option<i64> {
     let (router, name) = (router(shard), name_of(feed.place));
     let earlier_head = router.core.borrow().head(name).unwrap_or(from);
-    let read = messages::read_all(shard, feed.place, from, MQTT_FEED_BYTES).await;
+    let read = match kind {
+        ReadKind::Live => messages::read_all(shard, feed.place, from, MQTT_FEED_BYTES).await,
+        ReadKind::CatchUp => Box::pin(read_for_catch_up(shard, feed.place, from)).await,
+    };
     if read.as_ref().is_ok_and(|read| read.is_downloading()) {
         report_idle(shard, feed, kind);
         return None;
@@ -195,6 +198,28 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> O
     Some(high_watermark)
 }
 
+/// Reads at least what the subscribers below the head need. The result must be routed at once.
+async fn read_for_catch_up(
+    shard: &Rc<Shard>,
+    place: PartitionRef,
+    from: i64,
+) -> Result<Rc<Reserved>, Unreadable> {
+    let select = || (router(shard).core.borrow()).select_catch_up(name_of(place), from);
+    if let Some(selection) = select() {
+        let reading = messages::read_needed(shard, place, from, MQTT_FEED_BYTES, selection.clone());
+        let read = reading.await?;
+        if !read.is_partial {
+            return Ok(read);
+        }
+        crate::routing::live::receive(shard);
+        // Another subscriber may have joined meanwhile.
+        if select().is_some_and(|needed| selection.covers(&needed)) {
+            return Ok(read);
+        }
+    }
+    messages::read_all(shard, place, from, MQTT_FEED_BYTES).await
+}
+
 /// Calls the subscribers that match the messages of a read from an offset on.
 pub(super) async fn route(
     shard: &Rc<Shard>,
@@ -203,7 +228,10 @@ pub(super) async fn route(
     from: i64,
     kind: ReadKind,
 ) {
-    crate::routing::live::receive(shard);
+    // A partial read has done this before it checked its subscribers, which must not change now.
+    if !read.is_partial {
+        crate::routing::live::receive(shard);
+    }
     let (router, name) = (router(shard), name_of(feed.place));
     let (end, high_watermark) = (read.end, read.high_watermark);
     let records = read.range(from..end);

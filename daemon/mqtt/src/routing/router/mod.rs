@@ -380,12 +380,14 @@ impl Registration {
 pub(crate) async fn read_pending(
     shard: &Rc<Shard>,
     place: PartitionRef,
-    pending: &Pending,
+    (registration, pending): (&Registration, &Pending),
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
 ) -> Result<Option<Wanted>, Unreadable> {
     let router = router(shard);
     router.report(Backpressure::begin_subscriber_read);
-    let wanted = read_wanted(shard, place, pending, is_wanted).await;
+    let select = || (router.core.borrow()).select_pending(registration.id, name_of(place));
+    let selection = (!pending.is_dense).then(select).flatten();
+    let wanted = read_wanted(shard, place, (pending, selection), is_wanted).await;
     router.report(Backpressure::end_subscriber_read);
     match wanted? {
         Some(wanted)

@@ -460,7 +460,7 @@ impl Scanner {
                 }
                 false
             };
-            match read_pending(shard, place, &pending, examine).await {
+            match read_pending(shard, place, (&registration, &pending), examine).await {
                 Ok(Some(read)) => {
                     pause = DownloadPause::default();
                     registration.consume(shard, name, read.end);

@@ -344,7 +344,8 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
             }
         };
         let is_wanted = |_, stored: &StoredMessage| matches(&group.filter, &stored.message.topic);
-        let Ok(read) = read_pending(shard, source.place, &pending, is_wanted).await else {
+        let read = read_pending(shard, source.place, (registration, &pending), is_wanted);
+        let Ok(read) = read.await else {
             match group.wait_until_retry(shard, source.place).await {
                 true => continue,
                 false => return,

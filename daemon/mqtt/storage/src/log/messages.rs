@@ -24,16 +24,17 @@ use daemon_runtime::task;
 use kafka_lite::catalog::Topic;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, Record};
-use mqtt::limits::STREAMED_PAYLOAD_BYTES;
+use mqtt::limits::{MATCHED_DENSE_RECORDS, STREAMED_PAYLOAD_BYTES};
 use mqtt::retained::PassRead;
-use mqtt::routing::Pending;
+use mqtt::routing::{Pending, Selection};
 use mqtt_mapping::history::History;
 use mqtt_mapping::partition::PartitionName;
 use mqtt_mapping::record::StoredMessage;
 
 use crate::base::limits::{
-    MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
-    MQTT_SELECTIONS_BYTES_MAX, MQTT_SELECTIONS_MAX, MQTT_SPARSE_READ_BYTES,
+    MQTT_DECODED_BYTES_MAX, MQTT_DENSE_MESSAGES_MIN, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX,
+    MQTT_RETAINED_BATCH_BYTES, MQTT_SELECTIONS_BYTES_MAX, MQTT_SELECTIONS_MAX,
+    MQTT_SPARSE_READ_BYTES,
 };
 use crate::base::partitions::{PartitionRef, locate, name_of};
 use crate::base::refusals;
@@ -113,6 +114,8 @@ pub struct SharedReads {
     /// Reads of other shards, with the messages that the present subscribers match.
     selections: RefCell<VecDeque<(PartitionName, Rc<Reserved>)>>,
     selected_bytes: Cell<usize>,
+    /// The offsets of the last read that had only one subscriber's messages.
+    last_private: Cell<Option<(PartitionRef, i64, i64)>>,
     count: Cell<u64>,
 }
 
@@ -142,6 +145,8 @@ pub struct Messages {
     pub gone: Gone,
     /// Its topic holds desired state, so a later record may have replaced a message.
     pub is_desired: bool,
+    /// Messages outside a [`Selection`] were left out, so the read must not be shared.
+    pub is_partial: bool,
 }
 
 /// A read with the memory that this shard has reserved for it.
@@ -268,6 +273,13 @@ impl SharedReads {
         found.next().cloned()
     }
 
+    /// Whether another subscriber has just read this offset for itself. More are likely to follow,
+    /// so one read for all of them costs less.
+    fn is_in_demand(&self, place: PartitionRef, offset: i64) -> bool {
+        let last = self.last_private.get();
+        last.is_some_and(|(other, start, end)| other == place && (start..end).contains(&offset))
+    }
+
     fn add(&self, read: &Rc<SharedRead>) {
         let mut reads = self.reads.borrow_mut();
         if reads.len() >= MQTT_SHARED_READS_MAX {
@@ -296,14 +308,14 @@ impl SharedReads {
 }
 
 /// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
-/// `None` while they are being downloaded.
+/// `None` while they are being downloaded. `selection` has its pending records if they are sparse.
 ///
 /// # Errors
 /// The partition cannot be read now.
 pub async fn read_wanted(
     shard: &Rc<Shard>,
     place: PartitionRef,
-    pending: &Pending,
+    (pending, selection): (&Pending, Option<Selection>),
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
 ) -> Result<Option<Wanted>, Unreadable> {
     let bytes_max = match pending.is_dense {
@@ -311,12 +323,18 @@ pub async fn read_wanted(
         false => MQTT_SPARSE_READ_BYTES,
     };
     let from = pending.offsets.start;
-    let all = match LogState::of(shard)
-        .reads
-        .find_selection(name_of(place), from)
-    {
-        Some(selection) => selection,
-        None => read_all(shard, place, from, bytes_max).await?,
+    let reads = &LogState::of(shard).reads;
+    let selection = selection.filter(|_| !reads.is_in_demand(place, from));
+    let all = match (reads.find_selection(name_of(place), from), selection) {
+        (Some(of_other_shard), _) => of_other_shard,
+        (None, Some(selection)) => {
+            let likely_end = from.saturating_add(MATCHED_DENSE_RECORDS);
+            reads.last_private.set(Some((place, from, likely_end)));
+            let read = Box::pin(read_needed(shard, place, from, bytes_max, selection)).await?;
+            reads.last_private.set(Some((place, from, read.end)));
+            read
+        }
+        (None, None) => read_all(shard, place, from, bytes_max).await?,
     };
     if all.is_downloading() {
         return Ok(None);
@@ -375,7 +393,7 @@ pub async fn read_all(
         place,
         from,
         bytes_max,
-        selection: None,
+        scope: Scope::All,
     };
     // Boxed, so that its state takes no memory in the thousands of subscribers that share it.
     let found = Box::pin(fetch_all(shard, request)).await;
@@ -389,6 +407,40 @@ pub async fn read_all(
         .evict_payloads(shard.budgets().plan.responses_bytes);
     read.done.notify();
     found
+}
+
+/// As [`read_all`], but the result may lack the messages outside `selection`.
+///
+/// # Errors
+/// The partition cannot be read now.
+pub async fn read_needed(
+    shard: &Rc<Shard>,
+    place: PartitionRef,
+    from: i64,
+    bytes_max: usize,
+    selection: Selection,
+) -> Result<Rc<Reserved>, Unreadable> {
+    let reads = &LogState::of(shard).reads;
+    if let Some(read) = reads.find(place, from) {
+        return read.wait().await;
+    }
+    let request = Request {
+        place,
+        from,
+        bytes_max,
+        scope: Scope::Needed(selection),
+    };
+    let found = Box::pin(fetch_all(shard, request)).await?;
+    if !found.is_partial && found.end > from {
+        reads.add(&Rc::new(SharedRead {
+            place,
+            from,
+            found: OnceCell::from(Ok(Rc::clone(&found))),
+            done: Notify::default(),
+        }));
+        reads.evict_payloads(shard.budgets().plan.responses_bytes);
+    }
+    Ok(found)
 }
 
 impl SharedRead {
@@ -418,8 +470,16 @@ struct Request {
     place: PartitionRef,
     from: i64,
     bytes_max: usize,
-    /// If set, only the records at these rising offsets are made into messages.
-    selection: Option<Arc<[i64]>>,
+    scope: Scope,
+}
+
+/// The records that are made into messages.
+enum Scope {
+    All,
+    /// Those at these rising offsets.
+    Offsets(Arc<[i64]>),
+    /// At least these.
+    Needed(Selection),
 }
 
 async fn fetch_all(shard: &Rc<Shard>, request: Request) -> Result<Rc<Reserved>, Unreadable> {
@@ -456,24 +516,32 @@ fn decode_all(fetched: Fetched, history: &History, name: &str, request: &Request
         bytes_max,
         ..
     } = *request;
-    let selection = request.selection.as_deref();
     let gone = Gone::of(&fetched);
     let decoder = rules::decoder(history, name, name_of(place));
     let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
-    let mut payloads = Vec::new();
+    let (mut payloads, mut is_partial) = (Vec::new(), false);
     // The first batch comes whole, and a small read should not decode all of a large one.
-    let decoded_bytes_max = match selection {
-        Some(_) => MQTT_DECODED_BYTES_MAX,
-        None => MQTT_DECODED_BYTES_MAX.min(bytes_max * 32),
+    let decoded_bytes_max = match request.scope {
+        Scope::Offsets(_) => MQTT_DECODED_BYTES_MAX,
+        Scope::All | Scope::Needed(_) => MQTT_DECODED_BYTES_MAX.min(bytes_max * 32),
     };
     // The log may start within the first batch.
     let first_offset = from.max(fetched.log_start_offset);
     let decode = |batch: &BatchHeader, record: &Record<'_>| {
-        if selection.is_some_and(|offsets| offsets.binary_search(&record.offset).is_err()) {
+        if let Scope::Offsets(offsets) = &request.scope
+            && offsets.binary_search(&record.offset).is_err()
+        {
             return;
         }
         if decoded_bytes >= decoded_bytes_max {
             rest.get_or_insert(record.offset);
+            return;
+        }
+        if let Scope::Needed(selection) = &request.scope
+            && (is_partial || messages.len() < MQTT_DENSE_MESSAGES_MIN)
+            && !selection.contains(record.offset, || decoder.borrowed_topic(batch, record))
+        {
+            is_partial = true;
             return;
         }
         let decoded = decoder.message(batch, record).inspect_err(|error| {
@@ -507,6 +575,7 @@ fn decode_all(fetched: Fetched, history: &History, name: &str, request: &Request
         high_watermark: fetched.high_watermark,
         gone,
         is_desired: history.rules().outgoing.retains(name),
+        is_partial,
     }
 }
 
@@ -553,7 +622,7 @@ pub(crate) async fn read_selected(
         place,
         from: read.offset(),
         bytes_max,
-        selection: Some(Arc::clone(offsets)),
+        scope: Scope::Offsets(Arc::clone(offsets)),
     };
     let found = Box::pin(fetch_all(shard, request)).await?;
     match found.is_downloading() {

@@ -98,25 +98,25 @@ impl Decoder<'_> {
     /// The topic of [`Self::message`], without an allocation for a message of an MQTT client.
     #[must_use]
     pub fn topic<'a>(&self, batch: &BatchHeader, record: &Record<'a>) -> Option<Cow<'a, str>> {
-        let header = record.headers.filter(|header| header.key == TOPIC).last();
-        let named = header.and_then(|header| std::str::from_utf8(header.value?).ok());
-        match named.filter(|name| is_topic_name(name)) {
-            Some(name)
-                if self.has_publishers
-                    && self.present_rule.is_none()
-                    && !self.is_derived(batch, record) =>
-            {
-                Some(name.into())
-            }
-            Some(_) | None => Some(
-                self.message(batch, record)
-                    .ok()??
-                    .message
-                    .topic
-                    .to_string()
-                    .into(),
-            ),
+        if let Some(name) = self.borrowed_topic(batch, record) {
+            return Some(name.into());
         }
+        let stored = self.message(batch, record).ok()??;
+        Some(stored.message.topic.to_string().into())
+    }
+
+    /// The topic of [`Self::message`] if the record names it, and no publish rule can replace it.
+    #[must_use]
+    pub fn borrowed_topic<'a>(&self, batch: &BatchHeader, record: &Record<'a>) -> Option<&'a str> {
+        let span = span_at(self.spans, self.partition, record.offset);
+        let had_rule = span.is_some_and(|span| span.meaning.publish_rule.is_some());
+        let has_rule = had_rule || self.present_rule.is_some();
+        if !self.has_publishers || has_rule || self.is_derived(batch, record) {
+            return None;
+        }
+        let header = record.headers.filter(|header| header.key == TOPIC).last()?;
+        let name = std::str::from_utf8(header.value?).ok();
+        name.filter(|name| is_topic_name(name))
     }
 
     fn is_derived(&self, batch: &BatchHeader, record: &Record<'_>) -> bool {
