@@ -103,12 +103,24 @@ impl TableOptions {
         done: &str,
         mut act: impl FnMut(&mut Cluster, &str) -> Result<(), ClientError>,
     ) -> Result<(), CommandError> {
+        self.report_each(names, columns, |cluster, name| {
+            act(cluster, name).map(|()| done)
+        })
+    }
+
+    /// As [`Self::for_each`], for an action that returns the status of each name.
+    pub(super) fn report_each<'a>(
+        &self,
+        names: &[String],
+        columns: &'static [&'static str; 2],
+        mut act: impl FnMut(&mut Cluster, &str) -> Result<&'a str, ClientError>,
+    ) -> Result<(), CommandError> {
         let mut cluster = self.connect()?;
         let mut table = Table::new(columns);
         let mut errors = Vec::new();
         for name in names {
             let result = act(&mut cluster, name);
-            let status = if result.is_ok() { done } else { "failed" };
+            let status = result.as_ref().copied().unwrap_or("failed");
             table.push(vec![json!(name), json!(status)]);
             errors.extend(result.err());
         }

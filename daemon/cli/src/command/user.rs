@@ -61,6 +61,7 @@ Examples:
 
 const DISCONNECT_EXAMPLES: &str = "\
 The user can log in again. To prevent that, first change its password or revoke its certificate.
+Clients of mqtt.password.file are not affected; `sluice mqtt disconnect` closes their connections.
 
 Examples:
   sluice user disconnect boiler";
@@ -136,7 +137,7 @@ impl UserCommand {
             Self::List(options) => list(options),
             Self::Delete(one) => one.options.for_each(&one.names, COLUMNS, "deleted", delete),
             Self::Disconnect(NamesArguments { names, options }) => {
-                options.for_each(names, COLUMNS, "disconnected", disconnect)
+                options.report_each(names, COLUMNS, disconnect)
             }
             Self::Import(arguments) => arguments.run(),
         }
@@ -422,15 +423,25 @@ pub(super) fn delete(cluster: &mut Cluster, name: &str) -> Result<(), ClientErro
     alter_user(cluster, deletion(name, codes))
 }
 
-fn disconnect(cluster: &mut Cluster, name: &str) -> Result<(), ClientError> {
-    let has_password = describe(cluster, Some(name)).is_ok();
+/// Returns the status. The broker ends the logins on all nodes, and does not count connections.
+fn disconnect(cluster: &mut Cluster, name: &str) -> Result<&'static str, ClientError> {
+    let is_known = has_password(cluster, name)?;
     alter_user(cluster, deletion(name, [DISCONNECT_CODE]))?;
-    if !has_password {
+    if !is_known {
         complain(format_args!(
             "user {name:?} has no password, so this concerns only certificates with that name"
         ));
     }
-    Ok(())
+    if password_stores(cluster).is_some_and(|stores| stores.has_file) {
+        complain(
+            "clients of mqtt.password.file stay connected; close such a connection with `sluice \
+             mqtt disconnect CLIENT-ID`",
+        );
+    }
+    Ok(match is_known {
+        true => "logins ended",
+        false => "certificates only",
+    })
 }
 
 fn deletion(
