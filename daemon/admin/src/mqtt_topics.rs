@@ -96,6 +96,27 @@ pub(super) async fn count_sensors(admin: &Arc<Admin>, caller: &Caller) -> Option
     counted.ok()?.ok()
 }
 
+/// The partition and the offset of an MQTT topic's last message, if that is in the Kafka topic with
+/// this id. `None` also if it takes too long.
+pub(super) async fn last_position(
+    admin: &Arc<Admin>,
+    name: &str,
+    topic_id: [u8; 16],
+) -> Option<(i32, i64)> {
+    let (admin, name) = (Arc::clone(admin), name.to_owned());
+    let task = move |shard: Rc<Shard>| async move {
+        Box::pin(activity::refresh(&shard)).await;
+        let look_up = |tables: &Activity| tables.listed(&name, &|_| None);
+        let topic = activity::inspect_topics(&shard, look_up).await?.topic;
+        (topic.partition.topic_id == topic_id).then_some((topic.partition.partition, topic.offset))
+    };
+    let found = in_turn(async move { admin.control.run(activity::SHARD, task).await.ok() });
+    tokio::time::timeout(QUIET_COUNT_TIMEOUT, found)
+        .await
+        .ok()?
+        .ok()?
+}
+
 fn has_wildcard(text: &str) -> bool {
     text.contains(['+', '#'])
 }

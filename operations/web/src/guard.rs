@@ -30,20 +30,6 @@ pub enum Exposure {
     Network,
 }
 
-impl Exposure {
-    /// What a page says if it hides its actions.
-    #[must_use]
-    pub const fn how_to_act(self) -> &'static str {
-        match self {
-            Self::Authenticated => "actions are hidden: they need alter on the cluster",
-            Self::Loopback | Self::Network => {
-                "actions are hidden: log in at an admin listener that has authentication, or run \
-                 sudo sluice on the gateway"
-            }
-        }
-    }
-}
-
 /// The headers that tell where a request comes from.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Source<'a> {

@@ -8,6 +8,7 @@
 
 pub mod csv;
 mod display;
+mod fields;
 pub mod fleet_site;
 pub mod guard;
 pub mod history;

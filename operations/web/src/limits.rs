@@ -63,6 +63,12 @@ pub const PLOTTED_RECORDS_MAX: usize = 500;
 /// Keys that get a line of their own in that plot; each needs a colour that can be told apart.
 pub const PLOTTED_KEYS_MAX: usize = 6;
 
+/// Named fields that are offered for a plot. The path of any other can be typed.
+pub const SUGGESTED_FIELDS_MAX: usize = 64;
+
+/// Numbers in arrays that are offered besides them.
+pub const SUGGESTED_ELEMENTS_MAX: usize = 16;
+
 /// Bytes of a value in a list of records.
 pub const PREVIEW_BYTES_MAX: usize = 1024;
 

@@ -57,6 +57,10 @@ impl Query {
         pairs.map(|(_, value)| value.as_str())
     }
 
+    pub(crate) fn remove(&mut self, names: &[&str]) {
+        self.0.retain(|(name, _)| !names.contains(&name.as_str()));
+    }
+
     /// The value of a parameter, or the empty text.
     #[must_use]
     pub fn text(&self, name: &str) -> &str {
@@ -109,7 +113,8 @@ impl Query {
 }
 
 /// A link to `path` with the parameters that are not empty.
-pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+#[must_use]
+pub fn link(path: &str, parameters: &[(&str, &str)]) -> String {
     let mut text = form_urlencoded::Serializer::new(String::new());
     text.extend_pairs(parameters.iter().filter(|(_, value)| !value.is_empty()));
     format!("{path}?{}", text.finish())

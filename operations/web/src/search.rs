@@ -202,9 +202,14 @@ pub(crate) fn header<'a>(record: &Record<'a>, name: &[u8]) -> Option<&'a [u8]> {
         .value
 }
 
-/// Whether a key contains the searched text.
+/// Whether a key contains the searched text, in upper or lower case.
 pub(crate) fn key_contains(text: &str, key: &[u8]) -> bool {
-    text.is_empty() || key.windows(text.len()).any(|part| part == text.as_bytes())
+    if !text.is_ascii() {
+        let key = String::from_utf8_lossy(key).to_lowercase();
+        return key.contains(&text.to_lowercase());
+    }
+    let is_text = |part: &[u8]| part.eq_ignore_ascii_case(text.as_bytes());
+    text.is_empty() || key.windows(text.len()).any(is_text)
 }
 
 impl Filter {
@@ -442,7 +447,7 @@ impl Search {
 mod tests {
     use kafka_lite::record_batch::{BatchBuilder, BatchOptions, DecompressLimits};
 
-    use super::{Filter, Found, Search, Transactions, number_at};
+    use super::{Filter, Found, Search, Transactions, key_contains, number_at};
 
     /// Batches of three records; those from 30 to 299 are compacted away, and 0 is trimmed.
     fn log() -> Vec<(i64, Vec<u8>)> {
@@ -523,10 +528,17 @@ mod tests {
     }
 
     #[test]
+    fn a_key_is_found_in_either_case() {
+        let found = ["HALL", "kühl", "KÜHL", "kuhl"];
+        let found = found.map(|text| key_contains(text, "Hall/KÜhlung".as_bytes()));
+        assert_eq!(found, [true, true, true, false]);
+    }
+
+    #[test]
     fn a_field_is_found_by_its_path() {
         let json = br#"{"a": {"b": [1, 2.5]}, "x.y": 3, "s": "4"}"#;
         let found = ["a.b.1", "x.y", "s", "."].map(|path| number_at(json, path));
-        assert_eq!(found, [Some(2.5), Some(3.0), None, None]);
+        assert_eq!(found, [Some(2.5), Some(3.0), Some(4.0), None]);
         assert_eq!(number_at(b"21.5", "."), Some(21.5));
         let failed = ["t", "h"].map(|path| number_at(br#"{"t":nan,"h":40}"#, path));
         assert_eq!(failed, [None, Some(40.0)]);

@@ -28,17 +28,8 @@ fn without_error_numbers(text: &str) -> String {
 }
 
 /// A text that was written for a terminal. Commands in backticks become code, and `sluice doctor`
-/// at the start of a clause becomes a link to its page.
-pub(crate) fn prose(text: &str) -> Html {
-    marked_up(text, Some("/ui/doctor"))
-}
-
-/// As [`prose`], for a text from another machine, whose Doctor page cannot be linked.
-pub(crate) fn remote_prose(text: &str) -> Html {
-    marked_up(text, None)
-}
-
-fn marked_up(text: &str, doctor_path: Option<&str>) -> Html {
+/// at the start of a clause becomes a link to `doctor_path`, if there is one.
+pub(crate) fn prose(text: &str, doctor_path: Option<&str>) -> Html {
     let text = visible(&without_error_numbers(text));
     let pieces = Vec::from_iter(text.split('`'));
     html! {
@@ -58,6 +49,11 @@ fn marked_up(text: &str, doctor_path: Option<&str>) -> Html {
     }
 }
 
+/// As [`prose`], for a text from another machine, whose Doctor page cannot be linked.
+pub(crate) fn remote_prose(text: &str) -> Html {
+    prose(text, None)
+}
+
 /// The advice for the Doctor page, which must not send its reader to the doctor.
 pub(crate) fn without_doctor(advice: &str) -> String {
     let reference = format!("`{DOCTOR_COMMAND}`");
@@ -66,7 +62,11 @@ pub(crate) fn without_doctor(advice: &str) -> String {
 }
 
 /// The banner names the first of the worst findings. Its detail and its remedy follow.
-pub(crate) fn banner(findings: &[Finding], records_per_second: f64) -> Html {
+pub(crate) fn banner(
+    findings: &[Finding],
+    records_per_second: f64,
+    doctor_path: Option<&str>,
+) -> Html {
     let Some(worst) = Finding::headline(findings) else {
         return html! {
             div.verdict.ok {
@@ -88,8 +88,8 @@ pub(crate) fn banner(findings: &[Finding], records_per_second: f64) -> Html {
     html! {
         div class={ "verdict " (worst.status.word()) } {
             h1 { (opening) ": " (visible(&worst.name)) "." }
-            p.sentence { (prose(&worst.detail)) "." }
-            p { b { "What to do: " } (prose(remedy(worst))) }
+            p.sentence { (prose(&worst.detail, doctor_path)) "." }
+            p { b { "What to do: " } (prose(remedy(worst), doctor_path)) }
             @if other_count > 0 {
                 p { a href="#checks" { (other_count) @if other_count == 1 { " more problem" } @else { " more problems" } } }
             }
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn the_banner_names_the_first_of_the_worst_findings_and_has_the_details_below() {
         let mut findings = vec![Finding::skipped("clock", ""), Finding::ok("kafka", "")];
-        let shown = |findings: &[Finding]| banner(findings, 1.0).into_string();
+        let shown = |findings: &[Finding]| banner(findings, 1.0, None).into_string();
         assert!(shown(&findings).contains("<h1>All is well: records are arriving.</h1>"));
         findings.extend(["mirror hq", "mirror b"].map(|name| Finding::warning(name, "it is down")));
         let text = shown(&findings);
@@ -118,7 +118,7 @@ mod tests {
     fn text_for_a_terminal_loses_its_backticks_and_error_numbers() {
         let text = "no route (os error 113) to `<b>`; `sluice doctor` tests both";
         assert_eq!(
-            prose(text).into_string(),
+            prose(text, Some("/ui/doctor")).into_string(),
             "no route to <code>&lt;b&gt;</code>; <a href=\"/ui/doctor\">Doctor</a> tests both"
         );
         assert_eq!(without_doctor(text), "no route (os error 113) to `<b>`");

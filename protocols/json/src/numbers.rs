@@ -1,14 +1,16 @@
 //! The numbers of a payload under their paths, for plots.
 
-use crate::reader::{Parsed, Reader, number_of};
+use crate::reader::{Parsed, Reader, number_of, text_of};
 
-/// A finite number of a payload.
+/// A finite number of a payload, or a string that spells one.
 #[derive(Clone, Copy, Debug)]
 pub struct Number<'a> {
     /// Such as `motor.rpm` or `values.0`. That of a bare number is empty.
     pub path: &'a [u8],
     /// Whether the path leads through an array.
     pub is_in_array: bool,
+    /// Whether it is written as a string, such as `"23"`.
+    pub is_quoted: bool,
     /// The number.
     pub value: f64,
 }
@@ -41,11 +43,13 @@ impl Walk<'_> {
             }
             _ => {
                 let range = reader.span(Reader::scalar)?;
-                if let Some(value) = number_of(reader.slice(range)) {
+                let scalar = reader.slice(range);
+                if let Some(value) = number_of(text_of(scalar, &mut Vec::new())) {
                     let path = self.path.get(1..).unwrap_or_default();
                     (self.visit)(Number {
                         path,
                         is_in_array,
+                        is_quoted: scalar.starts_with(b"\""),
                         value,
                     });
                 }
@@ -71,16 +75,18 @@ mod tests {
     #[test]
     fn a_failed_measurement_costs_no_other_number() {
         let payload = br#"{"t":NaN,"u":[+Inf,NAN,-nan(ind),ovf,Infinity],
-            "a":{"b":[-inf,2.5],"s":"7"},"x y":-1}"#;
+            "a":{"b":[-inf,2.5],"s":"7","n":"nan","w":"7 bar"},"x y":-1}"#;
         let mut found = Vec::new();
         let parsed = for_each_number(payload, &mut |number| {
             let text = format!("{}={}", number.path.escape_ascii(), number.value);
-            found.push((text, number.is_in_array));
+            found.push((text, number.is_in_array, number.is_quoted));
         });
         assert_eq!(parsed, Ok(()));
-        assert_eq!(
-            found,
-            [("a.b.1=2.5".to_owned(), true), ("x y=-1".to_owned(), false)]
-        );
+        let expected = [
+            ("a.b.1=2.5".to_owned(), true, false),
+            ("a.s=7".to_owned(), false, true),
+            ("x y=-1".to_owned(), false, false),
+        ];
+        assert_eq!(found, expected);
     }
 }

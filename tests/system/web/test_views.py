@@ -43,7 +43,7 @@ def test_an_empty_broker_has_every_page_and_bad_input_gets_a_sentence(broker):
     broker.cli("topic", "create", "raw")
     for path, status, text in [
         ("/ui/records?topic=none", 404, "no topic “none”"),
-        ("/ui/records?topic=raw&partition=7", 404, "no partition “raw-7”"),
+        ("/ui/records?topic=raw&partition=7", 200, "no partition 7"),
         ("/ui/records?topic=raw&offset=-1", 200, "offset must be a whole number"),
         ("/ui/records?topic=raw&time=noon", 200, "time must be like"),
         ("/ui/records?topic=raw&field=a&range=year", 200, "range must be hour"),

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use daemon_node::ingest::DISCARDED_OFFSET;
 use daemon_node::peers;
 use daemon_node_base::append::Author;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
 use security::acl::Operation;
 use web::guard::OPEN_LISTENER;
 use web::limits::FORM_BYTES_MAX;
@@ -57,8 +57,16 @@ async fn run(visit: &mut Visit, action: &str, body: Body) -> Result<String, Refu
             let count: i64 = queued.topics.iter().map(|topic| topic.records).sum();
             return Ok(format!("Dead letters queued for {name}: {count}."));
         }
-        "disconnect-client" => return clients::disconnect(visit, &name).await,
-        "delete-retained" => return retained::delete(visit, &name).await,
+        "disconnect-client" => {
+            return Ok(match clients::disconnect(visit, &name).await? {
+                true => format!("{name} is disconnected. It may connect again."),
+                false => format!("{name} is not connected."),
+            });
+        }
+        "delete-retained" => {
+            retained::delete(visit, &name).await?;
+            return Ok(format!("The retained message of {name} is deleted."));
+        }
         "produce" => return produce(visit, body).await,
         "doctor" => {
             health::run_doctor(&visit.admin).await;
@@ -102,7 +110,12 @@ async fn produce(visit: &mut Visit, body: Body) -> Result<String, Refusal> {
         form.get("key").map(str::as_bytes),
         form.text("value").as_bytes(),
     );
-    let built = builder.append(visit.context.now_ms, key, Some(value), &[]);
+    // The page of a sensor lists the records that have its topic in this header.
+    let sensor = visit.context.query.get("mqtt").map(|name| RecordHeader {
+        key: b"mqtt.topic",
+        value: Some(name.as_bytes()),
+    });
+    let built = builder.append(visit.context.now_ms, key, Some(value), sensor.as_slice());
     let batch = built
         .and_then(|()| builder.finish())
         .map_err(|error| invalid(error.to_string()))?;

@@ -108,7 +108,7 @@ pub(super) async fn ask_home<Q: Question>(asker: Rc<Asker>, question: Q) -> Opti
     asker.ask(node, question).await
 }
 
-fn silent_home() -> Refusal {
+pub(super) fn silent_home() -> Refusal {
     let reason = "The node that serves MQTT did not respond.";
     (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
 }
@@ -167,14 +167,10 @@ pub(super) async fn client(visit: &mut Visit) -> Result<String, Refusal> {
     ))
 }
 
-/// The action of the button. The guard has checked the right to alter the cluster.
-pub(super) async fn disconnect(visit: &mut Visit, client_id: &str) -> Result<String, Refusal> {
+/// Closes a client's connection, and returns whether it had one. The guard has checked the right to
+/// alter the cluster.
+pub(super) async fn disconnect(visit: &mut Visit, client_id: &str) -> Result<bool, Refusal> {
     let question = Disconnect(client_id.to_owned());
     let answer = visit.gather(move |asker| ask_home(asker, question)).await?;
-    match answer.ok_or_else(silent_home)? {
-        true => Ok(format!(
-            "{client_id} is disconnected. It may connect again."
-        )),
-        false => Ok(format!("{client_id} is not connected.")),
-    }
+    answer.ok_or_else(silent_home)
 }

@@ -20,7 +20,7 @@ use web::pages;
 use web::search::{Found, Start};
 
 use super::limits::{DOWNLOAD_ATTEMPTS, DOWNLOAD_RETRY_PAUSE, DOWNLOADS_MAX};
-use super::{Refusal, SEARCHES, Site, Visit, invalid, not_found, records};
+use super::{Refusal, SEARCHES, Site, Visit, invalid, not_found, records, selected_partitions};
 use crate::Admin;
 use crate::access::Caller;
 use crate::listener::Peer;
@@ -47,12 +47,17 @@ pub(super) async fn handle(
     ConnectInfo(peer): ConnectInfo<Peer>,
     uri: Uri,
 ) -> Response {
-    let visit = Visit::new(admin, &site, caller, &uri);
+    let mut visit = Visit::new(admin, &site, caller, &uri);
+    visit.prepare_links().await;
     let context = visit.context.clone();
     let download = match Download::prepare(visit, peer).await {
         Ok(download) => download,
         Err((status, reason)) => {
-            return (status, Html(context.error("No download", &reason))).into_response();
+            let page = match status == StatusCode::BAD_REQUEST {
+                true => pages::download::invalid(&context, &reason),
+                false => context.error("No download", &reason),
+            };
+            return (status, Html(page)).into_response();
         }
     };
     // The name of an existing topic needs no escaping.
@@ -79,22 +84,16 @@ pub(super) async fn handle(
 
 impl Download {
     /// Checks the request and makes the first pass.
-    async fn prepare(mut visit: Visit, peer: Peer) -> Result<Self, Refusal> {
+    async fn prepare(visit: Visit, peer: Peer) -> Result<Self, Refusal> {
         let query = &visit.context.query;
         let topic = query.text("topic").to_owned();
         visit.require_contents(&topic)?;
+        let catalog = visit.catalog().await?;
+        let known = catalog
+            .topic(&topic)
+            .ok_or_else(|| not_found("topic", &topic))?;
         let sheet = pages::download::sheet(query).map_err(invalid)?;
-        let only: Option<i32> = query.number("partition").map_err(invalid)?;
-        let name = topic.clone();
-        let count = visit.gather(|asker| async move {
-            i32::try_from(asker.shard.catalog().topic(&name)?.partitions.len()).ok()
-        });
-        let count = count.await?.ok_or_else(|| not_found("topic", &topic))?;
-        let partitions = match only {
-            Some(index) if index < count => index..index + 1,
-            Some(index) => return Err(not_found("partition", &format!("{topic}-{index}"))),
-            None => 0..count,
-        };
+        let partitions = selected_partitions(known, query.number("partition").map_err(invalid)?)?;
         let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
         let busy = |_| {
             unavailable(format!(

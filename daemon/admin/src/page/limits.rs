@@ -30,6 +30,9 @@ pub(super) const RETAINED_ROUNDS_MAX: usize = 20;
 /// Bytes of a retained payload that are shown.
 pub(super) const RETAINED_PREVIEW_BYTES: usize = 256;
 
+/// Bytes of large retained payloads after which a list reads no further ones, and only links them.
+pub(super) const RETAINED_READ_BYTES_MAX: usize = 2 * 1024 * 1024;
+
 /// Age at which a visit runs the doctor again. It writes to the disk and uses the uplink.
 pub(super) const DOCTOR_AGE_MAX: Duration = Duration::from_secs(600);
 

@@ -15,12 +15,14 @@ mod plots;
 mod questions;
 mod records;
 mod retained;
+mod rights;
 mod tabs;
 mod verdict;
 mod views;
 mod warnings;
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -32,9 +34,11 @@ use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use daemon_access::Listener;
+use daemon_config::Config;
+use daemon_config::listener::ListenerProtocol;
 use daemon_node::shard::control::NoAnswer;
 use daemon_node::shard::{Process, Shard};
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use security::access::Resource;
 use security::acl::Operation;
 use tokio::sync::Semaphore;
@@ -46,6 +50,7 @@ pub(crate) use self::history::{flash_life, uptime};
 use self::limits::{PAGES_MAX, SEARCHES_MAX};
 use self::questions::Asker;
 pub(super) use self::questions::serve;
+use self::rights::VisitorRights;
 pub(super) use self::verdict::status;
 pub(super) use self::views::partition_ends;
 pub use self::warnings::keep_warning;
@@ -87,6 +92,7 @@ enum View {
     Mqtt,
     MqttClient,
     MqttTopics,
+    Retained,
     Users,
     Acls,
     RefusedLogins,
@@ -98,7 +104,7 @@ enum View {
     Doctor,
 }
 
-const VIEWS: [(&str, View); 19] = [
+const VIEWS: [(&str, View); 20] = [
     ("/", View::Overview),
     ("/ui/topics", View::Topics),
     ("/ui/topic", View::Topic),
@@ -109,6 +115,7 @@ const VIEWS: [(&str, View); 19] = [
     ("/ui/mqtt", View::Mqtt),
     ("/ui/mqtt/topics", View::MqttTopics),
     ("/ui/mqtt/client", View::MqttClient),
+    ("/ui/mqtt/retained", View::Retained),
     ("/ui/users", View::Users),
     ("/ui/acls", View::Acls),
     ("/ui/refused-logins", View::RefusedLogins),
@@ -188,6 +195,19 @@ impl Site {
         };
         checked.map_err(|reason| (StatusCode::FORBIDDEN, reason + "\n"))
     }
+}
+
+/// The name and the URL of the first admin listener that has a login.
+fn login_listener(config: &Config) -> Option<(String, String)> {
+    let listener = config.listeners.iter().find(|listener| {
+        listener.protocol == ListenerProtocol::Admin && listener.authenticates()
+    })?;
+    let mut address = listener.listen.clone();
+    if daemon_config::cluster::is_unspecified(&address) {
+        address.host = daemon_config::machine_name();
+    }
+    let scheme = listener.certificate.as_ref().map_or("http", |_| "https");
+    Some((listener.name.clone(), format!("{scheme}://{address}/")))
 }
 
 fn source(headers: &HeaderMap) -> Source<'_> {
@@ -275,7 +295,7 @@ async fn handle(
     Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Response {
-    let turn = match matches!(view, View::Records | View::Record) {
+    let turn = match matches!(view, View::Records | View::Record | View::Retained) {
         true => SEARCHES.acquire().await,
         false => PAGES.acquire().await,
     };
@@ -309,6 +329,8 @@ impl Visit {
             query: Query::parse(uri.query().unwrap_or_default().as_bytes()),
             may_act: !is_open && may_alter,
             exposure: Some(site.exposure),
+            login_listener: login_listener(config),
+            rights: None,
             is_open,
             allows_remote_changes: may_alter,
             unused: Vec::new(),
@@ -321,14 +343,22 @@ impl Visit {
         }
     }
 
+    /// Finds the tabs and the links that a page offers to this visitor.
+    async fn prepare_links(&mut self) {
+        let control = &self.admin.control;
+        let asked = control.ask(0, |shard| (tabs::unused_features(shard), shard.catalog()));
+        let (unused, catalog) = asked.await.ok().unzip();
+        self.context.unused = unused.unwrap_or_default();
+        self.context.rights = Some(Arc::new(VisitorRights {
+            access: self.caller.access().clone(),
+            is_open: self.context.is_open,
+            catalog,
+        }));
+    }
+
     async fn render(&mut self, view: View) -> Result<String, Refusal> {
         history::handle_visit();
-        let is_open = self.context.is_open;
-        let unused = self
-            .admin
-            .control
-            .ask(0, move |shard| tabs::unused_features(shard, is_open));
-        self.context.unused = unused.await.unwrap_or_default();
+        self.prepare_links().await;
         match view {
             View::Overview => health::overview(self).await,
             View::Topics => views::topics(self).await,
@@ -340,6 +370,7 @@ impl Visit {
             View::Mqtt => views::mqtt(self).await,
             View::MqttTopics => Ok(views::mqtt_topics(self).await),
             View::MqttClient => clients::client(self).await,
+            View::Retained => retained::single(self).await,
             View::Users => logins::users(self).await,
             View::Acls => logins::acls(self).await,
             View::RefusedLogins => logins::refused(self).await,
@@ -406,6 +437,19 @@ fn not_found(kind: &str, name: &str) -> Refusal {
         StatusCode::NOT_FOUND,
         format!("There is no {kind} “{name}”."),
     )
+}
+
+/// The partitions of a topic that a form selects: this one, or all.
+fn selected_partitions(topic: &Topic, index: Option<i32>) -> Result<Range<i32>, Refusal> {
+    let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+    match index {
+        None => Ok(0..count),
+        Some(index) if index < count => Ok(index..index + 1),
+        Some(index) => Err(invalid(format!(
+            "There is no partition {index}. The last one of this topic is {}.",
+            count - 1
+        ))),
+    }
 }
 
 fn invalid(reason: String) -> Refusal {

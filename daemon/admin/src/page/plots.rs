@@ -10,7 +10,7 @@ use web::pages::records::Request;
 use web::range_plot::{RangePlot, Subject, TimeRange};
 
 use super::limits::{PLOT_IDLE_TIME_MAX, PLOT_STEP_BYTES, PLOTS_MAX};
-use super::{Refusal, Visit, not_found, records};
+use super::{Refusal, Visit, not_found, records, selected_partitions};
 
 /// The plots with the time of their last request, the latest first.
 static PLOTS: Mutex<Vec<(Instant, RangePlot)>> = Mutex::new(Vec::new());
@@ -41,11 +41,7 @@ pub(super) async fn advance(
     let known = catalog
         .topic(topic)
         .ok_or_else(|| not_found("topic", topic))?;
-    let partitions = match request.partition {
-        Some(index) if known.partition(index).is_some() => index..index + 1,
-        Some(index) => return Err(not_found("partition", &format!("{topic}-{index}"))),
-        None => 0..i32::try_from(known.partitions.len()).unwrap_or(i32::MAX),
-    };
+    let partitions = selected_partitions(known, request.partition)?;
     let subject = Subject {
         topic_id: known.topic_id,
         partitions,

@@ -24,8 +24,9 @@ use web::history::{Intake, Share};
 use web::limits::{COMMITS_MAX, ROWS_MAX};
 use web::pages::clients::ClientSearch;
 use web::pages::groups::{Commit, Group};
-use web::pages::mqtt::Retained;
+use web::pages::retained::Retained;
 use web::pages::topics::Extent;
+use web::query::TextSearch;
 use web::search::Excerpt;
 
 use super::clients::{Describe, Disconnect};
@@ -269,13 +270,14 @@ impl Groups {
         let (mut names, members_max) = match self {
             Self::Named(name) => (vec![name.clone()], ROWS_MAX),
             Self::Page { filter, after } => {
+                let search = TextSearch::new(filter);
                 let all = coordinator
                     .list(&[], &[])
                     .1
                     .into_iter()
                     .map(|one| one.group_id);
                 (
-                    all.filter(|name| name > after && name.contains(filter.as_str()))
+                    all.filter(|name| name > after && search.finds(&[name.as_str()]))
                         .collect(),
                     0,
                 )

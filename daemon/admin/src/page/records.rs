@@ -23,12 +23,14 @@ use storage_segments::disk::Clock;
 use storage_segments::log_key::LogKey;
 use web::limits::{READ_BYTES, SEARCH_BYTES_MAX, SEARCH_TIME_MAX, SEARCHED_PARTITIONS_MAX};
 use web::pages::records::{self, Request, Results};
+use web::pages::{Context, record_forms};
 use web::range_plot::TimeRange;
 use web::search::{Filter, Found, Search, Start, Transactions, Uncommitted};
 
 use super::limits::{DOWNLOAD_STEP, NODE_TIMEOUT, SEARCH_READS_MIN};
 use super::questions::Asker;
-use super::{Refusal, Visit, invalid, not_found, plots};
+use super::{Refusal, Visit, invalid, not_found, plots, selected_partitions};
+use crate::mqtt_topics;
 
 const NOT_LEADER: &str = "it has no leader just now";
 
@@ -149,7 +151,7 @@ impl FindRecords {
         (end <= last).then(|| {
             format!(
                 "Partition {partition}: the offsets {end} to {last} are not searched. They had no \
-                 reading of this sensor when you left the topic tree."
+                 reading of this sensor when it was looked up in the topic tree."
             )
         })
     }
@@ -272,13 +274,8 @@ async fn find(asker: Rc<Asker>, name: String, request: Request) -> Result<Result
         .topic(&name)
         .ok_or_else(|| not_found("topic", &name))?;
     let mut results = Results::default();
-    let mut partitions: Vec<i32> = match request.partition {
-        Some(index) if topic.partition(index).is_some() => vec![index],
-        Some(index) => return Err(not_found("partition", &format!("{name}-{index}"))),
-        None => (0..)
-            .take(topic.partitions.len().min(SEARCHED_PARTITIONS_MAX))
-            .collect(),
-    };
+    let selected = selected_partitions(topic, request.partition)?;
+    let mut partitions = Vec::from_iter(selected.take(SEARCHED_PARTITIONS_MAX));
     if request.partition.is_none() && partitions.len() < topic.partitions.len() {
         let (count, all) = (partitions.len(), topic.partitions.len());
         let seen = request.seen.map(|(partition, _)| partition);
@@ -366,17 +363,24 @@ async fn search(visit: &mut Visit, topic: &str, request: &Request) -> Result<Res
         .await?
 }
 
+/// The search and the time range that the forms ask for.
+fn parse_forms(context: &Context, topic: &Topic) -> Result<(Request, Option<TimeRange>), Refusal> {
+    let request = Request::list(&context.query).map_err(invalid)?;
+    selected_partitions(topic, request.partition)?;
+    let range = TimeRange::of(&context.query, context.now_ms).map_err(invalid)?;
+    Ok((request, range))
+}
+
 pub(super) async fn browser(visit: &mut Visit) -> Result<String, Refusal> {
     let topic = visit.topic(Operation::Describe)?;
-    let query = &visit.context.query;
-    let (request, range) = match (
-        Request::list(query),
-        TimeRange::of(query, visit.context.now_ms),
-    ) {
-        (Ok(request), Ok(range)) => (request, range),
-        (Err(reason), _) | (_, Err(reason)) => {
-            return Ok(records::invalid_search(&visit.context, &reason));
-        }
+    let catalog = visit.catalog().await?;
+    let known = catalog
+        .topic(&topic)
+        .ok_or_else(|| not_found("topic", &topic))?;
+    record_forms::drop_stale_position(&mut visit.context.query);
+    let (mut request, range) = match parse_forms(&visit.context, known) {
+        Ok(parsed) => parsed,
+        Err((_, reason)) => return Ok(records::invalid_search(&visit.context, &reason)),
     };
     if let Err((_, reason)) = visit.require_contents(&topic) {
         return Ok(records::browser(
@@ -386,14 +390,23 @@ pub(super) async fn browser(visit: &mut Visit) -> Result<String, Refusal> {
             false,
         ));
     }
-    let plot = query.get("field").map(|field| request.clone().plot(field));
-    if let Some((plot, range)) = plot.clone().zip(range) {
-        let plot = plots::advance(visit, &topic, plot, range).await?;
+    let field = visit.context.query.get("field").map(str::to_owned);
+    if let Some((field, range)) = field.as_deref().zip(range) {
+        let plot = plots::advance(visit, &topic, request.plot(field), range).await?;
         return Ok(records::range_page(&visit.context, &plot));
     }
-    let list = search(visit, &topic, &request).await?;
-    let plotted = match plot {
-        Some(plot) => Some(search(visit, &topic, &plot).await?),
+    if let Some(sensor) = &request.filter.mqtt_topic
+        && request.seen.is_none()
+        && request.start == Start::Before(i64::MAX)
+    {
+        request.seen = mqtt_topics::last_position(&visit.admin, sensor, known.topic_id).await;
+    }
+    let mut list = search(visit, &topic, &request).await?;
+    if let Some(whole) = list.first_value_request() {
+        list.set_first_value(search(visit, &topic, &whole).await?);
+    }
+    let plotted = match field {
+        Some(field) => Some(search(visit, &topic, &request.clone().plot(&field)).await?),
         None => None,
     };
     let may_produce = visit.context.may_act

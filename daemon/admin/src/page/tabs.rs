@@ -5,8 +5,8 @@ use daemon_transform::manage;
 use kafka_lite::catalog::OFFSETS_TOPIC;
 use web::pages::Feature;
 
-/// It asks no other shard or node. An open listener shows no users.
-pub(super) fn unused_features(shard: &Shard, is_open: bool) -> Vec<Feature> {
+/// It asks no other shard or node.
+pub(super) fn unused_features(shard: &Shard) -> Vec<Feature> {
     let settings = shard.settings();
     let catalog = shard.catalog();
     let has_mqtt = settings.serves_mqtt() || !settings.mqtt_bridges.is_empty();
@@ -24,7 +24,7 @@ pub(super) fn unused_features(shard: &Shard, is_open: bool) -> Vec<Feature> {
             !daemon_node::losses::report(shard).losses.is_empty(),
         ),
         (Feature::Cluster, shard.is_clustered()),
-        (Feature::Access, has_logins && !is_open),
+        (Feature::Access, has_logins),
     ];
     let unused = features.into_iter().filter(|(_, is_used)| !is_used);
     unused.map(|(feature, _)| feature).collect()

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use daemon_config::{Config, HostPort};
 use daemon_mirror::report;
-use daemon_mqtt::home;
 use daemon_node::route;
 use daemon_node::shard::Shard;
 use daemon_transform::{manage, status};
 use kafka_lite::catalog::is_internal;
 use kafka_lite::order::{CollectByInsert, StableSort};
 use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
-use security::access::{Access, ReadableTopics, Resource};
+use security::access::{Access, Resource};
 use security::acl::Operation;
 use serde_json::Value;
 use web::guard::OPEN_LISTENER;
@@ -22,13 +21,11 @@ use web::natural_order;
 use web::pages;
 use web::pages::cluster::KafkaAddress;
 use web::pages::groups::Group;
-use web::pages::mqtt::Retained;
 use web::pages::topics::{Extent, PartitionRow, Setting, TopicRow};
 use web::query::TextSearch;
 
-use super::limits::RETAINED_ROUNDS_MAX;
 use super::logins::{self, RefusedLogins};
-use super::questions::{Asker, Extents, Groups, Mirrors, RetainedTopics, StableEnds};
+use super::questions::{Asker, Extents, Groups, Mirrors, StableEnds};
 use super::{Refusal, Visit, clients, invalid, not_found, unavailable};
 
 /// Cuts a list to one page, and returns the name after which the next one starts.
@@ -107,10 +104,11 @@ async fn topic_rows(
 pub(super) async fn topics(visit: &mut Visit) -> Result<String, Refusal> {
     let [filter, after] = ["filter", "after"].map(|name| visit.context.query.text(name).to_owned());
     let access = visit.caller.access().clone();
+    let search = TextSearch::new(&filter);
     let found = visit.gather(move |asker| async move {
-        let is_own = |name: &str| name.contains(&filter) && is_internal(name);
+        let is_own = |name: &str| search.finds(&[name]) && is_internal(name);
         let own = topic_rows(Rc::clone(&asker), access.clone(), String::new(), is_own).await;
-        let is_other = |name: &str| name.contains(&filter) && !is_internal(name);
+        let is_other = |name: &str| search.finds(&[name]) && !is_internal(name);
         (topic_rows(asker, access, after, is_other).await, own)
     });
     let (mut rows, internal) = found.await?;
@@ -248,20 +246,7 @@ pub(super) async fn group(visit: &mut Visit) -> Result<String, Refusal> {
 }
 
 pub(super) async fn mqtt(visit: &mut Visit) -> Result<String, Refusal> {
-    let filter = visit.context.query.get("filter").unwrap_or("#").to_owned();
-    let (readable, after) = (
-        ReadableTopics::of(visit.caller.access()),
-        visit.context.query.text("after").to_owned(),
-    );
-    // The topic of a retained message is the key of a record.
-    let retained = match visit.context.is_open {
-        true => Err(OPEN_LISTENER.to_owned()),
-        false => {
-            visit
-                .gather(move |asker| find_retained(asker, readable, filter, after))
-                .await?
-        }
-    };
+    let retained = super::retained::list(visit).await?;
     let status = crate::mqtt::report(&visit.admin)
         .await
         .map_err(unavailable)?;
@@ -292,44 +277,6 @@ pub(super) async fn mqtt_topics(visit: &Visit) -> String {
         context,
         tree.as_ref().map_err(|(_, reason)| reason.as_str()),
     )
-}
-
-async fn find_retained(
-    asker: Rc<Asker>,
-    readable: ReadableTopics,
-    filter: String,
-    mut after: String,
-) -> Result<(Vec<Retained>, Option<String>), String> {
-    if !mqtt_wire::filter::is_topic_filter(&filter) {
-        return Err(format!(
-            "“{filter}” is not an MQTT topic filter such as plant/+/temperature."
-        ));
-    }
-    let node = home::node(&asker.shard).unwrap_or_else(|| asker.shard.node_id());
-    let mut visible: Vec<Retained> = Vec::new();
-    for _ in 0..RETAINED_ROUNDS_MAX {
-        let question = RetainedTopics {
-            filter: filter.clone(),
-            after,
-        };
-        let listed = asker.ask(node, question).await.unwrap_or_default();
-        let is_last = listed.len() <= ROWS_MAX;
-        after = listed
-            .last()
-            .map(|last| last.topic.clone())
-            .unwrap_or_default();
-        visible.extend(
-            listed
-                .into_iter()
-                .filter(|one| readable.contains(&one.topic)),
-        );
-        if is_last || visible.len() > ROWS_MAX {
-            let next = paginate(&mut visible, |one| one.topic.clone());
-            visible.stable_sort_by(|left, right| natural_order::compare(&left.topic, &right.topic));
-            return Ok((visible, next));
-        }
-    }
-    Err("Many topics match that you may not read. Use a narrower filter.".to_owned())
 }
 
 /// Each mirror of the cluster as in `GET /mirrors`, with its monthly cap.

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use self::fold::Summary;
 use crate::display::{as_text, show};
+use crate::fields::first_reading;
 use crate::limits::VALUE_BYTES_MAX;
-use crate::pages::records::first_reading;
 use crate::query::link;
 use crate::search::{Excerpt, header};
 use crate::{natural_order, sparkplug, units};

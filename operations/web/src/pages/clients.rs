@@ -244,7 +244,7 @@ pub fn render(
     let client_id = context.query.text("id");
     let is_connected = details.connection.is_some();
     let content = html! {
-        (mqtt_topics::heading(""))
+        (mqtt_topics::heading(context, ""))
         div #client data-live {
             div.heading {
                 h2 { (shortened(client_id)) " " (badge(if is_connected { "connected" } else { "offline" })) }

@@ -4,7 +4,6 @@ use maud::{Html, html};
 use serde_json::Value;
 
 use super::{Context, Fields, REFRESH_SECONDS, badge, figure, table};
-use crate::verdict::prose;
 
 /// An address at which Kafka clients reach a node.
 #[derive(Clone, Debug)]
@@ -48,7 +47,7 @@ pub fn render(context: &Context, report: &Value, addresses: &[KafkaAddress]) -> 
         div.heading { h1 { "Cluster" } span.note { (report.text("cluster_id")) } }
         div #cluster data-live {
             @for problem in health.items("problems").iter().filter_map(Value::as_str) {
-                p.banner.warning { (prose(problem)) }
+                p.banner.warning { (context.prose(problem)) }
             }
             dl.figures.cards {
                 (figure("Nodes up", &format!("{up} of {}", members.len()), if health.is("has_quorum") { "with a quorum" } else { "no quorum" }))

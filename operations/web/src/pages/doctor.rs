@@ -33,7 +33,7 @@ pub fn render(context: &Context, last: Option<(i64, &[Finding])>, is_running: bo
                 }
             }
             @if let Some((_, all)) = last {
-                (findings(&Vec::from_iter(all.iter().map(for_this_page))))
+                (findings(context, &Vec::from_iter(all.iter().map(for_this_page))))
             } @else if context.is_open && !is_running {
                 p.banner.warning { (OPEN_LISTENER) }
             } @else {

@@ -2,9 +2,11 @@
 
 use maud::{Html, html};
 
-use super::records::{Request, mqtt_field};
-use super::{Context, time_field};
+use super::record_forms::{mqtt_field, partition_field};
+use super::records::Request;
+use super::{Context, time_field, topics};
 use crate::csv::{Selection, Sheet};
+use crate::display::shortened;
 use crate::query::Query;
 use crate::range_plot::{RangePlot, TimeRange};
 use crate::search::{Start, key_contains};
@@ -51,21 +53,52 @@ fn form(
 ) -> Html {
     // A field drops the milliseconds, and the end is exclusive.
     let end_ms = end_ms.map(|end_ms| end_ms.saturating_add(999));
+    let partition = html! { input type="hidden" name="partition" value=(query.text("partition")); };
+    let key = (key_label, key_name, query.text("key"));
     html! {
         details #download data-live {
             summary { "Download as CSV" }
-            form.fields action="/ui/records.csv" autocomplete="off" {
-                @for name in ["topic", "partition"] {
-                    input type="hidden" name=(name) value=(query.text(name));
-                }
-                (time_field("Start", "start", start_ms))
-                (time_field("End", "end", end_ms))
-                label.wide { (key_label) input name=(key_name) value=(query.text("key")) placeholder="all"; }
-                (mqtt_field(query))
-                button.primary { "Download" }
-            }
+            (fields(query, &partition, (start_ms, end_ms), key))
         }
     }
+}
+
+fn fields(
+    query: &Query,
+    partition: &Html,
+    (start_ms, end_ms): (Option<i64>, Option<i64>),
+    (key_label, key_name, key): (&str, &str, &str),
+) -> Html {
+    html! {
+        form.fields action="/ui/records.csv" autocomplete="off" {
+            input type="hidden" name="topic" value=(query.text("topic"));
+            (partition)
+            (time_field("Start", "start", start_ms))
+            (time_field("End", "end", end_ms))
+            label.wide { (key_label) input name=(key_name) value=(key) placeholder="all"; }
+            (mqtt_field(query))
+            button.primary { "Download" }
+        }
+    }
+}
+
+/// The form of a download that is invalid, so that the user can correct it.
+#[must_use]
+pub fn invalid(context: &Context, reason: &str) -> String {
+    let (query, topic) = (&context.query, context.query.text("topic"));
+    let time = |name: &str| query.time_ms(name).ok().flatten();
+    let (key_label, key_name) = match query.get(WHOLE_KEY.1) {
+        Some(_) => WHOLE_KEY,
+        None => PART_OF_KEY,
+    };
+    let key = (key_label, key_name, query.text(key_name));
+    let content = html! {
+        (topics::heading(context, topic, ""))
+        h2 { "Download as CSV" }
+        (fields(query, &partition_field(query), (time("start"), time("end")), key))
+        p.banner.warning { (shortened(reason)) }
+    };
+    context.page("Topics", topic, 0, &content)
 }
 
 /// The export that the form asks for.

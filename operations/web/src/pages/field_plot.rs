@@ -91,7 +91,7 @@ pub(super) fn range_controls(query: &Query) -> Html {
                 }
             }
             form.fields action=(PATH) autocomplete="off" {
-                @for name in ["topic", "partition", "key", "mqtt", "field", "seen"] {
+                @for name in ["topic", "partition", "key", "mqtt", "field", "format", "seen"] {
                     input type="hidden" name=(name) value=(query.text(name));
                 }
                 (time_field("From", "start", time("start")))

@@ -3,16 +3,15 @@
 use health::flows::Row;
 use maud::{Html, html};
 
-use super::{badge, table};
+use super::{Context, badge, table};
 use crate::display::visible;
 use crate::units::count;
-use crate::verdict::prose;
 
 const TITLES: [&str; 7] = [
     "Kind", "Flow", "#Passed", "Last", "#Waiting", "#Missed", "State",
 ];
 
-pub(super) fn section(flows: &[Row]) -> Html {
+pub(super) fn section(context: &Context, flows: &[Row]) -> Html {
     let rows = html! {
         @for flow in flows {
             tr {
@@ -24,7 +23,7 @@ pub(super) fn section(flows: &[Row]) -> Html {
                 td.number { (count(flow.missed)) }
                 td {
                     (badge(&flow.state))
-                    @if let Some(detail) = &flow.detail { " " (prose(detail)) }
+                    @if let Some(detail) = &flow.detail { " " (context.prose(detail)) }
                 }
             }
         }

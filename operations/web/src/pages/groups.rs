@@ -4,7 +4,7 @@ use kafka_lite::order::StableSort;
 use maud::html;
 use serde::{Deserialize, Serialize};
 
-use super::{Context, REFRESH_SECONDS, badge, cell, empty, figure, table, topic_link};
+use super::{Context, REFRESH_SECONDS, badge, cell, empty, figure, table};
 use crate::display::shortened;
 use crate::limits::ROWS_MAX;
 use crate::query::link;
@@ -100,7 +100,7 @@ pub fn detail(context: &Context, group: &Group) -> String {
     let rows = html! {
         @for (topic, commit) in commits.iter().take(ROWS_MAX) {
             tr {
-                td.name { (topic_link(topic)) }
+                td.name { (context.topic_link(topic)) }
                 td.number { (commit.partition) }
                 (cell(commit.lag())) (cell(Some(commit.offset))) (cell(commit.end))
                 td { (age(context.now_ms, commit.time_ms)) }

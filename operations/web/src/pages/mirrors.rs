@@ -5,11 +5,10 @@ use maud::{Html, html};
 use serde_json::Value;
 
 use super::topics::TopicRow;
-use super::{Context, Fields, REFRESH_SECONDS, badge, cell, empty, figure, table, topic_link};
+use super::{Context, Fields, REFRESH_SECONDS, badge, cell, empty, figure, table};
 use crate::display::shortened;
 use crate::limits::ROWS_MAX;
 use crate::units::{age, bytes};
-use crate::verdict::prose;
 
 /// The page. Each mirror is as in `GET /mirrors`, with its `month.bytes.max`, and with
 /// the address of its `centre` if the user may see that.
@@ -34,7 +33,7 @@ pub fn render(
                     @for topic in dead_letters {
                         @let newest = topic.extents.iter().filter_map(|one| one.newest_ms).max();
                         tr {
-                            td.name { (topic_link(&topic.name)) }
+                            td.name { (context.topic_link(&topic.name)) }
                             (cell(Some(topic.offsets())))
                             td { @if let Some(time_ms) = newest { (age(context.now_ms, time_ms)) } }
                         }
@@ -86,7 +85,7 @@ fn mirror(context: &Context, status: &Value, cap: Option<u64>, dead_letters: &[T
                 }
             }
             @if !status.text("centre").is_empty() { p.note.address { "Centre: " (status.text("centre")) } }
-            (fault(status))
+            (fault(context, status))
             @if let Some(seconds) = status.number("next_attempt_seconds") {
                 p.note.sentence { (health::text::next_attempt(seconds)) "." }
             }
@@ -97,27 +96,27 @@ fn mirror(context: &Context, status: &Value, cap: Option<u64>, dead_letters: &[T
                 (figure("Dead letters", &status.count("dead_letters"), "refused by the centre"))
                 (figure("Missing", &status.count("missing_records"), "deleted before delivery"))
             }
-            (lanes(status, "target_topic", "At the centre"))
+            (lanes(context, status, "target_topic", "At the centre"))
             @if let Some(downlink) = status.get("downlink") {
                 h3 { "Downlink " (badge(downlink.text("link"))) }
-                (fault(downlink))
-                (lanes(downlink, "local_topic", "Here"))
+                (fault(context, downlink))
+                (lanes(context, downlink, "local_topic", "Here"))
             }
         }
     }
 }
 
-fn fault(status: &Value) -> Html {
+fn fault(context: &Context, status: &Value) -> Html {
     let fault = Some(status.text("link_fault")).filter(|fault| !fault.is_empty());
     html! {
         @if let Some(fault) = fault.filter(|_| status.text("link") != "up") {
-            p.banner.warning { (prose(&shortened(fault))) }
+            p.banner.warning { (context.prose(&shortened(fault))) }
         }
     }
 }
 
 /// Those with a fault first, then by lag.
-fn lanes(status: &Value, other_topic: &str, title: &str) -> Html {
+fn lanes(context: &Context, status: &Value, other_topic: &str, title: &str) -> Html {
     let mut lanes = Vec::from_iter(status.items("lanes"));
     lanes.stable_sort_by_key(|lane| {
         let lag = std::cmp::Reverse(lane.number("lag_records"));
@@ -136,7 +135,7 @@ fn lanes(status: &Value, other_topic: &str, title: &str) -> Html {
                         td.name { (shortened(lane.text("topic"))) }
                         (lane.cell("partition")) (lane.cell("lag_records"))
                         td.name { (shortened(lane.text(other_topic))) }
-                        td.name { (prose(&shortened(lane.text("fault")))) }
+                        td.name { (context.prose(&shortened(lane.text("fault")))) }
                     }
                 }
             }))

@@ -15,25 +15,31 @@ mod field_plot;
 pub mod fleet;
 mod flows;
 pub mod groups;
+mod links;
 pub mod losses;
 pub mod mirrors;
 pub mod mqtt;
 pub mod mqtt_topics;
 pub mod overview;
+pub mod record_forms;
 pub mod records;
+pub mod retained;
 pub mod topics;
 pub mod transforms;
+
+use std::sync::Arc;
 
 use health::Finding;
 use kafka_lite::order::StableSort;
 use maud::{DOCTYPE, Html, html};
 use serde_json::Value;
 
+use self::links::DOCTOR_PATH;
+pub use self::links::Rights;
 use crate::display::shortened;
 use crate::guard::Exposure;
 use crate::query::{Query, link};
 use crate::units;
-use crate::verdict::prose;
 
 /// The name and path of each tab, and the feature without which it is hidden.
 const SECTIONS: [(&str, &str, Option<Feature>); 10] = [
@@ -46,7 +52,7 @@ const SECTIONS: [(&str, &str, Option<Feature>); 10] = [
     ("Losses", "/ui/losses", Some(Feature::Losses)),
     ("Cluster", "/ui/cluster", Some(Feature::Cluster)),
     ("Access", "/ui/users", Some(Feature::Access)),
-    ("Doctor", "/ui/doctor", None),
+    ("Doctor", DOCTOR_PATH, None),
 ];
 
 /// What a site may not use.
@@ -88,7 +94,11 @@ pub struct Context {
     pub is_open: bool,
     /// Who can use the listener; `None` for pages that have no actions.
     pub exposure: Option<Exposure>,
-    /// Whether such machines can make changes through it.
+    /// The name and the URL of this node's admin listener with a login, if it has one.
+    pub login_listener: Option<(String, String)>,
+    /// What may be linked; with `None`, no page that needs a right.
+    pub rights: Option<Arc<dyn Rights>>,
+    /// Whether other machines can make changes through it.
     pub allows_remote_changes: bool,
     /// The features whose tabs are hidden.
     pub unused: Vec<Feature>,
@@ -128,7 +138,7 @@ impl Context {
                             " · read-only: other machines cannot make changes through this port"
                         }
                         @if let Some(exposure) = self.exposure.filter(|_| !self.may_act) {
-                            " · " (exposure.how_to_act())
+                            " · actions are hidden: " (self.how_to_act(exposure))
                         }
                     }
                 }
@@ -137,11 +147,29 @@ impl Context {
         page.into_string()
     }
 
+    fn how_to_act(&self, exposure: Exposure) -> Html {
+        html! {
+            @if exposure == Exposure::Authenticated {
+                "they need alter on the cluster"
+            } @else {
+                "run " code { "sudo sluice" } " on the gateway, or "
+                @if let Some((name, url)) = &self.login_listener {
+                    "log in at the listener “" (name) "”, " code { (url) }
+                } @else {
+                    "add a listener with a login, as in the manual's guide “Give technicians the web page”"
+                }
+            }
+        }
+    }
+
     /// The name and path of each tab in use, and of the current one.
     fn tabs(&self, current: &str) -> Vec<(&'static str, &'static str)> {
         let mut tabs = Vec::new();
         for (name, path, feature) in SECTIONS {
-            if name != current && feature.is_some_and(|feature| self.unused.contains(&feature)) {
+            let is_unused = feature.is_some_and(|feature| self.unused.contains(&feature));
+            let is_refused = (path == DOCTOR_PATH && self.doctor_path().is_none())
+                || (feature == Some(Feature::Access) && self.is_open);
+            if name != current && (is_unused || is_refused) {
                 continue;
             }
             // A listener without a login shows no topic tree.
@@ -311,17 +339,13 @@ fn empty(title: &str, hint: &Html) -> Html {
     html! { div.empty { b { (title) } p { (hint) } } }
 }
 
-fn topic_link(topic: &str) -> Html {
-    html! { a href=(link("/ui/records", &[("topic", topic)])) { (topic) } }
-}
-
 /// The worst first.
-fn findings(findings: &[Finding]) -> Html {
-    findings_with(findings, prose)
+fn findings(context: &Context, findings: &[Finding]) -> Html {
+    findings_with(findings, |text| context.prose(text))
 }
 
 /// As [`findings`], with a function that marks up their texts.
-fn findings_with(findings: &[Finding], prose: fn(&str) -> Html) -> Html {
+fn findings_with(findings: &[Finding], prose: impl Fn(&str) -> Html) -> Html {
     let mut sorted = Vec::from_iter(findings);
     sorted.stable_sort_by_key(|one| std::cmp::Reverse((one.status, one.is_note())));
     html! {

@@ -1,32 +1,19 @@
 //! MQTT clients, bridges and retained topics.
 
 use maud::{Html, html};
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::access::{REFUSED_PATH, RefusedLogin, refused_table};
 use super::clients::{self, ClientList};
-use super::{Context, Fields, REFRESH_SECONDS, badge, empty, figure, mqtt_topics, table};
-use crate::display::{shortened, show};
+use super::retained::{self, Retained};
+use super::{Context, Fields, REFRESH_SECONDS, badge, figure, mqtt_topics, table};
+use crate::display::shortened;
 use crate::mqtt_tree::OfflineClients;
 use crate::query::link;
-use crate::search::Excerpt;
-use crate::units::{age, bytes, count};
-use crate::verdict::prose;
+use crate::units::count;
 
 /// Refused logins on this page. The page Access has the others.
 const REFUSED_ROWS_MAX: usize = 5;
-
-/// A retained message.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Retained {
-    /// Its MQTT topic.
-    pub topic: String,
-    /// Its offset in `__mqtt_retained`.
-    pub offset: i64,
-    /// When it was published, and its payload; `None` if it is not in memory.
-    pub content: Option<(i64, Excerpt)>,
-}
 
 /// The page. `status` is the JSON of `GET /mqtt`. `retained` has the messages and the topic after
 /// which the next page starts, or why there are none to show. `may_delete` says whether the user
@@ -53,7 +40,7 @@ pub fn render(
         Some(_) | None => "connected".to_owned(),
     };
     let content = html! {
-        (mqtt_topics::heading("/ui/mqtt"))
+        (mqtt_topics::heading(context, "/ui/mqtt"))
         div #figures data-live {
             dl.figures.cards {
                 (figure("Clients", &status.count("connections"), &logins))
@@ -74,7 +61,7 @@ pub fn render(
             }
             (clients::connected(&context.query, connected))
             (clients::offline(offline))
-            (bridges(status.items("bridges")))
+            (bridges(context, status.items("bridges")))
         }
         div.heading {
             h2 { "Retained topics" }
@@ -84,7 +71,7 @@ pub fn render(
             @match retained {
                 Err(reason) => p.banner.warning { (shortened(reason)) },
                 Ok((messages, next)) => {
-                    (messages_table(context, messages, may_delete))
+                    (retained::list(context, messages, may_delete))
                     (context.pager("/ui/mqtt", next.as_deref()))
                 }
             }
@@ -93,7 +80,7 @@ pub fn render(
     context.page("MQTT", "MQTT", REFRESH_SECONDS, &content)
 }
 
-fn bridges(bridges: &[Value]) -> Html {
+fn bridges(context: &Context, bridges: &[Value]) -> Html {
     html! {
         @if !bridges.is_empty() {
             h2 { "Bridges" }
@@ -104,58 +91,10 @@ fn bridges(bridges: &[Value]) -> Html {
                         td { (badge(bridge.text("state"))) }
                         td { (bridge.text("address")) }
                         (bridge.cell("stored"))
-                        td.name { (prose(&shortened(bridge.text("error")))) }
+                        td.name { (context.prose(&shortened(bridge.text("error")))) }
                     }
                 }
             }))
-        }
-    }
-}
-
-fn messages_table(
-    context: &Context,
-    messages: &[Retained],
-    may_delete: &dyn Fn(&str) -> bool,
-) -> Html {
-    if messages.is_empty() {
-        return empty(
-            "No retained messages",
-            &html! { "None is stored, or none matches the filter." },
-        );
-    }
-    table(
-        &["Topic", "Published", "Payload", ""],
-        &html! {
-            @for message in messages {
-                tr {
-                    td.name { (shortened(&message.topic)) }
-                    @if let Some((time_ms, payload)) = &message.content {
-                        td { (age(context.now_ms, *time_ms)) }
-                        td.value {
-                            pre { (show(payload, "")) }
-                            @if payload.is_partial() { small { "part of " (bytes(payload.length as f64)) } }
-                        }
-                    } @else {
-                        td {}
-                        td { a href={ "/ui/record?topic=__mqtt_retained&partition=0&offset=" (message.offset) } { "Open" } }
-                    }
-                    td.number {
-                        @if context.may_act && may_delete(&message.topic) {
-                            (delete_button(&message.topic))
-                        }
-                    }
-                }
-            }
-        },
-    )
-}
-
-fn delete_button(topic: &str) -> Html {
-    let label = format!("Delete the retained message of {}", shortened(topic));
-    html! {
-        form.action method="post" action=(link("/ui/actions/delete-retained", &[("name", topic)]))
-            data-confirm={ (label) "? Its subscribers get an empty message." } {
-            button title=(label) { "Delete" }
         }
     }
 }

@@ -10,7 +10,6 @@ use super::{Context, REFRESH_SECONDS, badge, empty, table};
 use crate::display::shortened;
 use crate::mqtt_tree::fold::{Folds, Kind, Line};
 use crate::mqtt_tree::{Report, TopicRow, age_text};
-use crate::query::Query;
 use crate::units::count;
 
 pub(super) const PATH: &str = "/ui/mqtt/topics";
@@ -21,12 +20,14 @@ const DEPTH_MAX: usize = 8;
 const TITLES: [&str; 6] = ["Topic", "Last value", "Age", "#Rate", "Client", "History"];
 
 /// The heading of the MQTT pages, of which `current` is one.
-pub(super) fn heading(current: &str) -> Html {
+pub(super) fn heading(context: &Context, current: &str) -> Html {
+    let tabs = [(PATH, "Topic tree"), ("/ui/mqtt", "Clients")];
+    let is_offered = |path: &str| path == current || path != PATH || !context.is_open;
     html! {
         div.heading {
             h1 { "MQTT" }
             nav.tabs aria-label="MQTT" {
-                @for (path, name) in [(PATH, "Topic tree"), ("/ui/mqtt", "Clients")] {
+                @for (path, name) in tabs.into_iter().filter(|(path, _)| is_offered(path)) {
                     a href=(path) aria-current=[(path == current).then_some("page")] { (name) }
                 }
             }
@@ -40,7 +41,7 @@ pub fn render(context: &Context, tree: Result<&(Vec<Line>, Report), &str>) -> St
     let query = &context.query;
     let order = query.text("order");
     let content = html! {
-        (heading(PATH))
+        (heading(context, PATH))
         div.heading {
             form.fields role="search" autocomplete="off" {
                 input type="hidden" name="order" value=(order);
@@ -64,7 +65,7 @@ pub fn render(context: &Context, tree: Result<&(Vec<Line>, Report), &str>) -> St
         div #tree .tree data-live {
             @match tree {
                 Err(reason) => p.banner.warning { (shortened(reason)) },
-                Ok((lines, report)) => (topics(query, lines, report)),
+                Ok((lines, report)) => (topics(context, lines, report)),
             }
         }
         div #departed data-live { @if let Ok((_, report)) = tree { (offline(&report.offline)) } }
@@ -72,17 +73,17 @@ pub fn render(context: &Context, tree: Result<&(Vec<Line>, Report), &str>) -> St
     context.page("MQTT", "MQTT topics", REFRESH_SECONDS, &content)
 }
 
-fn topics(query: &Query, lines: &[Line], report: &Report) -> Html {
+fn topics(context: &Context, lines: &[Line], report: &Report) -> Html {
     let by_name = report.topics.iter().map(|row| (row.topic.as_str(), row));
     let rows: BTreeMap<&str, &TopicRow> = by_name.collect_by_insert();
     html! {
         @for notice in report.notices() { p.banner.warning { (notice) } }
         @if !lines.is_empty() {
-            (table(&TITLES, &html! { @for line in lines { (tree_line(query, line, &rows)) } }))
+            (table(&TITLES, &html! { @for line in lines { (tree_line(context, line, &rows)) } }))
         } @else if !report.topics.is_empty() {
             (table(&TITLES, &html! {
                 @for row in &report.topics {
-                    tr { td.name { (shortened(&row.topic)) } (cells(row)) }
+                    tr { td.name { (shortened(&row.topic)) } (cells(context, row)) }
                 }
             }))
         } @else {
@@ -99,7 +100,8 @@ fn topics(query: &Query, lines: &[Line], report: &Report) -> Html {
     }
 }
 
-fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Html {
+fn tree_line(context: &Context, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Html {
+    let query = &context.query;
     let level = html! {
         @if line.level().is_empty() { i { "(empty)" } } @else { (shortened(line.level())) }
     };
@@ -119,7 +121,11 @@ fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Ht
         Kind::Topic { .. } => html! {
             td.name { span title=(shortened(&line.path)) { (level) } }
             // The table of topics may have dropped it meanwhile.
-            @if let Some(row) = rows.get(line.path.as_str()) { (cells(row)) } @else { (blanks(5)) }
+            @if let Some(row) = rows.get(line.path.as_str()) {
+                (cells(context, row))
+            } @else {
+                (blanks(5))
+            }
         },
         Kind::Branch {
             is_open,
@@ -150,7 +156,7 @@ fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Ht
 }
 
 /// The cells of a topic after its name.
-fn cells(row: &TopicRow) -> Html {
+fn cells(context: &Context, row: &TopicRow) -> Html {
     html! {
         td.name { pre { (shortened(&row.value_text())) } }
         td { (age_text(row.age_ms)) @if row.quiet { " " (badge("quiet")) } }
@@ -160,7 +166,9 @@ fn cells(row: &TopicRow) -> Html {
             @if let Some(reason) = &row.client_left { small { "offline: " (reason) } }
         }
         td {
-            @if let Some(link) = &row.link {
+            @if let Some(link) = row.link.as_ref()
+                .filter(|_| context.may_browse(&row.kafka_topic))
+            {
                 a href=(link) { @if row.plot_field.is_some() { "Plot" } @else { "Records" } }
             }
         }

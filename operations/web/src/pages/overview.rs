@@ -64,8 +64,8 @@ pub fn render(context: &Context, overview: &Overview) -> String {
     let period = Period::new(overview.history.points(is_day));
     let content = html! {
         div #summary data-live {
-            (banner(&overview.findings, overview.intake.records_per_second))
-            dl.figures.cards { (figures(overview)) }
+            (banner(&overview.findings, overview.intake.records_per_second, context.doctor_path()))
+            dl.figures.cards { (figures(context, overview)) }
         }
         div.heading {
             h2 { "History" }
@@ -82,18 +82,18 @@ pub fn render(context: &Context, overview: &Overview) -> String {
             @if is_day {
                 p.note { "Each point has the highest lag and the worst link state of five minutes." }
             }
-            (super::flows::section(&overview.flows))
+            (super::flows::section(context, &overview.flows))
             div.heading {
                 h2 #checks { "Checks" }
                 span.note { "up " (duration(overview.uptime_seconds as f64)) }
             }
-            @if !overview.findings.is_empty() { (findings(&overview.findings)) }
+            @if !overview.findings.is_empty() { (findings(context, &overview.findings)) }
         }
     };
     context.page("Overview", "Overview", REFRESH_SECONDS, &content)
 }
 
-fn figures(overview: &Overview) -> Html {
+fn figures(context: &Context, overview: &Overview) -> Html {
     let Overview {
         intake,
         disk,
@@ -116,7 +116,7 @@ fn figures(overview: &Overview) -> Html {
     let per_day = format!("{} a day", bytes(intake.bytes_per_second * 86_400.0));
     html! {
         (figure("Records in", &format!("{}/s", short(intake.records_per_second)), &per_day))
-        (quiet_sensors(overview.sensors))
+        (quiet_sensors(context, overview.sensors))
         (backlog(mirrors))
         (figure("Disk lasts", lasts.as_deref().unwrap_or("–"), &lasts_remark))
         (writes(overview))
@@ -125,7 +125,7 @@ fn figures(overview: &Overview) -> Html {
     }
 }
 
-fn quiet_sensors(sensors: Option<Sensors>) -> Html {
+fn quiet_sensors(context: &Context, sensors: Option<Sensors>) -> Html {
     const LABEL: &str = "Quiet sensors";
     let Some(sensors) = sensors else {
         return figure(LABEL, "unknown", "they could not be counted in time");
@@ -141,9 +141,8 @@ fn quiet_sensors(sensors: Option<Sensors>) -> Html {
                         (crate::units::count(sensors.quiet_count))
                     }
                     small {
-                        a href="/ui/mqtt/topics?order=quiet" {
-                            "of " (health::text::count(sensors.topic_count, "MQTT topic"))
-                        }
+                        @let total = format!("of {}", health::text::count(sensors.topic_count, "MQTT topic"));
+                        @if context.is_open { (total) } @else { a href="/ui/mqtt/topics?order=quiet" { (total) } }
                     }
                 }
             }

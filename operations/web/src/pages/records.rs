@@ -1,13 +1,12 @@
 //! The record browser: search, live tail, one record, and the plot of a field.
 
-use std::collections::BTreeSet;
-
 use maud::{Html, html};
 
 use super::{
-    Context, REFRESH_SECONDS, download, empty, field_plot, local_time, table, time_field, topics,
+    Context, REFRESH_SECONDS, download, empty, field_plot, local_time, record_forms, table, topics,
 };
-use crate::display::{as_text, plain_number, shortened, show, without_terminator};
+use crate::display::{as_text, shortened, show};
+use crate::fields::Fields;
 use crate::limits::{PLOTTED_RECORDS_MAX, PREVIEW_BYTES_MAX, RECORDS_MAX, VALUE_BYTES_MAX};
 use crate::query::{Query, link};
 use crate::range_plot::RangePlot;
@@ -25,15 +24,6 @@ const SLOW_TAIL_SECONDS: u32 = 30;
 
 /// Offsets that a tail may examine and still be updated at the full rate.
 const TAIL_OFFSETS_MAX: i64 = 10_000;
-
-/// Numeric fields that are offered for the plot.
-const SUGGESTED_FIELDS_MAX: usize = 12;
-
-/// How the outputs of the built-in transform `summary` begin.
-const SUMMARY_START: &[u8] = br#"{"interval_ms":"#;
-
-/// The figures of a summary that are offered. All seven would leave no link for a third field.
-const SUGGESTED_FIGURES: [&[u8]; 3] = [b".mean", b".min", b".max"];
 
 /// A search as the URL describes it.
 #[derive(Clone, Debug)]
@@ -56,6 +46,8 @@ pub struct Results {
     rows: Vec<(i32, Row)>,
     /// Each partition that was searched, without its rows, and whether it had enough of them.
     partitions: Vec<(i32, Found, bool)>,
+    /// The value of the first row, if that row has only a part of it.
+    first_value: Option<Excerpt>,
     /// What went wrong or was left out.
     pub notes: Vec<String>,
 }
@@ -118,6 +110,26 @@ impl Results {
             .extend(caveat.map(|caveat| format!("Note: {caveat}.")));
     }
 
+    /// The search for the whole value of the first row, if that row has only a part. Its other
+    /// fields could not be offered for a plot.
+    #[must_use]
+    pub fn first_value_request(&self) -> Option<Request> {
+        let (partition, row) = self.rows.first()?;
+        let value = row.value.as_ref()?;
+        let request = Request {
+            partition: Some(*partition),
+            start: Start::From(row.offset),
+            filter: Filter::default(),
+            seen: None,
+        };
+        (value.is_partial() && value.length <= VALUE_BYTES_MAX).then(|| request.single())
+    }
+
+    /// Takes the result of that search.
+    pub fn set_first_value(&mut self, found: Self) {
+        self.first_value = found.rows.into_iter().next().and_then(|(_, row)| row.value);
+    }
+
     fn times(&self) -> impl Iterator<Item = i64> {
         self.rows.iter().map(|(_, row)| row.time_ms)
     }
@@ -169,7 +181,6 @@ pub fn browser(
     results: Result<&(Results, Option<Results>), &str>,
     may_produce: bool,
 ) -> String {
-    let topic = context.query.text("topic");
     let title = title(&context.query);
     let seconds = match results
         .ok()
@@ -182,14 +193,14 @@ pub fn browser(
         None => 0,
     };
     let content = html! {
-        (topics::heading(topic, title, PATH))
+        (topics::heading(context, title, PATH))
         @match results {
             Err(reason) => p.banner.warning { (reason) },
             Ok((list, plotted)) => {
-                (search_form(&context.query))
+                (record_forms::search(&context.query))
                 @let times = list.times().chain(plotted.iter().flat_map(Results::times));
                 (download::form_for_rows(context, request, times))
-                @if may_produce { (produce_form(topic)) }
+                @if may_produce { (record_forms::produce(&context.query, list.rows.first())) }
                 @if plotted.is_some() { (field_plot::range_controls(&context.query)) }
                 div #records data-live {
                     @if let Some(plotted) = plotted {
@@ -214,16 +225,15 @@ pub fn browser(
 /// The page with the plot of a time range. It is updated quickly while the range is being read.
 #[must_use]
 pub fn range_page(context: &Context, plot: &RangePlot) -> String {
-    let (query, topic) = (&context.query, context.query.text("topic"));
-    let title = title(&context.query);
+    let (query, title) = (&context.query, title(&context.query));
     let seconds = match plot.progress() {
         Some(_) => 1,
         None if *plot.times.end() >= context.now_ms => REFRESH_SECONDS,
         None => 0,
     };
     let content = html! {
-        (topics::heading(topic, title, PATH))
-        (search_form(query))
+        (topics::heading(context, title, PATH))
+        (record_forms::search(query))
         (download::form_for_plot(query, plot))
         (field_plot::range_controls(query))
         div #records data-live { (field_plot::of_range(query, plot)) }
@@ -236,8 +246,8 @@ pub fn range_page(context: &Context, plot: &RangePlot) -> String {
 pub fn invalid_search(context: &Context, reason: &str) -> String {
     let (query, title) = (&context.query, title(&context.query));
     let content = html! {
-        (topics::heading(query.text("topic"), title, PATH))
-        (search_form(query))
+        (topics::heading(context, title, PATH))
+        (record_forms::unfolded_search(query))
         @if query.get("field").is_some() { (field_plot::range_controls(query)) }
         p.banner.warning { (shortened(reason)) }
     };
@@ -253,72 +263,6 @@ fn title(query: &Query) -> &str {
         .unwrap_or_else(|| query.text("topic"))
 }
 
-/// Above a plot the form is folded, because it would fill the screen of a phone.
-fn search_form(query: &Query) -> Html {
-    let form = search_fields(query);
-    match query.get("field") {
-        Some(_) => html! { details { summary { "Change the search" } (form) } },
-        None => form,
-    }
-}
-
-/// A plot keeps its range when another key or field is chosen.
-fn search_fields(query: &Query) -> Html {
-    const RANGE: [&str; 3] = ["range", "start", "end"];
-    let has_range =
-        query.get("field").is_some() && RANGE.iter().any(|name| query.get(name).is_some());
-    html! {
-        form.fields.search role="search" action=(PATH) autocomplete="off" {
-            input type="hidden" name="topic" value=(query.text("topic"));
-            label { "Partition"
-                input type="number" min="0" name="partition" value=(query.text("partition")) placeholder="all";
-            }
-            @if has_range {
-                @for name in RANGE { input type="hidden" name=(name) value=(query.text(name)); }
-            } @else {
-                label { "From offset"
-                    input type="number" min="0" name="offset" value=(query.text("offset")) placeholder="newest";
-                }
-                (time_field("From time", "time", query.time_ms("time").ok().flatten()))
-            }
-            label { "Key contains" input name="key" value=(query.text("key")); }
-            (mqtt_field(query))
-            label { "Plot field" input name="field" value=(query.text("field")); }
-            label { "Show as"
-                select name="format" {
-                    @for (value, name) in [("", "Auto"), ("json", "JSON"), ("text", "Text"), ("hex", "Hex")] {
-                        option value=(value) selected[query.text("format") == value] { (name) }
-                    }
-                }
-            }
-            button.primary { "Search" }
-        }
-    }
-}
-
-/// Only for a visitor who comes from the tree of MQTT topics.
-pub(super) fn mqtt_field(query: &Query) -> Html {
-    html! {
-        @if let Some(topic) = query.get("mqtt") {
-            label.wide { "MQTT topic" input name="mqtt" value=(topic); }
-        }
-    }
-}
-
-fn produce_form(topic: &str) -> Html {
-    html! {
-        details {
-            summary { "Produce a test record" }
-            form.fields method="post" action=(link("/ui/actions/produce", &[("topic", topic)])) {
-                label { "To partition" input type="number" min="0" name="partition" value="0"; }
-                label { "Key" input name="key"; }
-                label.full { "Value" textarea name="value" rows="2" {} }
-                button.primary { "Produce" }
-            }
-        }
-    }
-}
-
 /// A Sparkplug B payload is decoded, unless its bytes are asked for.
 fn value(row: &Row, format: &str) -> Html {
     let is_raw = matches!(format, "hex" | "text");
@@ -332,7 +276,7 @@ fn value(row: &Row, format: &str) -> Html {
     }
 }
 
-fn excerpt(excerpt: Option<&Excerpt>, format: &str) -> Html {
+pub(super) fn excerpt(excerpt: Option<&Excerpt>, format: &str) -> Html {
     html! {
         @if let Some(excerpt) = excerpt {
             pre { (show(excerpt, format)) }
@@ -412,65 +356,25 @@ fn continuation(query: &Query, request: &Request, results: &Results) -> Html {
 
 /// Links that plot the numeric fields of the listed records.
 fn fields(query: &Query, results: &Results) -> Html {
-    let mut paths = BTreeSet::new();
-    for value in results
-        .rows
-        .iter()
-        .filter_map(|(_, row)| row.value.as_ref())
-    {
-        if !value.is_partial() && plain_number(&value.bytes).is_some() {
-            paths.insert(WHOLE_VALUE.to_owned());
-        }
-        if !value.is_partial() {
-            collect_paths(&value.bytes, &mut paths);
-        }
+    let mut fields = Fields::default();
+    let values = results.rows.iter().map(|(_, row)| &row.value);
+    for value in [&results.first_value].into_iter().chain(values).flatten() {
+        fields.add(value);
     }
+    let paths = fields.paths();
     html! {
         @if !paths.is_empty() {
             p.chips {
                 span.note { "Plot" }
-                @for path in &paths {
+                @for path in paths {
                     a href=(query.link(PATH, &[("field", path)]))
                         aria-current=[(path == query.text("field")).then_some("true")] {
                         @if path == WHOLE_VALUE { "the value" } @else { (shortened(path)) }
                     }
                 }
+                @if fields.has_more { span.note { "For another, type its path in “Plot field”." } }
             }
         }
-    }
-}
-
-/// The path of the number in a JSON value that is most likely a reading.
-pub(crate) fn first_reading(value: &[u8]) -> Option<String> {
-    if plain_number(value).is_some() {
-        return Some(WHOLE_VALUE.to_owned());
-    }
-    let mut paths = BTreeSet::new();
-    collect_paths(value, &mut paths);
-    paths.into_iter().min_by_key(|path| match path.as_str() {
-        "value" => 0,
-        "id" | "seq" | "time" | "timestamp" | "ts" => 2,
-        _ => 1,
-    })
-}
-
-/// Adds nothing for a value that is not JSON.
-fn collect_paths(value: &[u8], paths: &mut BTreeSet<String>) {
-    let mut extended = paths.clone();
-    let has_mean = |window: &[u8]| window == b"\"mean\":";
-    let is_summary = value.starts_with(SUMMARY_START) && value.windows(7).any(has_mean);
-    let mut visit = |number: json_fields::Number<'_>| {
-        let mut figures = SUGGESTED_FIGURES.iter();
-        let is_offered = !is_summary || figures.any(|figure| number.path.ends_with(figure));
-        if is_offered && !number.is_in_array && extended.len() < SUGGESTED_FIELDS_MAX {
-            extended.insert(match number.path {
-                [] => WHOLE_VALUE.to_owned(),
-                path => String::from_utf8_lossy(path).into_owned(),
-            });
-        }
-    };
-    if json_fields::for_each_number(without_terminator(value), &mut visit).is_ok() {
-        *paths = extended;
     }
 }
 
@@ -494,7 +398,7 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
         }
     });
     let content = html! {
-        (topics::heading(topic, topic, ""))
+        (topics::heading(context, topic, ""))
         p { "Partition " (partition) ", offset " (row.offset) ", " (local_time(row.time_ms, FULL_TIME)) (transaction_label(row)) }
         h2 { "Key" }
         div.card { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }

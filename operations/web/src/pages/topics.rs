@@ -3,9 +3,11 @@
 use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
-use super::{Context, REFRESH_SECONDS, badge, cell, empty, table, topic_link};
+use super::{Context, REFRESH_SECONDS, badge, cell, empty, records, table};
 use crate::query::link;
 use crate::units::{age, bytes, setting};
+
+pub(super) const DETAIL_PATH: &str = "/ui/topic";
 
 /// What the leader of a partition knows about it.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -72,13 +74,13 @@ fn topics_table(context: &Context, topics: &[TopicRow]) -> Html {
             @let extents = || topic.extents.iter();
             @let newest = extents().filter_map(|one| one.newest_ms).max();
             tr {
-                td.name { (topic_link(&topic.name)) }
+                td.name { (context.topic_link(&topic.name)) }
                 td { (newest.map_or_else(|| "–".to_owned(), |time| age(context.now_ms, time))) }
                 (cell(Some(topic.offsets())))
                 td.number { (bytes(extents().map(|one| one.bytes as f64).fold(0.0, |a, b| a + b))) }
                 td.number {
                     @if topic.extents.len() < topic.partitions { (badge("no leader")) " " }
-                    a href=(link("/ui/topic", &[("topic", &topic.name)])) { (topic.partitions) }
+                    a href=(link(DETAIL_PATH, &[("topic", &topic.name)])) { (topic.partitions) }
                 }
                 td.number { (topic.replicas) }
             }
@@ -130,7 +132,13 @@ pub fn list(
 }
 
 /// The title of a topic's pages, with the links between them.
-pub(super) fn heading(topic: &str, title: &str, current: &str) -> Html {
+pub(super) fn heading(context: &Context, title: &str, current: &str) -> Html {
+    let topic = context.query.text("topic");
+    let tabs = [
+        ("Records", records::PATH),
+        ("Partitions and settings", DETAIL_PATH),
+    ];
+    let is_offered = |path: &str| path == current || path == DETAIL_PATH || context.may_read(topic);
     html! {
         div.heading {
             div {
@@ -138,7 +146,7 @@ pub(super) fn heading(topic: &str, title: &str, current: &str) -> Html {
                 @if title != topic { small { "in topic " (topic) } }
             }
             nav.tabs aria-label="Topic" {
-                @for (name, path) in [("Records", "/ui/records"), ("Partitions and settings", "/ui/topic")] {
+                @for (name, path) in tabs.into_iter().filter(|(_, path)| is_offered(path)) {
                     a href=(link(path, &[("topic", topic)]))
                         aria-current=[(path == current).then_some("page")] { (name) }
                 }
@@ -162,7 +170,11 @@ pub fn detail(
             @let index = one.index.to_string();
             @let is_in_sync = one.replicas.iter().all(|node| one.in_sync.contains(node));
             tr {
-                td { a href=(link("/ui/records", &[("topic", topic), ("partition", &index)])) { (index) } }
+                td {
+                    @if context.may_read(topic) {
+                        a href=(link(records::PATH, &[("topic", topic), ("partition", &index)])) { (index) }
+                    } @else { (index) }
+                }
                 td {
                     @if let Some(node) = one.leader { "node " (node) } @else { (badge("no leader")) }
                 }
@@ -175,10 +187,10 @@ pub fn detail(
         }
     };
     let content = html! {
-        (heading(topic, topic, "/ui/topic"))
+        (heading(context, topic, DETAIL_PATH))
         div #partitions data-live {
             (table(&["Partition", "Leader", "Replicas", "In sync", "#Start", "#End", "#Size"], &rows))
-            (context.pager("/ui/topic", next))
+            (context.pager(DETAIL_PATH, next))
             h2 { "Settings" }
             @if let Some(settings) = settings {
                 (table(&["Key", "Value", "Set on"], &html! {

@@ -3,9 +3,7 @@
 use maud::{Html, html};
 use serde_json::Value;
 
-use super::{
-    Context, Fields, REFRESH_SECONDS, badge, empty, figure, local_time, table, topic_link,
-};
+use super::{Context, Fields, REFRESH_SECONDS, badge, empty, figure, local_time, table};
 use crate::display::shortened;
 use crate::limits::ROWS_MAX;
 use crate::query::link;
@@ -35,7 +33,9 @@ fn transform(context: &Context, status: &Value) -> Html {
             div.heading {
                 h2 { (status.text("name")) " " (badge(status.text("state"))) }
                 div.actions {
-                    a.button href=(link("/ui/logs", &name)) { "Logs" }
+                    @if context.may_read(status.text("input_topic")) {
+                        a.button href=(link("/ui/logs", &name)) { "Logs" }
+                    }
                     @if status.text("state") == "paused" {
                         (context.action("Resume", "resume-transform", &name))
                     } @else {
@@ -44,10 +44,10 @@ fn transform(context: &Context, status: &Value) -> Html {
                 }
             }
             p {
-                span.note { "On " (status.text("on")) ": " } (topic_link(status.text("input_topic")))
+                span.note { "On " (status.text("on")) ": " } (context.topic_link(status.text("input_topic")))
                 @for (index, output) in status.items("output_topics").iter().filter_map(Value::as_str).enumerate() {
                     @if index == 0 { " → " } @else { ", " }
-                    (topic_link(output))
+                    (context.topic_link(output))
                 }
             }
             @if !status.text("module_sha256").is_empty() {
