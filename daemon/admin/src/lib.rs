@@ -217,6 +217,7 @@ fn api_routes() -> Router<Arc<Admin>> {
         .route("/losses", get(losses::list))
         .route("/mqtt", get(mqtt::status))
         .route("/mqtt/topics", get(mqtt_topics::list))
+        .merge(page::command_routes())
         .merge(bridges::routes())
         .route("/mirrors", get(mirrors::status))
         .route("/readers", get(readers::list))

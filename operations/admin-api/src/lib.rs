@@ -13,6 +13,7 @@ pub mod mirror_request;
 pub mod mirror_status;
 pub mod mirrors;
 pub mod moves;
+pub mod mqtt;
 pub mod process;
 pub mod readers;
 pub mod site;

@@ -6,6 +6,7 @@
 
 mod actions;
 mod clients;
+mod commands;
 mod download;
 mod health;
 mod history;
@@ -46,6 +47,7 @@ use web::guard::{CONTENT_SECURITY_POLICY, Exposure, OPEN_LISTENER, Source};
 use web::pages::Context;
 use web::query::Query;
 
+pub(super) use self::commands::routes as command_routes;
 pub(crate) use self::history::{flash_life, uptime};
 use self::limits::{PAGES_MAX, SEARCHES_MAX};
 use self::questions::Asker;

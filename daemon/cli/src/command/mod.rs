@@ -21,6 +21,7 @@ pub mod mirror_request;
 pub mod mirror_status;
 mod mirror_verify;
 pub mod mqtt;
+mod mqtt_actions;
 pub mod mqtt_resend;
 mod mqtt_topics;
 pub mod names;

@@ -18,6 +18,7 @@ use web::mqtt_tree::OfflineClients;
 use super::admin_client::{AdminOptions, cells, read_list};
 use super::client::CommandError;
 use super::forget::ForgetArguments;
+use super::mqtt_actions::{DeleteRetainedArguments, DisconnectArguments};
 use super::mqtt_resend::{ReplayArguments, RetryArguments};
 use super::mqtt_topics::{TopicsArguments, with_offline};
 use super::output::{Format, Output, Report, Table};
@@ -44,6 +45,10 @@ pub enum MqttCommand {
     Status(StatusArguments),
     /// Show the last value, age and rate of each MQTT topic, and the clients that have left
     Topics(TopicsArguments),
+    /// Close the connection of a client
+    Disconnect(DisconnectArguments),
+    /// Delete the retained message of a topic
+    DeleteRetained(DeleteRetainedArguments),
     /// Set or delete the password of a user in a password file
     Password(PasswordArguments),
     /// Send a bridge's dead letters again, and try what its broker denies at once
@@ -89,6 +94,8 @@ impl MqttCommand {
         match self {
             Self::Status(arguments) => arguments.run(),
             Self::Topics(arguments) => arguments.run(),
+            Self::Disconnect(arguments) => arguments.run(),
+            Self::DeleteRetained(arguments) => arguments.run(),
             Self::Retry(arguments) => arguments.run(),
             Self::Replay(arguments) => arguments.run(),
             Self::Forget(arguments) => arguments.run("bridge"),
