@@ -36,7 +36,7 @@ use fleet::{
     Readiness, Rejection, Slot,
 };
 use futures_util::future::OptionFuture;
-use health::Finding;
+use health::orders::{CentreError, Orders};
 use kafka_lite::catalog::SITE_SPACE;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
@@ -54,8 +54,6 @@ use crate::access::Caller;
 
 /// Failures in a row from which the verdict warns. One is usual on a mobile link.
 const FAILURES_REPORTED: u32 = 3;
-
-const CHECK: &str = "orders";
 
 /// What the task reports of itself; `None` on a node that takes no orders.
 #[derive(Default)]
@@ -119,63 +117,29 @@ impl OrderStatus {
         }
     }
 
-    pub(crate) fn finding(&self) -> Option<Finding> {
+    pub(crate) fn facts(&self, is_awaiting_first: bool) -> Option<Orders> {
         let progress = lock(&self.0).clone()?;
         let (sent, received) = progress.meter.totals();
-        if let (Some(state), None) = (&progress.download, &progress.problem)
-            && let Some(finding) = modules::finding(&state.borrow(), progress.is_holding)
-        {
-            return Some(finding);
-        }
-        if let (Some(cause), None) = (&progress.missing, &progress.problem) {
-            let effect = match progress.is_holding {
-                true => OrderHold::FirstOrders.to_string(),
-                false => "this gateway has older settings than its site had".to_owned(),
-            };
-            let advice = "send the site its file again with `sluice fleet apply --overwrite`";
-            return Some(Finding::warning(CHECK, format!("{effect}: {cause}")).advise(advice));
-        }
-        if let (Some(problem), None) = (&progress.copy_problem, &progress.problem) {
-            let detail = format!(
-                "a new card would not learn the settings: {}",
-                problem.detail
-            );
-            let advice = match problem.is_denied {
-                true => {
-                    "let the site's user write that topic; `sluice fleet get status` creates it"
-                }
-                false => problem.advice.as_str(),
-            };
-            return Some(Finding::warning(CHECK, detail).advise(advice));
-        }
-        Some(match (progress.problem, progress.last_rejection) {
-            (problem, _) if progress.is_holding && !progress.is_held_by_copy => {
-                let Problem { detail, advice, .. } = problem.unwrap_or_else(|| {
-                    Problem::new(
-                        "the ordered settings cannot be applied yet",
-                        "the node tries again; its log and the order's result name the cause",
-                    )
-                });
-                let detail = format!("{}: {detail}", OrderHold::FirstOrders);
-                Finding::warning(CHECK, detail).advise(advice)
-            }
-            (Some(Problem { detail, advice, .. }), _) => {
-                Finding::warning(CHECK, format!("cannot take orders: {detail}")).advise(advice)
-            }
-            (None, Some(reason)) => {
-                Finding::warning(CHECK, format!("an order was rejected: {reason}")).advise(
-                    "check the key and the clock that signed it, and who may write to the site's \
-                     topics; the next valid order ends this warning",
-                )
-            }
-            (None, None) => {
-                let (count, bytes) = (progress.executed, health::text::size(sent + received));
-                Finding::ok(
-                    CHECK,
-                    format!("{count} run since the start; {bytes} on the link"),
-                )
-            }
+        Some(Orders {
+            is_awaiting_first,
+            hold: (progress.is_holding).then(|| OrderHold::FirstOrders.to_string()),
+            is_held_by_copy: progress.is_held_by_copy,
+            topic_error: progress.problem.as_ref().map(centre_error),
+            in_force_error: progress.copy_problem.as_ref().map(centre_error),
+            missing_settings: progress.missing.as_ref().map(ToString::to_string),
+            download: (progress.download.as_ref()).and_then(|state| state.borrow().facts()),
+            last_rejection: progress.last_rejection.map(|reason| reason.to_string()),
+            executed_count: progress.executed,
+            link_bytes: sent + received,
         })
+    }
+}
+
+fn centre_error(problem: &Problem) -> CentreError {
+    CentreError {
+        detail: problem.detail.clone(),
+        advice: problem.advice.clone(),
+        is_denied: problem.is_denied,
     }
 }
 

@@ -1,6 +1,7 @@
 //! The copy of a single gateway's settings and users at the centre.
 
 use crate::Finding;
+use crate::orders::CentreError;
 
 /// The name of the check.
 pub const CHECK: &str = "copy";
@@ -19,12 +20,7 @@ pub enum CopyState {
     /// The centre has the present settings, but the users and ACLs are too many.
     WithoutUsers,
     /// The centre refuses the copy, or the gateway cannot seal it.
-    NotKept {
-        /// Why.
-        reason: String,
-        /// What to do.
-        advice: String,
-    },
+    NotKept(CentreError),
     /// A new gateway holds its records, because it has not been able to read the copy.
     Unread(String),
     /// The gateway does not have all that the copy says its site had.
@@ -60,11 +56,15 @@ impl CopyState {
             Self::Unneeded => ok("the bundle has all that a new card needs"),
             Self::WithoutUsers => ok("the users and ACLs are too many for the copy at the centre")
                 .advise("put them into `users` and `acls` in the site's directory"),
-            Self::NotKept { reason, advice } => ok(&format!(
+            Self::NotKept(error) => ok(&format!(
                 "no copy is kept at the centre, so a new card would lack the applied settings and \
-                 the users: {reason}"
+                 the users: {}",
+                error.detail
             ))
-            .advise(advice),
+            .advise(match error.is_denied {
+                true => "let the site's user create, read and write that topic",
+                false => error.advice.as_str(),
+            }),
             Self::Unread(reason) => {
                 let detail = format!(
                     "records are held back until this new gateway has asked the centre for the \
@@ -95,7 +95,7 @@ impl CopyState {
 
 #[cfg(test)]
 mod tests {
-    use super::CopyState;
+    use super::{CentreError, CopyState};
 
     #[test]
     fn only_a_gateway_that_lacks_its_settings_changes_the_verdict() {
@@ -104,10 +104,11 @@ mod tests {
             reason: text(),
             holds_records,
         };
-        let not_kept = CopyState::NotKept {
-            reason: text(),
+        let not_kept = CopyState::NotKept(CentreError {
+            detail: text(),
             advice: text(),
-        };
+            is_denied: false,
+        });
         for (state, is_warning, is_note) in [
             (CopyState::Unconfirmed, false, false),
             (CopyState::Outdated, false, true),

@@ -14,8 +14,13 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         let state = state.filter(|state| state.holds_records() == holds_records);
         state.map(|state| on_host(state.finding()))
     };
+    let orders = |is_awaiting_first: bool| {
+        let state = facts.process.orders.as_ref();
+        let state = state.filter(|state| state.is_awaiting_first == is_awaiting_first);
+        state.map(|state| on_host(state.finding()))
+    };
     findings.extend(copy(true));
-    findings.extend(facts.process.first_orders.clone().map(on_host));
+    findings.extend(orders(true));
     let mut shared = Vec::from_iter(facts.cluster().map(cluster::examine));
     if let Some(site) = &facts.site {
         shared.extend(of_site(facts, site));
@@ -29,7 +34,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         None => findings.extend(shared.into_iter().map(on_host)),
     }
     findings.extend(forwarding::examine(facts).into_iter().map(on_host));
-    findings.extend(facts.process.orders.clone().map(on_host));
+    findings.extend(orders(false));
     findings.extend(copy(false));
     findings.extend(facts.process.bundle_problems.iter().cloned().map(on_host));
     findings.extend(facts.watch.examine(facts).into_iter().map(on_host));

@@ -60,9 +60,7 @@ pub struct Process {
     /// Why the site settings in force are not the intended ones, with advice.
     pub settings_problem: Option<(&'static str, &'static str)>,
     /// How the node takes orders from the centre, if it does.
-    pub orders: Option<crate::Finding>,
-    /// That check instead, while a new node holds its records back, which causes other findings.
-    pub first_orders: Option<crate::Finding>,
+    pub orders: Option<crate::orders::Orders>,
     /// The copy of its settings at the centre, if it keeps one.
     pub copy: Option<crate::copy::CopyState>,
     /// What is wrong with the node's bundle or its renewal.

@@ -33,6 +33,7 @@ mod losses;
 pub mod memory;
 pub mod mqtt;
 pub mod node;
+pub mod orders;
 mod outlook;
 mod readers;
 pub mod refused_order;

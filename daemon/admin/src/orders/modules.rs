@@ -9,8 +9,8 @@ use daemon_config::site::parse_ordered;
 use daemon_config::transform::{MODULE_NOT_STORED, TransformConfig};
 use daemon_runtime::lock::lock;
 use daemon_site::ledger::Ticket;
-use fleet::{Order, OrderHold, Slot};
-use health::Finding;
+use fleet::{Order, Slot};
+use health::orders::Download;
 use routes::Destination;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -41,24 +41,15 @@ impl Job {
     }
 }
 
-/// What `sluice status` and the fleet's page say while an order waits.
-pub(super) fn finding(state: &State, is_holding: bool) -> Option<Finding> {
-    let (detail, advice) = match state {
-        State::Running(detail) | State::Stalled(detail) => (
-            detail,
-            "the order takes effect when its modules have arrived; a newer order does not wait",
-        ),
-        State::Failed(detail) => (
-            detail,
-            "run `sluice fleet apply` again, with the module in site-files beside the site's file",
-        ),
-        State::Done => return None,
-    };
-    let detail = match is_holding {
-        true => format!("{}: {detail}", OrderHold::FirstOrders),
-        false => detail.clone(),
-    };
-    Some(Finding::warning(fleet::modules::CHECK, detail).advise(advice))
+impl State {
+    /// `None` unless an order waits for it.
+    pub(super) fn facts(&self) -> Option<Download> {
+        match self {
+            Self::Running(text) | Self::Stalled(text) => Some(Download::Running(text.clone())),
+            Self::Failed(error) => Some(Download::Failed(error.clone())),
+            Self::Done => None,
+        }
+    }
 }
 
 /// The transforms of an order that name their module by its hash.

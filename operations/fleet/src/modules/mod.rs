@@ -26,9 +26,6 @@ use crate::order::{Order, OrderResult, Slot, split_signature};
 /// The partition of a topic of orders that has the pieces.
 pub const PARTITION: i32 = 1;
 
-/// The name of the finding of a gateway whose order waits for modules.
-pub const CHECK: &str = "modules";
-
 const INDEX_PREFIX: &str = "module.";
 
 /// The operator's machine compresses once, and every site's link gains from it.

@@ -425,7 +425,7 @@ impl Gateway {
     #[must_use]
     pub fn for_rollout(&self, now_ms: i64) -> Option<NodeStatus> {
         // A download is a part of the change, and a status record may still show it afterwards.
-        let is_download = |finding: &&Finding| finding.name == fleet::modules::CHECK;
+        let is_download = |finding: &&Finding| finding.name == health::orders::MODULES_CHECK;
         let download = self.findings.iter().find(is_download);
         let problems = self.problems.saturating_sub(download.is_some().into());
         let worst = self.findings.iter().find(|finding| !is_download(finding));

@@ -14,7 +14,7 @@ use crate::order_log::{OrderLog, Response};
 use crate::{Gateway, Observation};
 
 /// The findings with which a gateway says why it does not take an order.
-const OBSTACLES: [&str; 2] = [fleet::modules::CHECK, "orders"];
+const OBSTACLES: [&str; 2] = [health::orders::MODULES_CHECK, "orders"];
 
 const NO_RESPONSE: &str = "the site has not responded yet; it fetches orders while it is online";
 const NO_KEYS: &str = "the site takes no orders, because it has no fleet.keys";

@@ -198,7 +198,7 @@ fn an_order_shows_its_date() {
 #[test]
 fn a_download_is_no_problem_for_a_rollout_and_hides_no_other() {
     use fleet::rollout::Level;
-    let download = Finding::warning(fleet::modules::CHECK, "an order waits");
+    let download = Finding::warning(health::orders::MODULES_CHECK, "an order waits");
     for (findings, level) in [
         (vec![download.clone()], Level::Ok),
         (vec![download, paused()], Level::Warning),

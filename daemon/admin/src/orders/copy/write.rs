@@ -53,13 +53,7 @@ impl Copier {
         let state = match is_outage {
             true if is_outdated => CopyState::Outdated,
             true => CopyState::Unconfirmed,
-            false => CopyState::NotKept {
-                reason: problem.detail.clone(),
-                advice: match problem.is_denied {
-                    true => "let the site's user create, read and write that topic".to_owned(),
-                    false => problem.advice.clone(),
-                },
-            },
+            false => CopyState::NotKept(crate::orders::centre_error(problem)),
         };
         if self.report(state) && !is_outage {
             warn!(reason = ?problem.detail, "no copy of the settings is kept at the centre");
