@@ -13,7 +13,7 @@ use daemon_node::shard::Shard;
 use daemon_runtime::lock::lock;
 use daemon_runtime::task;
 use fleet::bundle::{ACLS, USERS};
-use health::Finding;
+use health::bundle::{Problems, Renewal};
 use kafka_lite::backoff::Backoff;
 use kafka_lite::error_code::ErrorCode;
 use security::kafka::management::Node;
@@ -31,24 +31,19 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 /// What is wrong with the node's bundle, for the verdict.
 #[derive(Default)]
 pub struct BundleProblems {
-    pub(crate) renewal: Mutex<Option<Finding>>,
-    pub(crate) cluster_secret: Mutex<Option<Finding>>,
+    pub(crate) renewal: Mutex<Renewal>,
+    pub(crate) cluster_secret: Mutex<Option<String>>,
     pub(crate) copy: Mutex<Option<health::copy::CopyState>>,
     import: Mutex<Option<String>>,
 }
 
 impl BundleProblems {
-    pub(crate) fn findings(&self) -> Vec<Finding> {
-        let advice = "the node tries again; if the cause is in `users` or `acls`, correct it in \
-                      the site's directory, and send it with `sluice fleet join`";
-        let of_import = lock(&self.import).clone();
-        let of_import = of_import.map(|detail| Finding::warning("bundle", detail).advise(advice));
-        lock(&self.renewal)
-            .iter()
-            .cloned()
-            .chain(lock(&self.cluster_secret).clone())
-            .chain(of_import)
-            .collect()
+    pub(crate) fn facts(&self) -> Problems {
+        Problems {
+            renewal: lock(&self.renewal).clone(),
+            secret_obstacle: lock(&self.cluster_secret).clone(),
+            import_error: lock(&self.import).clone(),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use daemon_node::shard::Shard;
 use daemon_runtime::lock::lock;
 use fleet::bundle::{Bundle, MANIFEST, Manifest, SECRET, installed};
 use fleet::renewal::cluster_secret::{Offer, Rotation, Stage};
-use health::Finding;
+use health::bundle::{SECRET_ADVICE, stuck_secret};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -29,9 +29,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Rounds after which a change counts as stuck. It takes about four if all members are up.
 const ROUNDS_REPORTED: u32 = 10;
-
-const ADVICE: &str = "all members must be up, and run from a bundle; name all that \
-                      are gone for good in one --stolen, and send the new bundles";
 
 /// What the task shares with the shards and with the task of orders.
 #[derive(Default)]
@@ -91,12 +88,15 @@ pub(crate) async fn wait_until_complete(admin: &Admin) -> Result<(), String> {
         if rotation.is_none_or(|rotation| rotation.stage() == Stage::Complete) {
             return Ok(());
         }
-        if let Some(finding) = &*lock(&admin.bundle_problems.cluster_secret) {
-            return Err(format!("{}; {ADVICE}", finding.detail));
+        if let Some(obstacle) = &*lock(&admin.bundle_problems.cluster_secret) {
+            let detail = stuck_secret(obstacle).detail;
+            return Err(format!("{detail}; {SECRET_ADVICE}"));
         }
         sleep(ROUND_PAUSE).await;
     }
-    Err(format!("the previous cluster secret still works; {ADVICE}"))
+    Err(format!(
+        "the previous cluster secret still works; {SECRET_ADVICE}"
+    ))
 }
 
 /// Follows the changes of the secret until it is dropped.
@@ -124,9 +124,7 @@ pub async fn run(admin: Arc<Admin>) {
         rounds = rounds.saturating_add(1);
         // A secret that has never been readable has a warning of its own.
         if rounds >= ROUNDS_REPORTED && lock(&admin.cluster_secret.in_force).is_some() {
-            let detail = format!("the previous cluster secret still works: {obstacle}");
-            let finding = Finding::warning("renewal", detail).advise(ADVICE);
-            *lock(&admin.bundle_problems.cluster_secret) = Some(finding);
+            *lock(&admin.bundle_problems.cluster_secret) = Some(obstacle);
         }
         sleep(ROUND_PAUSE).await;
     }

@@ -36,7 +36,8 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     findings.extend(forwarding::examine(facts).into_iter().map(on_host));
     findings.extend(orders(false));
     findings.extend(copy(false));
-    findings.extend(facts.process.bundle_problems.iter().cloned().map(on_host));
+    let bundle = crate::bundle::examine(&facts.process.bundle);
+    findings.extend(bundle.into_iter().map(on_host));
     findings.extend(facts.watch.examine(facts).into_iter().map(on_host));
     findings
 }

@@ -64,7 +64,7 @@ pub struct Process {
     /// The copy of its settings at the centre, if it keeps one.
     pub copy: Option<crate::copy::CopyState>,
     /// What is wrong with the node's bundle or its renewal.
-    pub bundle_problems: Vec<crate::Finding>,
+    pub bundle: crate::bundle::Problems,
     /// The keys of the listeners whose address the machine lacks.
     pub absent_listeners: Vec<String>,
     /// What other machines may do through an admin listener without a login, if there is one.

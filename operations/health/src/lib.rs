@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bottleneck;
+pub mod bundle;
 mod centre_refusals;
 pub mod certificates;
 pub mod cluster;

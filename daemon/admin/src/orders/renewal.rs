@@ -16,7 +16,6 @@ use daemon_site::ledger;
 use fleet::renewal::{BundleOrder, Decision, Outcome, Phase, Renewals, Status, result_key};
 use fleet::{Order, OrderResult, Rejection};
 use futures_util::future::BoxFuture;
-use health::Finding;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
@@ -24,8 +23,6 @@ use super::Task;
 use super::login_trial::{Failure, Trial, needed_rights, uses_login_files};
 use crate::access::Caller;
 use crate::{Admin, bundle_users, cluster_secret};
-
-const CHECK: &str = "renewal";
 
 const OUTDATED: &str = "the gateway has a newer bundle; run `sluice site init` in the site's \
                         current directory, and send its bundles";
@@ -352,7 +349,11 @@ impl Renewer {
         let saved = saved.await;
         let hides_edit = saved == Ok(true);
         self.save_error = saved.err();
-        *lock(&self.admin.bundle_problems.renewal) = self.problem(hides_edit);
+        *lock(&self.admin.bundle_problems.renewal) = health::bundle::Renewal {
+            save_error: self.save_error.clone(),
+            is_lost: self.is_lost,
+            hides_edit,
+        };
         if self.state.has_next_login() && self.login_error.is_none() {
             // The attempt that follows decides what is reported.
             return;
@@ -362,22 +363,5 @@ impl Renewer {
             status.state = Phase::Refused;
         }
         *lock(&self.admin.process.site.renewal) = status;
-    }
-
-    fn problem(&self, hides_edit: bool) -> Option<Finding> {
-        let (detail, advice) = match &self.save_error {
-            Some(error) => (error.as_str(), "free disk space; the node tries again"),
-            None if self.is_lost => (
-                "both copies of sluice.renewal are damaged, so the installed bundle is in force",
-                "make new bundles, and send them with `sluice fleet join`; if the centre refuses \
-                 the installed login, use `sluice site join`",
-            ),
-            None if hides_edit => (
-                "a file in /etc/sluice has changed, but a renewal takes its place",
-                "make the change in the site's directory, and send it with `sluice fleet join`",
-            ),
-            None => return None,
-        };
-        Some(Finding::warning(CHECK, detail).advise(advice))
     }
 }

@@ -224,7 +224,7 @@ fn describe_process(admin: &Admin) -> Process {
         settings_problem: admin.process.settings_problem(),
         orders: admin.orders.facts(is_awaiting_orders),
         copy: lock(&admin.bundle_problems.copy).clone(),
-        bundle_problems: admin.bundle_problems.findings(),
+        bundle: admin.bundle_problems.facts(),
         open_admin: open_admin(&admin.process.config),
         discards_records: admin.discards_records,
         driver: admin.driver.name(),
