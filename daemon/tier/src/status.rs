@@ -1,4 +1,4 @@
-//! What the tier reports: its status, its warnings and its metrics.
+//! What the tier reports: its status, its problems and its metrics.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use daemon_node::shard::Shard;
 use daemon_outbound::bucket::Traffic;
 use daemon_runtime::metrics::{Collector, Family, Kind};
+use health::tier::{PartitionError, Problems};
 use kafka_lite::order::StableSort;
 use serde::Serialize;
 use storage_segments::disk::Clock;
@@ -98,84 +99,29 @@ impl Counters {
 }
 
 impl TierStatus {
-    /// What needs attention, each with advice.
-    pub fn warnings(&self) -> Vec<(String, &'static str)> {
+    /// The facts for the health checks.
+    pub fn problems(&self) -> Problems {
         let first = |field: fn(&PartitionStatus) -> Option<&String>| {
-            let mut all = self.partitions.iter();
-            all.find_map(|one| Some(format!("{}-{}: {}", one.topic, one.partition, field(one)?)))
+            self.partitions.iter().find_map(|status| {
+                field(status).map(|error| PartitionError {
+                    topic: status.topic.clone(),
+                    partition: status.partition,
+                    error: error.clone(),
+                })
+            })
         };
-        let stopped = match (&self.fenced, &self.error) {
-            (Some(reason), _) => Some((
-                format!("tiered storage has stopped uploading, evicting and deleting; {reason}"),
-                "if this broker shall upload, run `sluice tier claim`; it compares the histories \
-                 first, and says how to keep both if they differ",
-            )),
-            (None, Some(error)) => Some((
-                format!("uploads and reads of evicted records wait, because {error}"),
-                "check the store, the network and [tier]",
-            )),
-            (None, None) => first(|one| one.error.as_ref()).map(|error| {
-                (
-                    format!("uploads fail for {error}"),
-                    "see `sluice tier status` and the log",
-                )
-            }),
-        };
-        let unreadable = first(|one| one.unreadable.as_ref()).map(|error| {
-            let advice = "put the objects back, from the previous bucket if there was one, or let \
-                          readers skip their records";
-            (format!("tiered records cannot be read in {error}"), advice)
-        });
-        let unsaved = self.state_error.as_ref().map(|error| {
-            let detail = format!("topics, users and group offsets are not backed up: {error}");
-            (detail, "see `sluice tier status` and the log")
-        });
-        let downloads = first(|one| one.download_error.as_ref()).filter(|_| self.error.is_none());
-        let downloads = downloads.map(|error| {
-            (
-                format!("consumers of evicted records wait in {error}"),
-                "check the store and [tier]",
-            )
-        });
-        let unverified = first(|one| one.verification_error.as_ref()).map(|error| {
-            let detail =
-                format!("uploaded records cannot be read back, and are not evicted, in {error}");
-            (detail, "check the store, and that the key may read objects")
-        });
-        let undeleted = first(|one| one.deletion_error.as_ref()).map(|error| {
-            let detail = format!("expired objects cannot be deleted in {error}");
-            (
-                detail,
-                "check the bucket's locks, and that the key may delete objects",
-            )
-        });
-        let objects = unverified.into_iter().chain(undeleted);
-        unreadable
-            .into_iter()
-            .chain(stopped.or(unsaved))
-            .chain(downloads)
-            .chain(self.site_warnings())
-            .chain(objects.filter(|_| self.error.is_none() && self.fenced.is_none()))
-            .collect()
-    }
-
-    /// Late uploads and refused deletions, unless the whole tier has stopped.
-    fn site_warnings(&self) -> impl Iterator<Item = (String, &'static str)> {
-        let late = self.late.as_ref().map(|Late { seconds, partition }| {
-            (
-                format!("uploads of {partition} are late by {seconds} s"),
-                "check the link, its limits and its windows, or raise tier.upload.interval",
-            )
-        });
-        let undeleted = self.deletion_error.as_ref().map(|error| {
-            (
-                format!("old states or the objects of deleted topics remain: {error}"),
-                "check the bucket's locks, and that the key may delete objects",
-            )
-        });
-        late.into_iter()
-            .chain(undeleted)
-            .filter(|_| self.fenced.is_none() && self.error.is_none())
+        Problems {
+            fenced: self.fenced.clone(),
+            bucket_error: self.error.clone(),
+            state_error: self.state_error.clone(),
+            purge_error: self.deletion_error.clone(),
+            late: self.late.clone().map(|late| (late.partition, late.seconds)),
+            upload_error: first(|status| status.error.as_ref()),
+            download_error: first(|status| status.download_error.as_ref()),
+            verification_error: first(|status| status.verification_error.as_ref()),
+            deletion_error: first(|status| status.deletion_error.as_ref()),
+            unreadable: first(|status| status.unreadable.as_ref()),
+        }
     }
 }
 
@@ -308,6 +254,7 @@ fn collect(shard: &Shard, collector: &mut Collector) {
     let (service, status) = (shard.service::<TierService>(), of_shard(shard));
     let (counters, traffic) = (&service.counters, service.counters.traffic.get());
     let sum = |field: fn(&PartitionStatus) -> u64| status.partitions.iter().map(field).sum();
+    let warnings = health::tier::examine(&status.problems());
     for (family, value) in [
         (&REQUESTS, traffic.requests),
         (&FAILURES, counters.failures.get()),
@@ -326,7 +273,7 @@ fn collect(shard: &Shard, collector: &mut Collector) {
         (&CACHE, service.cache.borrow().used_bytes() as u64),
         (&LATE, status.late.as_ref().map_or(0, |late| late.seconds)),
         (&FENCED, status.fenced.is_some().into()),
-        (&WARNINGS, status.warnings().len() as u64),
+        (&WARNINGS, warnings.len() as u64),
     ] {
         collector.number(family, &[], value);
     }

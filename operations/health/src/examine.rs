@@ -70,9 +70,7 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
     findings.extend(node::clock(facts));
     findings.extend(node::timestamps(facts));
     findings.extend(crate::readers::examine(facts));
-    findings.extend(if_known("tier", &facts.tier, |all| {
-        (all.iter()).map(|(detail, advice)| Finding::warning("tier", detail).advise(advice))
-    }));
+    findings.extend(if_known("tier", &facts.tier, crate::tier::examine));
     findings
 }
 

@@ -34,8 +34,8 @@ pub struct Facts {
     pub volume: Known<Volume>,
     /// The space for records.
     pub disk: Option<Disk>,
-    /// The warnings of tiered storage, each with its advice.
-    pub tier: Known<Vec<(String, &'static str)>>,
+    /// What is wrong with tiered storage.
+    pub tier: Known<crate::tier::Problems>,
     /// The past of the node's counters.
     pub watch: Watch,
     /// Those of the site, or without `site` those of this node.

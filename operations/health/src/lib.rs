@@ -43,6 +43,7 @@ pub mod tables;
 pub mod takeovers;
 pub mod targets;
 pub mod text;
+pub mod tier;
 pub mod watch;
 pub mod wear;
 pub mod writers;

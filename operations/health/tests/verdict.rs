@@ -29,7 +29,7 @@ fn findings(change: Change) -> Vec<Finding> {
             volatile: None,
         }),
         disk: None,
-        tier: Ok(Vec::new()),
+        tier: Ok(health::tier::Problems::default()),
         watch: Watch::new(|_| None),
         flows: Flows::default(),
         site: None,

@@ -170,7 +170,7 @@ async fn gather_without_own_flows(admin: &Admin, scope: Scope) -> (Facts, Mirror
         start_refusal,
         volume,
         disk,
-        tier: known(tier).map(|status| status.warnings()),
+        tier: known(tier).map(|status| status.problems()),
         flows,
         site,
     };
