@@ -96,7 +96,7 @@ fn node_facts(shard: &Shard, readers: storage_policy::readers::Report) -> ShardF
         readers,
         ..ShardFacts::default()
     };
-    facts.routes = crate::site::routes::findings(shard);
+    facts.routes = crate::site::routes::problems(shard);
     facts.moves = crate::site::routes::moves(shard);
     let readers = facts.readers.readers.iter();
     facts.forwarding.waits = readers

@@ -65,7 +65,8 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
             .map(|(detail, advice)| Finding::warning("configuration", detail).advise(advice)),
     );
     findings.extend(takeovers::examine(facts));
-    findings.extend(facts.shards.iter().flat_map(|shard| shard.routes.clone()));
+    let routes = facts.shards.iter().flat_map(|shard| &shard.routes);
+    findings.extend(routes.map(crate::routes::Problem::finding));
     findings.extend(crate::mqtt::examine(facts));
     findings.extend(node::clock(facts));
     findings.extend(node::timestamps(facts));

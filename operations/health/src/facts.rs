@@ -130,10 +130,10 @@ pub struct ShardFacts {
     /// Compacted topics from the centre, and desired state.
     pub tables: crate::tables::Tables,
     /// Redacted fields that leave or are held back, and readings left behind; only on shard 0.
-    pub routes: Vec<crate::Finding>,
-    /// Further such findings, each with the MQTT filter that a rule has moved and its new Kafka
+    pub routes: Vec<crate::routes::Problem>,
+    /// Further such problems, each with the MQTT filter that a rule has moved and its new Kafka
     /// topic. They count only after [`Facts::confirm_moves`].
-    pub moves: Vec<(crate::Finding, String, String)>,
+    pub moves: Vec<(crate::routes::Problem, String, String)>,
     /// The readers of the partitions that it leads.
     pub readers: storage_policy::readers::Report,
     /// Listeners for clients that it lacks, each with a node that has it; only on shard 0.
@@ -195,8 +195,8 @@ impl Facts {
         for shard in &mut self.shards {
             let moves = shard.moves.drain(..);
             let moved = moves.filter(|(_, filter, topic)| site.has_message(filter, topic));
-            let findings = moved.map(|(finding, ..)| finding);
-            shard.routes.extend(findings.take(MOVE_FINDINGS_MAX));
+            let problems = moved.map(|(problem, ..)| problem);
+            shard.routes.extend(problems.take(MOVE_FINDINGS_MAX));
         }
     }
 

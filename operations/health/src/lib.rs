@@ -38,6 +38,7 @@ pub mod orders;
 mod outlook;
 mod readers;
 pub mod refused_order;
+pub mod routes;
 pub mod subscribers;
 pub mod tables;
 pub mod takeovers;

@@ -36,15 +36,37 @@ pub struct Review {
     pub difference: Vec<String>,
 }
 
-/// A standing warning of the verdict.
+/// A standing problem, of which the verdict warns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// The name of the check.
-    pub name: String,
     /// What is wrong.
     pub detail: String,
-    /// What ends the warning.
-    pub advice: String,
+    /// Why.
+    pub cause: Cause,
+}
+
+/// The cause of a [`Warning`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A destination would get something that a transform redacts.
+    Exposure {
+        /// The name of that transform.
+        transform: String,
+        /// The changes of the settings that close this way, or allow it.
+        remedy: String,
+    },
+    /// A new gateway has stored records before it had a redaction.
+    EarlyRecords {
+        /// The name of the redacting transform.
+        transform: String,
+        /// The setting that lets them leave unredacted.
+        permission: String,
+    },
+    /// A change has taken readings away from a destination.
+    Gap {
+        /// The topic that has them.
+        topic: String,
+    },
 }
 
 /// What happens to a topic that would take something redacted to a destination.
@@ -583,9 +605,11 @@ impl Routes {
         let mut exposures = self.exposures();
         exposures.retain(|exposure| exposure.treatment != Treatment::LeftOut);
         let exposed = exposures.iter().take(LINES_MAX).map(|exposure| Warning {
-            name: format!("transform {}", exposure.protection.transform),
             detail: exposure.detail(&self.site),
-            advice: format!("{}{}", exposure.advice(&self.site), self.caution(exposure)),
+            cause: Cause::Exposure {
+                transform: exposure.protection.transform.clone(),
+                remedy: format!("{}{}", exposure.advice(&self.site), self.caution(exposure)),
+            },
         });
         let gaps = self.baseline.gaps.iter().filter(|gap| gap.moved.is_none());
         let gaps = gaps.take(LINES_MAX).map(Gap::warning);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use transform::{Builtin, Definition, ModuleHash, Place};
 
 use crate::baseline::Baseline;
-use crate::check::{Routes, Warning};
+use crate::check::{Cause, Routes, Warning};
 use crate::limits::LINES_MAX;
 use crate::protection::{Redacted, of_input};
 use crate::site::{Destination, Site, is_within};
@@ -228,15 +228,14 @@ impl Routes {
             return None;
         }
         Some(Warning {
-            name: format!("transform {name}"),
             detail: format!(
                 "topic {topic} is held back from {destination}: this new gateway has stored \
                  records before it had transform {name}, and cannot redact them afterwards"
             ),
-            advice: format!(
-                "if those records must not leave, first delete them with `sluice topic trim`; {}",
-                destination.permission(topic)
-            ),
+            cause: Cause::EarlyRecords {
+                transform: name.clone(),
+                permission: destination.permission(topic),
+            },
         })
     }
 

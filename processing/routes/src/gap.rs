@@ -11,7 +11,7 @@ use mqtt_mapping::mapping::Mapping;
 use serde::{Deserialize, Serialize};
 
 use crate::baseline::Baseline;
-use crate::check::Warning;
+use crate::check::{Cause, Warning};
 use crate::limits::TIERED_TOPICS_MAX;
 use crate::site::{Destination, Site, is_uploaded, overlaps};
 
@@ -43,12 +43,10 @@ pub(crate) struct Gap {
 impl Gap {
     pub(crate) fn warning(&self) -> Warning {
         Warning {
-            name: "routes".to_owned(),
             detail: self.to_string(),
-            advice: format!(
-                "send topic {0} there too, or accept this with `sluice site accept '{0}'`",
-                self.topic
-            ),
+            cause: Cause::Gap {
+                topic: self.topic.clone(),
+            },
         }
     }
 

@@ -42,7 +42,7 @@ mod site;
 mod tests;
 
 pub use self::baseline::{Baseline, SPACE};
-pub use self::check::{Review, Routes, Warning};
+pub use self::check::{Cause, Review, Routes, Warning};
 pub use self::describe::Route;
 pub use self::read_redaction::ReadRedaction;
 pub use self::site::{Destination, Settings, Site, Subscription, TransformList, Uplink};

@@ -13,7 +13,7 @@ use daemon_config::Config;
 use daemon_runtime::lock::lock;
 use daemon_runtime::notify::Notify;
 use daemon_runtime::task;
-use health::Finding;
+use health::routes::{Cause, Problem};
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
 use routes::{
@@ -245,30 +245,46 @@ pub(super) fn lacks_destinations(shard: &Shard) -> bool {
         || shard.process().site_source().error.is_some()
 }
 
-/// The standing warnings. Shard 0 reports them for its node.
-pub(crate) fn findings(shard: &Shard) -> Vec<Finding> {
+/// The standing problems. Shard 0 reports them for its node.
+pub(crate) fn problems(shard: &Shard) -> Vec<Problem> {
     if shard.id() != CONTROLLER_SHARD || lacks_destinations(shard) {
         return Vec::new();
     }
     let warnings = current(shard).warnings().into_iter();
     if let Some(reason) = shard.site.routes.unreadable.borrow().clone() {
-        let finding = Finding::warning("routes", Hold::UnreadableRoutes(reason).to_string());
-        return vec![finding.advise("install the release that has last run on this site")];
+        return vec![Problem {
+            description: Hold::UnreadableRoutes(reason).to_string(),
+            cause: Cause::Unreadable,
+        }];
     }
-    warnings.map(finding).collect()
+    warnings.map(problem).collect()
 }
 
-fn finding(warning: Warning) -> Finding {
-    Finding::warning(&warning.name, warning.detail).advise(warning.advice)
+fn problem(warning: Warning) -> Problem {
+    let cause = match warning.cause {
+        routes::Cause::Exposure { transform, remedy } => Cause::Exposure { transform, remedy },
+        routes::Cause::EarlyRecords {
+            transform,
+            permission,
+        } => Cause::EarlyRecords {
+            transform,
+            permission,
+        },
+        routes::Cause::Gap { topic } => Cause::Gap { topic },
+    };
+    Problem {
+        description: warning.detail,
+        cause,
+    }
 }
 
 /// See [`Routes::moves`]. Shard 0 reports them for its node.
-pub(crate) fn moves(shard: &Shard) -> Vec<(Finding, String, String)> {
+pub(crate) fn moves(shard: &Shard) -> Vec<(Problem, String, String)> {
     if shard.id() != CONTROLLER_SHARD || lacks_destinations(shard) {
         return Vec::new();
     }
     let moves = current(shard).moves().into_iter();
-    Vec::from_iter(moves.map(|(warning, filter, topic)| (finding(warning), filter, topic)))
+    Vec::from_iter(moves.map(|(warning, filter, topic)| (problem(warning), filter, topic)))
 }
 
 /// Starts the task that logs new warnings and keeps the stored baseline up to date.
@@ -280,7 +296,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     task::spawn(async move {
         let mut logged = Vec::new();
         while !shard.is_stopping() {
-            let findings = findings(&shard);
+            let findings = Vec::from_iter(problems(&shard).iter().map(Problem::finding));
             for finding in findings.iter().filter(|finding| !logged.contains(*finding)) {
                 warn!(advice = finding.advice.as_deref(), "{}", finding.detail);
             }

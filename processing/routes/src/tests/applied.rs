@@ -240,7 +240,10 @@ fn advice_names_the_other_redactions_that_a_permission_switches_off() {
     assert!(refusal.contains(caution), "{refusal}");
     gateway.restart(base.without("all"));
     let warnings = gateway.routes().warnings();
-    assert!(warnings[0].advice.contains(caution), "{warnings:?}");
+    let crate::Cause::Exposure { remedy, .. } = &warnings[0].cause else {
+        panic!("{warnings:?}");
+    };
+    assert!(remedy.contains(caution), "{remedy}");
 
     // The key for one topic leaves the redactions of another in force.
     let base = redacting("topic clean").transform("own", "redact badge", "mqtt", "mirror hq");
