@@ -36,7 +36,7 @@ pub(super) fn start(config: &Config, own_cluster: &str) {
         ))),
         None => show(format_args!(
             "WARNING: --mirror-to has no effect, because applied settings are in force; {}.\n",
-            daemon_config::site::edits::ADVICE
+            health::settings::SettingsProblem::Overridden.advice()
         )),
     }
 }

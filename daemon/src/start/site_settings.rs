@@ -7,7 +7,7 @@ use std::time::Duration;
 use daemon_admin::{Admin, process_info};
 use daemon_config::site::hidden::TagKey;
 use daemon_config::site::history::History;
-use daemon_config::site::{changes, edits, mirror_keys};
+use daemon_config::site::{changes, mirror_keys};
 use daemon_config::transform::MODULE_NOT_STORED;
 use daemon_config::{Config, ineffective};
 use daemon_node::shard::control::NoAnswer;
@@ -17,6 +17,7 @@ use daemon_runtime::lock::lock;
 use daemon_site::base::{store_base, store_tag_key};
 use daemon_site::ledger::unchanged_order;
 use daemon_site::requests::{self, Proposal, Request, Response};
+use health::settings::SettingsProblem;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
@@ -32,15 +33,6 @@ const REQUESTS_MAX: usize = 4;
 
 /// Pause between attempts to store the base of later edits while the controller has no quorum.
 const BASE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-const REFUSED: (&str, &str) = (
-    "the last reload was refused, so the site settings in the files are not in force",
-    "the log names the cause; correct it, and reload again",
-);
-const OVERRIDDEN: (&str, &str) = (
-    "the site settings in the files have changed, but applied settings are in force",
-    edits::ADVICE,
-);
 
 pub(super) struct SiteSettings {
     pub(super) admin: Arc<Admin>,
@@ -167,7 +159,8 @@ impl SiteSettings {
             }
         };
         let checked = checked.await;
-        *lock(&process.site.reload_problem) = checked.is_err().then_some(REFUSED);
+        *lock(&process.site.reload_problem) =
+            checked.is_err().then_some(SettingsProblem::ReloadRefused);
         let (next, review) = checked?;
         state.own = loaded;
         if next != process.settings() {
@@ -437,9 +430,10 @@ fn warn_of_ineffective(settings: &Config) {
 /// Reports the edits of the files that the applied settings override.
 fn note_overridden(process: &Process) -> Result<(), String> {
     let ignored = process.site_source().ignored_edits.join(", ");
-    let problem = (!ignored.is_empty()).then_some(OVERRIDDEN);
+    let problem = (!ignored.is_empty()).then_some(SettingsProblem::Overridden);
     *lock(&process.site.reload_problem) = problem;
-    problem.map_or(Ok(()), |(detail, advice)| {
+    problem.map_or(Ok(()), |problem| {
+        let (detail, advice) = (problem.detail(), problem.advice());
         Err(format!("{detail} for {ignored}; {advice}"))
     })
 }

@@ -1,5 +1,6 @@
 //! Puts the checks together.
 
+use crate::settings::SettingsProblem;
 use crate::{
     Facts, Finding, Known, SiteFacts, certificates, cluster, damage, disk, flows, forwarding,
     links, listeners, losses, node, takeovers,
@@ -58,12 +59,7 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
     findings.extend(if_known("configuration", &facts.start_refusal, |problem| {
         problem.as_ref().map(node::next_start)
     }));
-    findings.extend(
-        facts
-            .process
-            .settings_problem
-            .map(|(detail, advice)| Finding::warning("configuration", detail).advise(advice)),
-    );
+    findings.extend(facts.process.settings_problem.map(SettingsProblem::finding));
     findings.extend(takeovers::examine(facts));
     let routes = facts.shards.iter().flat_map(|shard| &shard.routes);
     findings.extend(routes.map(crate::routes::Problem::finding));

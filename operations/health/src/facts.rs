@@ -57,8 +57,8 @@ pub struct Process {
     pub is_clock_unset: bool,
     /// Keys and their values in force, for display only. Empty for a user who may not see them.
     pub settings: Vec<(String, String)>,
-    /// Why the site settings in force are not the intended ones, with advice.
-    pub settings_problem: Option<(&'static str, &'static str)>,
+    /// Why the site settings in force are not the intended ones.
+    pub settings_problem: Option<crate::settings::SettingsProblem>,
     /// How the node takes orders from the centre, if it does.
     pub orders: Option<crate::orders::Orders>,
     /// The copy of its settings at the centre, if it keeps one.

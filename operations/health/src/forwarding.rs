@@ -6,6 +6,7 @@ use std::ops::Range;
 use storage_policy::readers::{Reader, ReaderKind};
 
 use crate::limits::LAG_WARNING_SECONDS;
+use crate::settings::IncompleteMirror;
 use crate::text::count;
 use crate::{Facts, Finding};
 
@@ -46,17 +47,6 @@ pub struct Forwarding {
     pub waits: Vec<(Reader, u64)>,
     /// How long the windows of each mirror may keep it from sending.
     pub closed_seconds: BTreeMap<String, u64>,
-}
-
-/// A mirror that does not run, because it lacks `site` or `target`.
-#[derive(Debug)]
-pub struct IncompleteMirror {
-    /// Its name.
-    pub name: String,
-    /// What it lacks, as a sentence.
-    pub fault: String,
-    /// What to write.
-    pub advice: String,
 }
 
 /// The topic for a mirror's status records, whose responses show the centre's clock.
@@ -192,15 +182,8 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
 }
 
 fn unwritten_keys(facts: &Facts) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for mirror in shards(facts).flat_map(|shard| &shard.incomplete) {
-        let detail = format!(
-            "{}, so it holds its records and sends nothing",
-            mirror.fault
-        );
-        let name = format!("mirror {}", mirror.name);
-        findings.push(Finding::warning(&name, detail).advise(&mirror.advice));
-    }
+    let incomplete = shards(facts).flat_map(|shard| &shard.incomplete);
+    let mut findings = Vec::from_iter(incomplete.map(IncompleteMirror::finding));
     // No warning, because the mirror sends as it always has.
     for (mirror, lines) in shards(facts).flat_map(|shard| &shard.recorded_keys) {
         let values = lines.join(", ");

@@ -39,6 +39,7 @@ mod outlook;
 mod readers;
 pub mod refused_order;
 pub mod routes;
+pub mod settings;
 pub mod subscribers;
 pub mod tables;
 pub mod takeovers;

@@ -24,10 +24,6 @@ use crate::former_keys::former_name;
 /// The space of the catalog that holds the bases, under `REVISION/NODE`.
 pub const SPACE: &str = "site-bases";
 
-/// What to do about edits that have no effect.
-pub const ADVICE: &str =
-    "change those with `sluice site apply`, or run `sluice site rollback --to-files`";
-
 /// The group that every table has. It holds all keys of a transform.
 const TABLE_GROUP: &str = "name";
 

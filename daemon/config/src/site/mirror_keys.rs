@@ -3,6 +3,8 @@
 //! A key comes from the table, or else from the [`RecordedKeys`], or else, for `site`, from
 //! `site.name`. A mirror that still lacks `site` or `target` does not run, and holds its records.
 
+use health::settings::IncompleteMirror;
+
 use super::SiteText;
 use super::recorded_keys::RecordedKeys;
 use super::text::{MIRROR, quoted};
@@ -18,15 +20,6 @@ pub struct UnwrittenKey {
     value: String,
 }
 
-/// What a mirror lacks, in words for the operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MissingKeys {
-    /// Such as "mirror hq has no `site`".
-    pub fault: String,
-    /// What to write.
-    pub advice: String,
-}
-
 impl MirrorConfig {
     /// Whether it has `site` and `target`, without which it does not run.
     pub const fn is_complete(&self) -> bool {
@@ -34,19 +27,8 @@ impl MirrorConfig {
     }
 
     /// `None` if it is complete.
-    pub fn missing_keys(&self) -> Option<MissingKeys> {
-        let site = "set `site` in its table to a name that no other site has, or start with \
-                    --site NAME";
-        let target = "set target = \"{site}.{topic}\" in its table, or \"{topic}\" if all sites \
-                      are to share the centre's topics";
-        let (keys, advice) = match (self.site.is_some(), self.has_target) {
-            (true, true) => return None,
-            (false, true) => ("`site`", site.to_owned()),
-            (true, false) => ("`target`", target.to_owned()),
-            (false, false) => ("`site` and no `target`", format!("{site}; {target}")),
-        };
-        let fault = format!("mirror {} has no {keys}", self.name);
-        Some(MissingKeys { fault, advice })
+    pub fn missing_keys(&self) -> Option<IncompleteMirror> {
+        IncompleteMirror::of(&self.name, self.site.is_some(), self.has_target)
     }
 }
 
@@ -97,7 +79,7 @@ pub fn warnings(settings: &Config) -> Vec<String> {
         .mirrors
         .iter()
         .filter_map(MirrorConfig::missing_keys);
-    let line = |MissingKeys { fault, advice }| {
+    let line = |IncompleteMirror { fault, advice, .. }| {
         format!("{fault}, so it holds its records and sends nothing; {advice}")
     };
     missing.map(line).collect()
@@ -106,7 +88,7 @@ pub fn warnings(settings: &Config) -> Vec<String> {
 /// The same for files alone, which do not show whether a mirror has recorded keys.
 pub fn warnings_of_files(files: &Config) -> Vec<String> {
     let missing = files.mirrors.iter().filter_map(MirrorConfig::missing_keys);
-    let line = |MissingKeys { fault, advice }| {
+    let line = |IncompleteMirror { fault, advice, .. }| {
         format!(
             "{fault}. If it has run under release 0.8.0 or older, it keeps the values that `sluice \
              site export` shows; write those down. A new mirror sends nothing: {advice}"
@@ -123,7 +105,9 @@ pub fn check_change(current: &Config, next: &Config) -> Result<(), String> {
     for mirror in &next.mirrors {
         let mut before = current.mirrors.iter();
         let was_incomplete = before.any(|old| old.name == mirror.name && !old.is_complete());
-        if !was_incomplete && let Some(MissingKeys { fault, advice }) = mirror.missing_keys() {
+        if !was_incomplete
+            && let Some(IncompleteMirror { fault, advice, .. }) = mirror.missing_keys()
+        {
             return Err(format!("{}; {advice}", next.site_text.locate(fault)));
         }
     }

@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 
 use daemon_config::downlink::topics_of;
 use daemon_config::mirror::MirrorConfig;
-use daemon_config::site::mirror_keys::MissingKeys;
 use daemon_node::partition::Partition;
 use daemon_node::readers::names::Table;
 use daemon_node::shard::Shard;
-use health::forwarding::{
-    DeadLetters, Forwarding, HarmfulTopic, IncompleteMirror, Rejected, Rejecter, StatusTopic,
-};
+use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, StatusTopic};
 use health::keys::MisplacedKeys;
 use mirror_policy::limits::KEY_LANES_MAX;
 use mirror_policy::topic_names::DEAD_LETTER_SUFFIX;
@@ -92,13 +89,7 @@ pub(crate) fn report(shard: &Shard, facts: &mut Forwarding) {
 }
 
 fn add_unwritten_keys(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
-    if let Some(MissingKeys { fault, advice }) = config.missing_keys() {
-        facts.incomplete.push(IncompleteMirror {
-            name: config.name.clone(),
-            fault,
-            advice,
-        });
-    }
+    facts.incomplete.extend(config.missing_keys());
     let lines = shard.settings().unwritten_lines(&config.name);
     if !lines.is_empty() {
         facts.recorded_keys.push((config.name.clone(), lines));

@@ -24,6 +24,7 @@ use daemon_config::site::recorded_keys::version as recorded_keys_version;
 use daemon_runtime::lock::lock;
 use daemon_runtime::notify::Notify;
 use daemon_runtime::task;
+use health::settings::SettingsProblem;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::StableSort;
 use storage_segments::disk::Clock;
@@ -89,8 +90,8 @@ pub struct SiteState {
     pub copy_outdated: tokio::sync::Notify,
     /// Notified when a mirror or bridge has a new connection.
     pub connected: tokio::sync::Notify,
-    /// Why the last reload has not put the settings of the files in force, and what to do.
-    pub reload_problem: Mutex<Option<(&'static str, &'static str)>>,
+    /// Why the last reload has not put the settings of the files in force.
+    pub reload_problem: Mutex<Option<SettingsProblem>>,
     /// How far the node is with its newest bundle, for its status records.
     pub renewal: Mutex<fleet::renewal::Status>,
     /// Stands in for the stored baseline of the routes while there is none.
@@ -137,14 +138,9 @@ impl Process {
         lock(&self.site.source).clone()
     }
 
-    /// Why the settings in force are not the intended ones, with advice. The cause is left out:
-    /// it may quote a password, and the verdict goes to other machines.
-    pub fn settings_problem(&self) -> Option<(&'static str, &'static str)> {
-        let unusable = (
-            "this node cannot use the applied site settings, and runs no mirror or bridge",
-            "its log names the cause; apply a corrected file, or run `sluice site rollback`",
-        );
-        let unusable = self.site_source().error.map(|_| unusable);
+    /// Why the settings in force are not the intended ones.
+    pub fn settings_problem(&self) -> Option<SettingsProblem> {
+        let unusable = self.site_source().error.map(|_| SettingsProblem::Unusable);
         unusable.or_else(|| *lock(&self.site.reload_problem))
     }
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use daemon_config::site::edits::ADVICE;
 use daemon_config::{Config, HostPort};
 use daemon_console::terminal::show;
+use health::settings::SettingsProblem;
 use serde_json::Value;
 
 use crate::command::admin_client::ask_admin;
@@ -76,8 +76,9 @@ fn check_effect(config: &Config) -> Result<(), String> {
     match ignored.is_empty() {
         true => Ok(()),
         false => Err(format!(
-            "the bundle is installed, but applied settings are in force for {}; {ADVICE}",
-            health::text::printable(&ignored.join(", "))
+            "the bundle is installed, but applied settings are in force for {}; {}",
+            health::text::printable(&ignored.join(", ")),
+            SettingsProblem::Overridden.advice()
         )),
     }
 }
