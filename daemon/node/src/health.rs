@@ -91,7 +91,7 @@ fn node_facts(shard: &Shard, readers: storage_policy::readers::Report) -> ShardF
         is_clock_corrected: shard.clock_status().shift_ms != 0,
         marked: crate::clock::marked(shard),
         kafka_connections: shard.metrics().open_connections(),
-        repair: report.as_ref().map(|one| repair_facts(&one.repair)),
+        repair: report.as_ref().map(|one| repair_facts(shard, &one.repair)),
         cluster: report.map(|report| cluster_facts(shard, report)),
         readers,
         ..ShardFacts::default()
@@ -148,13 +148,13 @@ fn damage_facts(shard: &Shard) -> Damage {
     }
 }
 
-fn repair_facts(report: &RepairReport) -> Repair {
+fn repair_facts(shard: &Shard, report: &RepairReport) -> Repair {
     let kept = report.rebuilds.iter().filter(|one| one.has_logs);
     Repair {
         is_disk_failing: report.disk_failing,
         corrupt: report.corrupt as u64,
         suspect: report.suspect as u64,
-        suspect_advice: report.suspect_advice.clone(),
+        awaited_nodes: crate::suspects::awaited_down_nodes(shard),
         kept_directories: kept.map(|one| one.directory.clone()).collect(),
         repaired: vec![
             (report.repaired_logs, "log"),

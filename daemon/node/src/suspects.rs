@@ -169,28 +169,17 @@ fn stop_waiting_for(shard: &Rc<Shard>, id: i32) {
     }
 }
 
-/// What to do about the nodes that are down and that suspect replicas wait for, if there are any.
-pub(crate) fn advice(shard: &Shard) -> Option<String> {
+/// The nodes that are down and that suspect replicas wait for.
+pub(crate) fn awaited_down_nodes(shard: &Shard) -> BTreeSet<u32> {
     let mut nodes = shard.process().repairs.suspects.awaited_nodes();
     nodes.retain(|id| !peers::is_up(shard, id.cast_signed()));
-    advice_about(&nodes)
+    nodes
 }
 
 /// Why a node does not open whose suspect controller log has left it without a catalog.
 pub fn startup_obstacle(process: &Process) -> Option<String> {
-    let advice = advice_about(&process.repairs.suspects.awaited_nodes())?;
+    let advice = health::node::suspect_advice(&process.repairs.suspects.awaited_nodes())?;
     Some(format!(
         "the node may have lost records; {advice} on another node"
     ))
-}
-
-fn advice_about(nodes: &BTreeSet<u32>) -> Option<String> {
-    let ids: Vec<String> = nodes.iter().map(u32::to_string).collect();
-    let (names, arguments) = (ids.join(" and node "), ids.join(" "));
-    (!ids.is_empty()).then(|| {
-        format!(
-            "start node {names}; if that is impossible, give up the records that exist only there: \
-         run `sluice cluster abandon {arguments} --force`"
-        )
-    })
 }

@@ -1,5 +1,7 @@
 //! The checks of one machine: its readiness, storage and clock.
 
+use std::collections::BTreeSet;
+
 use crate::facts::ShardFacts;
 use crate::text::{count, duration, size};
 use crate::{Facts, Finding};
@@ -34,8 +36,8 @@ pub struct Repair {
     pub corrupt: u64,
     /// Replicas that may have lost something they had acknowledged.
     pub suspect: u64,
-    /// What ends their wait.
-    pub suspect_advice: Option<String>,
+    /// The nodes that they wait for and that are down.
+    pub awaited_nodes: BTreeSet<u32>,
     /// The remains of rebuilds that hold records, relative to the data directory.
     pub kept_directories: Vec<String>,
     /// How many of each thing were repaired.
@@ -72,8 +74,9 @@ pub(crate) fn repair(facts: &Facts) -> Option<Finding> {
     } else if repair.suspect > 0 {
         let replicas = count(repair.suspect, "replica");
         let detail = format!("{replicas} may have lost records, and cannot vote freely");
-        let advice = repair.suspect_advice.as_deref();
-        Some(Finding::warning("repair", detail).advise(advice.unwrap_or("start all other nodes")))
+        let advice = suspect_advice(&repair.awaited_nodes);
+        let advice = advice.as_deref().unwrap_or("start all other nodes");
+        Some(Finding::warning("repair", detail).advise(advice))
     } else if let Some(directory) = repair.kept_directories.first() {
         let detail = format!("{directory} holds records that other nodes may not have");
         Some(Finding::warning("repair", detail).advise("save what you need, then delete it"))
@@ -83,6 +86,18 @@ pub(crate) fn repair(facts: &Facts) -> Option<Finding> {
         let detail = format!("repaired: {}", counts.join(", "));
         (!counts.is_empty()).then(|| Finding::ok("repair", detail))
     }
+}
+
+/// What to do about the nodes that suspect replicas wait for, if there are any.
+pub fn suspect_advice(nodes: &BTreeSet<u32>) -> Option<String> {
+    let ids: Vec<String> = nodes.iter().map(u32::to_string).collect();
+    let (names, arguments) = (ids.join(" and node "), ids.join(" "));
+    (!ids.is_empty()).then(|| {
+        format!(
+            "start node {names}; if that is impossible, give up the records that exist only there: \
+             run `sluice cluster abandon {arguments} --force`"
+        )
+    })
 }
 
 pub(crate) fn storage(facts: &Facts) -> Finding {

@@ -79,10 +79,7 @@ fn of_subscriptions(bridge: &BridgeStatus) -> Vec<Flow> {
         let mut flow = Flow::new(Kind::BridgeSubscription, &bridge.name, filter, &description);
         flow.passed = subscription.received;
         flow.add_missed(Cause::Rejected, subscription.unusable);
-        flow.refusal = subscription.is_refused.then(|| Refusal {
-            cause: "the other broker refuses the subscription".to_owned(),
-            advice: "allow the bridge's user to subscribe to it there".to_owned(),
-        });
+        flow.refusal = subscription.is_refused.then(Refusal::of_subscription);
         flow.delay = bridge_delay(bridge);
         flows.push(flow);
     }
@@ -99,10 +96,7 @@ fn of_forwarding(bridge: &BridgeStatus, lags: &storage_policy::readers::Report) 
         flow.passed = status.counts.messages;
         flow.add_waiting(lags.lag(ReaderKind::Bridge, &bridge.name).records);
         flow.add_missed(Cause::Rejected, status.counts.dead_letters);
-        flow.refusal = status.denial.as_ref().map(|reason| Refusal {
-            cause: format!("the other broker denies messages ({reason})"),
-            advice: "check that broker's limits and the bridge's right to publish".to_owned(),
-        });
+        flow.refusal = status.denial.as_deref().map(Refusal::of_forwarding);
         flow.delay = bridge_delay(bridge);
         flows.push(flow);
     }

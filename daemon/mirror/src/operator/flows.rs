@@ -113,13 +113,9 @@ fn of_status(config: &MirrorConfig, runner: Option<&Runner>) -> Option<Flow> {
         Some(Right::Describe | Right::Write | Right::IdempotentWrite) => {
             denied(config, topic, "write")
         }
-        Some(Right::Create | Right::Read) | None => Refusal {
-            cause: format!("the centre does not take the status record: {fault}"),
-            advice: format!(
-                "check topic {topic} at the centre; if it is missing, create it with \
-                 cleanup.policy=compact and message.timestamp.type=LogAppendTime"
-            ),
-        },
+        Some(Right::Create | Right::Read) | None => {
+            Refusal::of_status_record(topic, &fault.to_string())
+        }
     });
     Some(flow)
 }

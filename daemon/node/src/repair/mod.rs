@@ -160,7 +160,7 @@ pub(crate) fn report(shard: &Shard) -> RepairReport {
         corrupt_replicas: state.corrupt.values().take(LISTED_MAX).cloned().collect(),
         suspect,
         suspect_replicas,
-        suspect_advice: suspects::advice(shard),
+        suspect_advice: health::node::suspect_advice(&suspects::awaited_down_nodes(shard)),
         repaired_logs: state.logs,
         repaired_indexes: state.indexes,
         repaired_journals: state.journals,

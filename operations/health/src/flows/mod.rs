@@ -176,6 +176,7 @@ pub struct Tally {
 
 /// What the other side refuses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Refusal {
     /// A clause in lower case.
     pub cause: String,
@@ -201,6 +202,44 @@ impl Refusal {
         Self {
             cause: format!("the centre denies access to topic {topic}"),
             advice: Denial::new(topic, rights, user).advice(),
+        }
+    }
+
+    /// The centre refuses a mirror's status record, but not because it may not write to `topic`.
+    pub fn of_status_record(topic: &str, fault: &str) -> Self {
+        Self {
+            cause: format!("the centre does not take the status record: {fault}"),
+            advice: format!(
+                "check topic {topic} at the centre; if it is missing, create it with \
+                 cleanup.policy=compact and message.timestamp.type=LogAppendTime"
+            ),
+        }
+    }
+
+    /// The other broker refuses a subscription of a bridge.
+    pub fn of_subscription() -> Self {
+        Self {
+            cause: "the other broker refuses the subscription".to_owned(),
+            advice: "allow the bridge's user to subscribe to it there".to_owned(),
+        }
+    }
+
+    /// The other broker denies the messages that a bridge forwards.
+    pub fn of_forwarding(reason: &str) -> Self {
+        Self {
+            cause: format!("the other broker denies messages ({reason})"),
+            advice: "check that broker's limits and the bridge's right to publish".to_owned(),
+        }
+    }
+
+    /// The local `topic` does not take the connection events.
+    pub fn of_events(topic: &str, cause: &str) -> Self {
+        Self {
+            cause: cause.to_owned(),
+            advice: format!(
+                "let topic {topic} take the events, or set mqtt.events.topic to another one; each \
+                 client's last event waits until then"
+            ),
         }
     }
 }

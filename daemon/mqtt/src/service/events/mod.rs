@@ -233,13 +233,8 @@ pub(crate) fn report_flow(shard: &Shard, flows: &mut Vec<Flow>) {
     if let Some((since, cause)) = &*state.failure.borrow() {
         let delay = FAILURE_WARNING_DELAY / shard.config().timeout_divisor();
         flow.delay = Some(cause.clone());
-        flow.refusal = (shard.clock().now() >= *since + delay).then(|| Refusal {
-            cause: cause.clone(),
-            advice: format!(
-                "let topic {topic} take the events, or set mqtt.events.topic to another one; each \
-                 client's last event waits until then"
-            ),
-        });
+        let is_lasting = shard.clock().now() >= *since + delay;
+        flow.refusal = is_lasting.then(|| Refusal::of_events(&topic, cause));
     }
     flow.targets.push(topic);
     flows.push(flow);
