@@ -17,7 +17,6 @@ use daemon_node::shard::control::Control;
 use daemon_runtime::data_directory::{Owner, inspect};
 use daemon_runtime::io::mount::{self, Mount};
 use daemon_runtime::sys::process::{self, StopSignals};
-use health::Finding;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
@@ -182,9 +181,7 @@ pub(super) async fn report_if_read_only(control: &Control, path: &Path) {
     if !mount::refuses_writes(path) {
         return;
     }
-    let detail = "the disk has turned read-only, so the gateway takes and forwards no records";
-    let failure = Finding::failed("file system", detail)
-        .advise("check dmesg and run fsck on the gateway, or replace its card");
+    let failure = health::disk::turned_read_only();
     let sent = control.run(0, |shard| daemon_mirror::send_last_status(shard, failure));
     if tokio::time::timeout(LAST_STATUS_TIMEOUT, sent)
         .await

@@ -3,7 +3,11 @@
 use crate::Finding;
 use crate::text::size;
 
-const FREE_SPACE: &str = "free space";
+/// The name of the check of the data directory's file system.
+pub const FILE_SYSTEM: &str = "file system";
+
+/// The name of the check of its free space.
+pub const FREE_SPACE: &str = "free space";
 
 /// The file system of the data directory.
 #[derive(Debug)]
@@ -54,7 +58,14 @@ pub(crate) fn examine(volume: &Volume) -> Finding {
 /// The failure of a file system that is in memory.
 pub fn volatile(reason: impl AsRef<str>) -> Finding {
     let detail = format!("{}: a power cut loses all records", reason.as_ref());
-    Finding::failed("file system", detail).advise("put data.dir on a writable disk partition")
+    Finding::failed(FILE_SYSTEM, detail).advise("put data.dir on a writable disk partition")
+}
+
+/// The failure in the last status record of a gateway whose disk has turned read-only.
+pub fn turned_read_only() -> Finding {
+    let detail = "the disk has turned read-only, so the gateway takes and forwards no records";
+    Finding::failed(FILE_SYSTEM, detail)
+        .advise("check dmesg and run fsck on the gateway, or replace its card")
 }
 
 /// The check of the free bytes above the reserve.
@@ -106,7 +117,17 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
-    use super::Disk;
+    use super::{Disk, free_space};
+    use crate::Status::{Failed, Ok, Warning};
+
+    #[test]
+    fn the_reserve_does_not_count_as_free() {
+        let verdict = |free| free_space(free, 1000, 20).status;
+        assert_eq!(
+            [20, 21, 69, 70].map(verdict),
+            [Failed, Warning, Warning, Ok]
+        );
+    }
 
     #[test]
     fn the_smaller_of_the_disk_and_its_limit_decides() {

@@ -183,10 +183,7 @@ impl Facts {
         let flash = verdict.as_mut().and_then(|one| one.flash.take());
         let checks = match verdict {
             Some(report) => report.checks,
-            None => vec![Finding::failed(
-                "broker",
-                "the broker did not finish its checks",
-            )],
+            None => vec![health::missing_report::timed_out()],
         };
         Self {
             flash,

@@ -7,6 +7,7 @@ use admin_api::process::Setting;
 use daemon_config::HostPort;
 use health::bottleneck::Bottleneck;
 use health::flows::Row;
+use health::missing_report::{self, Cause};
 use health::node::accepting;
 use health::{Finding, Report, Status};
 use serde::Deserialize;
@@ -72,32 +73,24 @@ impl Snapshot {
     /// The checks that the broker makes of itself. One without shards only says why it has none.
     pub(super) fn verdict(&self) -> &[Finding] {
         self.verdict.get_or_init(|| {
-            let reason = match get_if_present(&self.address.to_string(), "/status") {
+            let cause = match get_if_present(&self.address.to_string(), "/status") {
                 Ok(Some(body)) => match serde_json::from_str(&body) {
                     Ok(Report { checks, .. }) if !checks.is_empty() => return checks,
-                    Ok(_) => "it reports no checks".to_owned(),
-                    Err(error) => format!("/status: {error}"),
+                    Ok(_) => Cause::Empty,
+                    Err(error) => Cause::Error(format!("/status: {error}")),
                 },
-                Ok(None) => {
-                    "it runs a release without health checks; restart it to upgrade".to_owned()
-                }
-                Err(error) => error.to_string(),
+                Ok(None) => Cause::Unsupported,
+                Err(error) => Cause::Error(error.to_string()),
             };
-            let readiness = accepting(self.refusal.as_deref());
-            match (&self.refusal, self.host()) {
-                (Some(_), Some(host)) => vec![readiness.on_host(host)],
-                (Some(_), None) => vec![readiness],
-                (None, _) => vec![readiness, Finding::unknown("the broker", &reason)],
-            }
+            missing_report::no_checks(&cause, self.refusal.as_deref(), self.host())
         })
     }
 
     /// The table of flows, which sets [`Self::verdict`] to the one of the same moment.
-    pub(super) fn flows(&self) -> Result<Vec<Row>, String> {
-        let report: Report = self.get_json("/status?flows=true")?;
+    pub(super) fn flows(&self) -> Result<Vec<Row>, Cause> {
+        let report: Report = self.get_json("/status?flows=true").map_err(Cause::Error)?;
         self.verdict.get_or_init(|| report.checks);
-        let reason = "it runs a release without them; restart it to upgrade";
-        report.flows.ok_or_else(|| reason.to_owned())
+        report.flows.ok_or(Cause::Unsupported)
     }
 
     /// The check with this name, if it has failed.

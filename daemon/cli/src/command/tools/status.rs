@@ -3,7 +3,7 @@
 use clap::Args;
 use health::flows::{Row, table_text};
 use health::text::{duration, printable};
-use health::{Finding, Report, Status};
+use health::{Finding, Report, Status, missing_report};
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
@@ -47,8 +47,8 @@ impl StatusArguments {
             .filter(|_| self.flows)
             .map(Snapshot::flows);
         let mut checks = verdict(broker.as_ref());
-        if let Some(Err(reason)) = &flows {
-            checks.push(Finding::unknown("the flows", reason));
+        if let Some(Err(cause)) = &flows {
+            checks.push(missing_report::no_flows(cause));
         }
         let flows = flows.and_then(Result::ok);
         let heading = heading(broker.as_ref().ok(), &checks);
@@ -88,7 +88,7 @@ pub fn show_verdict(report: &Report, output: Format) -> Result<(), CommandError>
 pub(super) fn verdict(broker: Result<&Snapshot, &String>) -> Vec<Finding> {
     match broker {
         Ok(broker) => broker.verdict().to_vec(),
-        Err(error) => vec![Finding::failed("broker", error)],
+        Err(error) => vec![missing_report::no_broker(error)],
     }
 }
 

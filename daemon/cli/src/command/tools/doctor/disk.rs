@@ -8,13 +8,10 @@ use daemon_runtime::io::blocking::Flush;
 use daemon_runtime::io::mount::{self, Mount, nearest_existing};
 use daemon_runtime::io::probe::needed_flush;
 use health::Finding;
-use health::disk::{free_space, volatile};
+use health::disk::{FILE_SYSTEM, FREE_SPACE, free_space, volatile};
 use rustix::fs::{Access, access};
 
 use super::{AS_ROOT, flushes};
-
-pub(super) const FILE_SYSTEM: &str = "file system";
-const FREE_SPACE: &str = "free space";
 
 pub(super) fn examine(config: &Config) -> Vec<Finding> {
     let path = &config.data_dir;
@@ -108,7 +105,7 @@ fn file_system(place: &str, kind: &str, is_read_only: bool, is_protected: bool) 
 #[cfg(test)]
 mod tests {
     use super::super::Status::{Failed, Ok, Warning};
-    use super::{file_system, free_space};
+    use super::file_system;
 
     #[test]
     fn only_a_writable_journaling_file_system_is_good() {
@@ -123,14 +120,5 @@ mod tests {
             assert_eq!(check.status, verdict, "{kind}");
             assert_eq!(check.advice.is_some(), verdict != Ok, "{kind}");
         }
-    }
-
-    #[test]
-    fn the_reserve_does_not_count_as_free() {
-        let verdict = |free| free_space(free, 1000, 20).status;
-        assert_eq!(
-            [20, 21, 69, 70].map(verdict),
-            [Failed, Warning, Warning, Ok]
-        );
     }
 }

@@ -144,11 +144,11 @@ fn readiness(target: &Target, config: Option<&Config>) -> Vec<Finding> {
     }
     let broker = match Snapshot::take(target) {
         Ok(broker) => broker,
-        Err(error) => return vec![Finding::failed("broker", error)],
+        Err(error) => return vec![health::missing_report::no_broker(&error)],
     };
     let mut checks = vec![broker.readiness()];
     if broker.refusal.is_none() {
-        checks.extend(broker.failure(disk::FILE_SYSTEM));
+        checks.extend(broker.failure(health::disk::FILE_SYSTEM));
     }
     if broker.is_local() && !broker.is_read_only() {
         checks.extend(
@@ -218,7 +218,7 @@ pub(super) fn examine(
     let config = loaded.as_ref().ok();
     let mut checks = vec![configuration(target, loaded), running(broker, config)];
     if let Ok(broker) = broker {
-        checks.extend(verdict(broker));
+        checks.extend(health::doctor::summarize(broker.verdict()));
         checks.extend(layout::bottleneck(broker));
     }
     let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
@@ -237,34 +237,6 @@ pub(super) fn examine(
         checks.extend(tier::examine(config));
     }
     checks
-}
-
-/// The verdict of `sluice status`, its check of the cluster, and what else needs attention. The
-/// prefix keeps those apart from the doctor's own checks of the same things.
-fn verdict(broker: &Snapshot) -> Vec<Finding> {
-    let found = broker.verdict().to_vec();
-    let summary = match Status::of_all(&found) {
-        Status::Ok | Status::Skipped => Finding::ok("status", "all is well"),
-        worst @ (Status::Warning | Status::Failed) => {
-            Finding::new(worst, "status", "not all is well")
-        }
-    };
-    let shown = found
-        .into_iter()
-        .filter_map(|check| match check.name.as_str() {
-            "cluster" => Some(check),
-            "broker" => None,
-            health::copy::CHECK if check.is_note() => Some(Finding {
-                status: Status::Warning,
-                ..check
-            }),
-            health::copy::CHECK => Some(check),
-            name => check.needs_attention().then(|| Finding {
-                name: format!("status {name}"),
-                ..check.clone()
-            }),
-        });
-    std::iter::once(summary).chain(shown).collect()
 }
 
 fn configuration(target: &Target, loaded: &Result<Config, String>) -> Finding {
