@@ -17,7 +17,7 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use super::broker::Snapshot;
-use super::running::Examined;
+use super::doctor::examined::Examined;
 use super::{Target, check, doctor, failed, print, settings, status};
 use crate::command::client::CommandError;
 use crate::command::time::now_ms;

@@ -9,7 +9,6 @@ mod bundle;
 mod check;
 mod doctor;
 mod manual;
-mod running;
 mod settings;
 mod status;
 

@@ -5,6 +5,7 @@
 
 mod bridges;
 mod disk;
+pub(super) mod examined;
 mod flushes;
 mod joins;
 mod layout;
@@ -32,10 +33,10 @@ use health::{Finding, Status};
 use kafka_lite::duration::TimeUnit;
 use serde_json::Value;
 
+use self::examined::Examined;
 use super::access::{Account, named_files};
 use super::broker::{Process, Snapshot};
 use super::check;
-use super::running::Examined;
 use super::{Target, dialable, failed};
 use crate::command::client::CommandError;
 use crate::command::output::Format;

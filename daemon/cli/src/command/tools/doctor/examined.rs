@@ -13,8 +13,8 @@ use health::Finding;
 use kafka_lite::order::CollectByInsert;
 use rustix::process::geteuid;
 
-use super::Target;
-use super::broker::{Process, Snapshot};
+use super::super::Target;
+use super::super::broker::{Process, Snapshot};
 
 const NAME: &str = "configuration";
 
@@ -22,10 +22,10 @@ const NAME: &str = "configuration";
 const NAMED_KEYS_MAX: usize = 5;
 
 /// The configuration that a command examines.
-pub(super) struct Examined {
+pub(in crate::command::tools) struct Examined {
     /// Where it is from.
-    pub(super) target: Target,
-    pub(super) config: Result<Config, String>,
+    pub(in crate::command::tools) target: Target,
+    pub(in crate::command::tools) config: Result<Config, String>,
     /// Why it is not the configuration in force, although that was wanted.
     pub(super) mismatch: Option<Finding>,
 }
@@ -35,7 +35,7 @@ impl Examined {
     /// runs here. `values` override the broker's own.
     ///
     /// The process moves to the broker's working directory, where its relative paths start.
-    pub(super) fn load(
+    pub(in crate::command::tools) fn load(
         target: &Target,
         broker: Option<&Snapshot>,
         values: Vec<(&'static str, String)>,
