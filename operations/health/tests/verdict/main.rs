@@ -1,12 +1,27 @@
 //! Each fault and each missing fact changes the verdict of an otherwise healthy node.
+//!
+//! The modules test the name, the status, the facts and the advice of each finding.
+
+#![expect(
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    reason = "a test that cannot build its facts fails"
+)]
+
+mod clients;
+mod commands;
+mod forwarding;
+mod gateway;
+mod links;
+mod losses;
+mod machine;
+mod orders;
+mod routes;
+mod tier;
 
 use health::certificates::Files;
-use health::disk::Volume;
-use health::flows::Flows;
-use health::links::{Mqtt, Transforms};
 use health::memory::{Pool, User};
-use health::watch::Watch;
-use health::{Facts, Finding, Process, ShardFacts, SiteFacts, Status, examine};
+use health::{Facts, Finding, ShardFacts, SiteFacts, Status, examine};
 use serde_json::{from_value, json};
 use storage_policy::readers::{Reader, ReaderKind};
 
@@ -17,31 +32,7 @@ fn verdict(change: Change) -> Status {
 }
 
 fn findings(change: Change) -> Vec<Finding> {
-    let mut facts = Facts {
-        process: Process::default(),
-        shards: vec![ShardFacts::default()],
-        silent_shards: Vec::new(),
-        start_refusal: Ok(None),
-        volume: Ok(Volume {
-            total_bytes: 100,
-            free_bytes: 50,
-            reserve_bytes: 1,
-            volatile: None,
-        }),
-        disk: None,
-        tier: Ok(health::tier::Problems::default()),
-        watch: Watch::new(|_| None),
-        flows: Flows::default(),
-        site: None,
-    };
-    let mut site = SiteFacts {
-        mqtt: Ok(Mqtt::default()),
-        sensors: None,
-        mirrors: Ok(Vec::new()),
-        transforms: Ok(Transforms::default()),
-        nodes: Vec::new(),
-        silent_nodes: Vec::new(),
-    };
+    let (mut facts, mut site) = (gateway::healthy_node(), gateway::healthy_site());
     let mut shard = ShardFacts::default();
     shard.cluster.get_or_insert_default().has_quorum = true;
     change(&mut facts, &mut shard, &mut site);
