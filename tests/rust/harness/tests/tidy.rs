@@ -654,6 +654,34 @@ fn commands_print_through_the_escaping_writer() {
 }
 
 #[test]
+fn findings_are_made_only_by_the_checks() {
+    let makers = [
+        "operations/health/",
+        // The doctor's own probes.
+        "daemon/cli/src/command/tools/doctor/",
+        // What the centre concludes from the status records of its gateways.
+        "operations/fleet/status/",
+        // It only rewords the advice to run the doctor.
+        "operations/web/src/pages/doctor.rs",
+    ];
+    let constructors = ["new", "ok", "skipped", "warning", "failed", "unknown"];
+    let constructors = constructors.map(|name| format!("Finding::{name}"));
+    let makes_finding = |line: &str| {
+        let code = code_of(line).replace("-> Finding {", "");
+        constructors.iter().any(|call| code.contains(call))
+            || code.contains("Finding {")
+            || code.contains(".advise(")
+    };
+    let mut faults = rust_files();
+    faults.retain(|path| is_product(path) && !makers.iter().any(|name| path.starts_with(name)));
+    faults.retain(|path| production(&read(path)).lines().any(makes_finding));
+    check(
+        "report a fact, and make its finding in operations/health",
+        &faults,
+    );
+}
+
+#[test]
 fn front_ends_read_the_whole_log() {
     let local = [
         ".log_start_offset()",
