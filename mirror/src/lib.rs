@@ -4,7 +4,7 @@
 //! no I/O, and gets the time as an argument. Start with [`mirror`](mod@mirror), then `lane` and
 //! [`batching`].
 //!
-//! This crate re-exports what the daemon needs of the crates below it:
+//! These crates are below it:
 //!
 //! | Crate | Job |
 //! |---|---|
@@ -18,7 +18,7 @@
 //! 1. A batch is sent only after its intent is durable.
 //! 2. The batch of an intent never changes: a resend has the same sequences and records.
 //! 3. A lane's cursor only rises, as long as its log does.
-//! 4. Memory is bounded by [`limits`].
+//! 4. Memory is bounded by [`mirror_policy::limits`].
 //!
 //! # Beyond the main path
 //!
@@ -28,7 +28,7 @@
 //! * For `sluice mirror verify`, leaders read both logs in small steps and return offsets and short
 //!   hashes, which the command compares ([`verify`]).
 //! * An empty fetch proves nothing to any of these checks (`kafka_lite::fetch_outcome`).
-//! * Bytes that the centre refuses are paid for with longer pauses ([`refusal`]).
+//! * Bytes that the centre refuses are paid for with longer pauses ([`mirror_policy::refusal`]).
 //!
 //! The producer's protocol is that of KIP-98, KIP-360 and KIP-664.
 #![forbid(unsafe_code)]

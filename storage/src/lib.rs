@@ -2,8 +2,8 @@
 //!
 //! What it is        one flush for everything on a shard; Kafka's record batches kept verbatim.
 //! What it is not    knows neither sockets nor monoio nor Raft's rules.
-//! Layers            re-exports `storage-segments`, `storage-journal` and `storage-policy`.
-//! Reading order     [`disk`], then the journal, then the partition log.
+//! Layers            builds on `storage-segments`, `storage-journal` and `storage-policy`.
+//! Reading order     [`storage_segments::disk`], then the journal, then the partition log.
 #![forbid(unsafe_code)]
 
 #[macro_use(planted)]

@@ -4,7 +4,8 @@
 //!                   may buffer (hyper: 400 KiB of headers) times their number is all that the
 //!                   control thread holds for others.
 //! Invariants        1. at most [`ADMIN_CONNECTIONS_MAX`] are served. Until its first request is
-//!                      authenticated, a connection is subject to `daemon_node_base::admission` instead.
+//!                      authenticated, a connection is subject to `daemon_node_base::admission`
+//!                      instead.
 //!                   2. none is open for longer than [`ADMIN_CONNECTION_TIMEOUT`], so that silent
 //!                      ones do not keep others out.
 //!                   3. a connection is closed when the login of its last request is revoked.

@@ -10,7 +10,7 @@
 //! | `base` | Limits, the state topic `__sluice_mirror`, and the partitions that are claimed |
 //! | `link` | Sockets, certificates and tokens |
 //! | `forward` | Runs a `mirror::Mirror`: reads, batches, retries, and schema ids for the centre |
-//! | `downlink` | Runs a `mirror_downlink::Downlink`: appends, commands, and schemas from the centre |
+//! | `downlink` | Runs a `Downlink`: appends, commands, and schemas from the centre |
 //! | `operator` | Status, metrics, the status record, pause, replay and verify |
 //! | `service` | The node's hooks; starts and stops mirrors, and hands their partitions over |
 

@@ -1,10 +1,10 @@
 //! The MQTT front end: sockets, memory and appends around the rules in `protocols/mqtt`.
 //!
-//! `ARCHITECTURE.md` has the invariants and the path of a PUBLISH, and
+//! `ARCHITECTURE.md` has the path of a PUBLISH, docs/internals/mqtt.md the invariants, and
 //! docs/internals/decisions/mqtt.md the reasons. Start reading at [`client::connection`].
 //!
-//! Each folder has its own state on a shard, and imports only those above it. [`base`], [`log`] and
-//! [`state`] come first, and are the crate in `daemon/mqtt/storage`.
+//! Each folder has its own state on a shard, and imports only those above it. All of them build on
+//! [`daemon_mqtt_storage`].
 //!
 //! | Folder | Job | Calls the later folders through |
 //! |---|---|---|

@@ -38,7 +38,8 @@ use crate::shard::{CallAnswer, Shard};
 pub const OWN_API_VERSION: i16 = 9;
 
 /// A partition and the shard that owns it on this node. Other crates cannot make one up: a
-/// partition that may be elsewhere has only a name, such as a [`storage_segments::log_key::LogKey`].
+/// partition that may be elsewhere has only a name, such as a
+/// [`storage_segments::log_key::LogKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Location {

@@ -1,7 +1,8 @@
 //! The node's clock history and arrival marks, which all shards share: sampling, loading, saving.
 //!
-//! The rules are in `storage_policy::age`. A member of a cluster applies them to the cluster time, because
-//! the clocks of a site share their time source and their power cuts, and so go wrong together.
+//! The rules are in `storage_policy::age`. A member of a cluster applies them to the cluster time,
+//! because the clocks of a site share their time source and their power cuts, and so go wrong
+//! together.
 
 mod exchange;
 pub mod plausible;

@@ -1,6 +1,7 @@
 //! Replaces a file so that a reader, even after a power cut, finds the old or the new content.
 //!
-//! The log engine replaces its files through `storage_segments::disk::Disk`, which the simulators implement.
+//! The log engine replaces its files through `storage_segments::disk::Disk`, which the simulators
+//! implement.
 
 use std::fs::{self, File};
 use std::io;

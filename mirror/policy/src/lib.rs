@@ -1,7 +1,5 @@
 //! The rules of an uplink that need no connection and no stored state: its limits, how fast it
 //! sends, how long it pauses, which node runs it and which topics it leaves out.
-//!
-//! The crate `mirror` re-exports what its users need.
 #![forbid(unsafe_code)]
 
 /// Whether a test has planted the named bug.

@@ -1,4 +1,5 @@
-//! Where this node finds the centre, and whether it reaches it: the inputs of [`mirror_policy::handover`].
+//! Where this node finds the centre, and whether it reaches it: the inputs of
+//! [`mirror_policy::handover`].
 
 use mirror_policy::brokers::KnownBrokers;
 use mirror_policy::time::Now;

@@ -2,7 +2,7 @@
 //!
 //! A missing field is an error, so that a command never takes a foreign response for an empty one.
 //! Only fields that an older release lacks are optional. The bodies of `GET /status` and
-//! `GET /losses` are `health::Report` and `storage::losses::Report`.
+//! `GET /losses` are `health::Report` and `storage_policy::losses::Report`.
 
 #![forbid(unsafe_code)]
 

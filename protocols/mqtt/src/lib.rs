@@ -1,7 +1,7 @@
 //! The rules of an MQTT broker (3.1, 3.1.1 and 5) over a Kafka log, without I/O.
 //!
-//! Bytes and `now` come in, and bytes and outputs go out. This crate re-exports the modules of
-//! `mqtt-wire` (packets and filters) and `mqtt-mapping` (messages as records), and `mqtt-activity`.
+//! Bytes and `now` come in, and bytes and outputs go out. Packets and filters are in `mqtt-wire`,
+//! and the rules for messages as records in `mqtt-mapping`.
 //!
 //! Start at [`connection`]. [`store`], [`outbound`] and [`retained`] hold the state that lasts.
 //! [`routing`] decides which subscriber gets which record, and [`live`] what it gets before the

@@ -191,7 +191,8 @@ pub const RECEIVED_IDS_MAX: usize = RECEIVE_MAXIMUM as usize;
 /// connections. After it the others are released: a client that has restarted never releases them.
 pub const CONFIRMATION_TIMEOUT_MS: u64 = 3_000;
 
-/// Topic aliases of one connection, each up to [`TOPIC_BYTES_MAX`]. A higher one: 0x94.
+/// Topic aliases of one connection, each up to [`mqtt_wire::limits::TOPIC_BYTES_MAX`]. A higher
+/// one: 0x94.
 pub const TOPIC_ALIAS_MAX: u16 = 16;
 
 /// Memory in bytes of a topic alias, beside its topic.

@@ -1,6 +1,7 @@
 //! The shard's record of damage: the offsets that each log has lost, and the files it has restored.
 //!
-//! A new loss also waits in a cursor of its own until the site's [list](storage_policy::losses) has it.
+//! A new loss also waits in a cursor of its own until the site's [list](storage_policy::losses) has
+//! it.
 //!
 //! Layout            cursors of the shard; docs/formats/lost-offsets.md
 

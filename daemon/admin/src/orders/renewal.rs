@@ -1,7 +1,8 @@
 //! Takes this node's bundle from its orders, and proves a new login before it replaces the old one.
 //!
-//! The rules are in [`fleet::renewal`], and the checks in [`daemon_config::bundle::renewal`]. The result
-//! of an order follows from the node's state, so a restart at any step only repeats that step.
+//! The rules are in [`fleet::renewal`], and the checks in [`daemon_config::bundle::renewal`]. The
+//! result of an order follows from the node's state, so a restart at any step only repeats that
+//! step.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

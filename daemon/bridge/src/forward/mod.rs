@@ -77,7 +77,8 @@ pub(super) struct Forward {
     is_resend_delayed: AtomicBool,
     /// There may be something to send.
     pub(super) sendable: Notify,
-    /// The [redactions](daemon_node::site::exit::redactions_id) that the queued messages have passed.
+    /// The [redactions](daemon_node::site::exit::redactions_id) that the queued messages have
+    /// passed.
     redactions_id: AtomicU64,
     /// They must be read again, so the bridge must restart.
     pub(super) queue_outdated: Notify,

@@ -10,9 +10,9 @@
 //!
 //! 1. **Enqueue**, inside [`handle_request`], synchronous. Whatever must keep the order of arrival
 //!    happens here: decode, check, append to a local partition's log, or send one message per
-//!    target shard ([`daemon_node::shard::Shard::send`], [`daemon_node::shard::Shard::call`] evaluated before
-//!    the first await). Messages of one shard to another keep their order too, so that two produce
-//!    requests of one connection meet a remote partition in order.
+//!    target shard ([`daemon_node::shard::Shard::send`], [`daemon_node::shard::Shard::call`]
+//!    evaluated before the first await). Messages of one shard to another keep their order too, so
+//!    that two produce requests of one connection meet a remote partition in order.
 //! 2. **Answer**, at any later time: [`Reply`] is an owned value that travels into a task
 //!    ([`Connection::spawn`]), into a partition's list of waiters, or into a message's answer. It
 //!    is used up by [`Reply::send`], [`Reply::send_frame`], [`Reply::send_nothing`] (acks=0) or

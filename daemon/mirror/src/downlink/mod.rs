@@ -1,4 +1,5 @@
-//! The downlink: runs a `mirror_downlink::Downlink` for each mirror that has one, and appends its records.
+//! The downlink: runs a `mirror_downlink::Downlink` for each mirror that has one, and appends its
+//! records.
 
 mod append;
 pub mod commands;

@@ -1,4 +1,5 @@
-//! The downlink of one mirror at work on one shard: what `mirror_downlink::Downlink` asks for is done here.
+//! The downlink of one mirror at work on one shard: what `mirror_downlink::Downlink` asks for is
+//! done here.
 //!
 //! Invariants        1. after each input the outputs are drained, by one loop at a time. 2. nothing
 //!                   is borrowed across an await. 3. the memory of an answer stays reserved until

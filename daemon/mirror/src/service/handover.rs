@@ -1,4 +1,5 @@
-//! Hands the partitions of a mirror to a replica with an uplink. The rule is `mirror_policy::handover`.
+//! Hands the partitions of a mirror to a replica with an uplink. The rule is
+//! `mirror_policy::handover`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -1,6 +1,6 @@
 //! What the MQTT listener of a shard says of itself.
 //!
-//! What it is not    its form: that is `admin::mqtt`.
+//! What it is not    its form: that is `daemon_admin::mqtt`.
 
 use std::rc::Rc;
 

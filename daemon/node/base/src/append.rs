@@ -30,7 +30,7 @@ pub struct AppendRequest {
     /// How long it may wait for others on flash.
     pub urgency: Urgency,
     /// Refuse the batch if this is aborted. A writer on the partition's shard gives it the verdict
-    /// of each result at once; for a writer on another shard, `node::append` does.
+    /// of each result at once; for a writer on another shard, `daemon_node::append` does.
     pub sequence: Option<Sequence>,
 }
 

@@ -1,5 +1,5 @@
 //! The parts of a node that know no shard and no partition: limits, budgets, the admission of
-//! connections, and the types of an append. `daemon-node` re-exports them.
+//! connections, and the types of an append.
 
 pub mod admission;
 pub mod append;

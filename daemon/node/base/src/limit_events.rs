@@ -1,8 +1,9 @@
 //! Makes limits visible: a counter per limit, and a rate-limited warning that says what to change.
 //!
 //! Each limit that refuses, drops or disconnects is a `static` [`Limit`]. Any thread may call
-//! [`Limit::reached`]. The first event is logged at once; further ones within [`WARNING_INTERVAL`]
-//! are only counted, and the next line reports how many were suppressed.
+//! [`Limit::reached`]. The first event is logged at once; further ones within
+//! [`daemon_runtime::event_rate::WARNING_INTERVAL`] are only counted, and the next line reports how
+//! many were suppressed.
 //!
 //! Invariants        1. every event is in `sluice_limit_reached_total`.
 //!                   2. every event is in the log, as its own line or in a `suppressed` count, as

@@ -2,7 +2,8 @@
 //!
 //! Each service stores its positions in its own state topic, with what else it needs to continue.
 //! Every partition [loads](load) them, whether or not the settings name the service. Holds and
-//! [lag](report) follow from these positions and the log, by the rules of [`storage_policy::readers`].
+//! [lag](report) follow from these positions and the log, by the rules of
+//! [`storage_policy::readers`].
 
 mod forget;
 mod load;

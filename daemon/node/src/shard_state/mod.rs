@@ -18,6 +18,7 @@ use daemon_config::HostPort;
 use daemon_runtime::notify::Step;
 use daemon_runtime::remote_waits::RemoteWaits;
 use daemon_runtime::task;
+use storage_journal::options::OnCorruption;
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
 use kafka_lite::topic_config::ConfigMap;
 use storage::{Engine, OpenError};
@@ -128,8 +129,7 @@ impl ShardState {
     pub fn open(shard: &Rc<Shard>) -> impl Future<Output = Result<(), NotOpened>> {
         task::boxed(async move {
             let state = shard.state();
-            let continues = shard.config().storage_on_corruption
-                == storage_journal::options::OnCorruption::Continue;
+            let continues = shard.config().storage_on_corruption == OnCorruption::Continue;
             shard.disk().set_retries_reads(continues);
             state.lay_out(shard).await?;
             let events = Rc::clone(&state.partitions) as Rc<dyn storage::LogEvents>;

@@ -1,4 +1,5 @@
-//! Applied settings with the edits of this node's files. The rules are in [`daemon_config::site::edits`].
+//! Applied settings with the edits of this node's files. The rules are in
+//! [`daemon_config::site::edits`].
 
 use daemon_config::Config;
 use daemon_config::site::edits::Base;

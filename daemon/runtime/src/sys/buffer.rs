@@ -1,7 +1,7 @@
 //! An aligned buffer lent to the kernel.
 //!
-//! What it is        [`storage_segments::aligned_buffer::AlignedBuffer`] with the window of it that one read
-//!                   or write may touch, in the form monoio wants.
+//! What it is        [`storage_segments::aligned_buffer::AlignedBuffer`] with the window of it that
+//!                   one read or write may touch, in the form monoio wants.
 //! Invariants        1. `start <= end <= capacity`.
 //!                   2. the memory does not move while the buffer is lent (the buffer owns it on
 //!                      the heap).

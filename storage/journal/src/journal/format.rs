@@ -130,7 +130,8 @@ pub(crate) fn is_remnant_of(bytes: &[u8], number: u64, previous_crc: u32) -> boo
 }
 
 /// Whether the invalid commit at the start of `bytes` was written only in part, by the rule of
-/// [`storage_segments::unfinished`]. A sector that begins with the magic is left from an earlier lap.
+/// [`storage_segments::unfinished`]. A sector that begins with the magic is left from an earlier
+/// lap.
 pub(crate) fn is_unfinished_commit(bytes: &[u8]) -> bool {
     let magic = COMMIT_MAGIC.to_le_bytes();
     let header = bytes.strip_prefix(&magic);

@@ -294,7 +294,7 @@ impl<D: Disk> Segment<D> {
     }
 
     /// Whether appends may take space that the disk keeps in reserve, see
-    /// `storage::LogConfig::uses_reserve`.
+    /// `storage_journal::options::LogConfig::uses_reserve`.
     pub fn set_uses_reserve(&self, uses_reserve: bool) {
         self.uses_reserve.set(uses_reserve);
     }

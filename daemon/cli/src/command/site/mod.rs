@@ -1,7 +1,7 @@
 //! `sluice site`: the files of a secured site, made once and installed on each of its machines.
 //!
-//! Reading order     [`daemon_config::bundle::plan`], `centre`, `account`, `init`, `previous`, `join`,
-//!                   `service`.
+//! Reading order     [`daemon_config::bundle::plan`], `centre`, `account`, `init`, `previous`,
+//!                   `join`, `service`.
 
 mod account;
 mod centre;

@@ -1,4 +1,4 @@
-//! How every writer appends: what `node::append` does in the daemon, with a report to the model.
+//! How every writer appends: what `daemon_node::append` does, with a report to the model.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! The mirror of one process: what the daemon's `mirror_service` does around `Mirror`.
+//! The mirror of one process: what `daemon-mirror` does around `Mirror`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

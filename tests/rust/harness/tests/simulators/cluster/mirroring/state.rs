@@ -99,7 +99,7 @@ impl Led {
         world.count("loads of the mirror's state");
     }
 
-    /// What the daemon's `mirror_service::state` does.
+    /// What `daemon_mirror::base::state` does.
     async fn handle(
         self: Rc<Self>,
         world: &World,

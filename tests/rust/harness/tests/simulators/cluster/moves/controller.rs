@@ -104,7 +104,8 @@ impl Controller {
         }
     }
 
-    /// Makes a change as `node::controller::change` does, and checks the response to the requester.
+    /// Makes a change as `daemon_node::controller::change` does, and checks the response to the
+    /// requester.
     pub(super) async fn change<T>(
         &self,
         is_wanted: impl Fn() -> bool,
