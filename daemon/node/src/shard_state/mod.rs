@@ -18,10 +18,10 @@ use daemon_config::HostPort;
 use daemon_runtime::notify::Step;
 use daemon_runtime::remote_waits::RemoteWaits;
 use daemon_runtime::task;
-use storage_journal::options::OnCorruption;
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
 use kafka_lite::topic_config::ConfigMap;
 use storage::{Engine, OpenError};
+use storage_journal::options::OnCorruption;
 use tracing::warn;
 
 pub(crate) use self::moves::moving_partitions;

@@ -9,6 +9,8 @@ use std::process::Command;
 
 #[path = "tidy/arrows.rs"]
 mod arrows;
+#[path = "tidy/crate_names.rs"]
+mod crate_names;
 
 use arrows::ARROWS;
 
@@ -125,15 +127,12 @@ const LICENCES: [&str; 11] = [
     "Zlib",
 ];
 
-/// Crates whose source is in folders. Each folder imports only those before it. The first three of
-/// `daemon/mqtt` are those of its storage crate.
+/// Crates whose source is in folders. Each folder imports only those before it.
 const ORDERED_FOLDERS: [(&str, &[&str]); 3] = [
     ("daemon/mqtt/storage/src/", &["base", "log", "state"]),
     (
         "daemon/mqtt/src/",
-        &[
-            "base", "log", "state", "routing", "intake", "client", "service",
-        ],
+        &["routing", "intake", "client", "service"],
     ),
     (
         "daemon/mirror/src/",
@@ -419,7 +418,10 @@ fn tasks_and_timers_go_through_one_module() {
     let mut faults = files();
     faults.retain(|path| path.ends_with(".rs") || path.ends_with("Cargo.toml"));
     faults.retain(|path| path.starts_with("daemon/") && is_fault(path));
-    check("use `runtime::task` and `runtime::net`", &faults);
+    check(
+        "use `daemon_runtime::task` and `daemon_runtime::net`",
+        &faults,
+    );
 }
 
 /// The engine is generic, so each crate that reaches it compiles a copy.
@@ -511,7 +513,7 @@ fn mutexes_that_shards_share_are_counted() {
     };
     let mut faults = rust_files();
     faults.retain(|path| is_of_shards(path) && production(&read(path)).lines().any(locks));
-    check("take a mutex with `runtime::lock::lock`", &faults);
+    check("take a mutex with `daemon_runtime::lock::lock`", &faults);
 }
 
 #[test]
@@ -650,7 +652,7 @@ fn commands_print_through_the_escaping_writer() {
     faults.retain(|path| folders.iter().any(|folder| path.starts_with(folder)));
     faults.retain(|path| read(path).lines().any(prints));
     faults.retain(|path| !exempt.iter().any(|name| path.ends_with(name)));
-    check("commands print through `command::terminal`", &faults);
+    check("commands print through `daemon_console::terminal`", &faults);
 }
 
 #[test]
@@ -726,7 +728,7 @@ fn records_leave_only_with_a_permit() {
     faults.retain(|path| !exempt.iter().any(|name| path.starts_with(name)));
     faults.retain(has_unchecked_read);
     check(
-        "an outbound read needs a permit of `node::site::exit`",
+        "an outbound read needs a permit of `daemon_node::site::exit`",
         &faults,
     );
 }
