@@ -1,4 +1,4 @@
-"""The flushes of a transaction with an offset (ARCHITECTURE.md, "Transactions")."""
+"""The flushes of a transaction with an offset (docs/internals/kafka.md#transactions)."""
 
 import statistics
 
