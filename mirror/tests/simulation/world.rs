@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
 use mirror::{Mirror, Options, Output, SourceStart};
-use mirror_client::{ConnectionId, LinkOutput};
+use mirror_client::{CloseCause, ConnectionId, LinkOutput};
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 use mirror_state::origin::Site;
-use mirror_state::progress::{LaneKey, Marks, Progress, StateKeeper, StateKey, Usage};
+use mirror_state::progress::{LaneKey, Marks, Progress, Receipts, Replay, StateKeeper, StateKey, Usage};
 
 use crate::centre::Centre;
 use crate::random::Random;
@@ -329,13 +329,13 @@ impl World {
                     Ok(StateKey::Replay(_, lane)) if lane.source == Self::key(partition) => {
                         replays.insert(
                             lane.lane,
-                            mirror_state::progress::Replay::decode(value).expect("a replay"),
+                            Replay::decode(value).expect("a replay"),
                         );
                     }
                     Ok(StateKey::Receipts(_, lane)) if lane.source == Self::key(partition) => {
                         receipts.insert(
                             lane.lane,
-                            mirror_state::progress::Receipts::decode(value).expect("receipts"),
+                            Receipts::decode(value).expect("receipts"),
                         );
                     }
                     _ => {}
@@ -576,7 +576,7 @@ impl World {
                         self.mirror.discard_waiting_batches(&now);
                     }
                 } else {
-                    let cause = mirror_client::CloseCause::Other;
+                    let cause = CloseCause::Other;
                     self.mirror
                         .handle_closed(&now, connection, cause, "refused");
                 }
@@ -585,7 +585,7 @@ impl World {
                 self.mirror.handle_closed(
                     &now,
                     connection,
-                    mirror_client::CloseCause::Other,
+                    CloseCause::Other,
                     "cut",
                 );
             }
