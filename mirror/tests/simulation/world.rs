@@ -13,7 +13,9 @@ use mirror_client::{CloseCause, ConnectionId, LinkOutput};
 use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 use mirror_state::origin::Site;
-use mirror_state::progress::{LaneKey, Marks, Progress, Receipts, Replay, StateKeeper, StateKey, Usage};
+use mirror_state::progress::{
+    LaneKey, Marks, Progress, Receipts, Replay, StateKeeper, StateKey, Usage,
+};
 
 use crate::centre::Centre;
 use crate::random::Random;
@@ -327,16 +329,10 @@ impl World {
                         marks.insert(lane.lane, Marks::decode(value).expect("marks"));
                     }
                     Ok(StateKey::Replay(_, lane)) if lane.source == Self::key(partition) => {
-                        replays.insert(
-                            lane.lane,
-                            Replay::decode(value).expect("a replay"),
-                        );
+                        replays.insert(lane.lane, Replay::decode(value).expect("a replay"));
                     }
                     Ok(StateKey::Receipts(_, lane)) if lane.source == Self::key(partition) => {
-                        receipts.insert(
-                            lane.lane,
-                            Receipts::decode(value).expect("receipts"),
-                        );
+                        receipts.insert(lane.lane, Receipts::decode(value).expect("receipts"));
                     }
                     _ => {}
                 }
@@ -582,12 +578,8 @@ impl World {
                 }
             }
             Event::Lost { life, connection } if life == present => {
-                self.mirror.handle_closed(
-                    &now,
-                    connection,
-                    CloseCause::Other,
-                    "cut",
-                );
+                self.mirror
+                    .handle_closed(&now, connection, CloseCause::Other, "cut");
             }
             Event::Written {
                 life,
