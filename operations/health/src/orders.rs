@@ -3,7 +3,8 @@
 use crate::Finding;
 use crate::text::size;
 
-const CHECK: &str = "orders";
+/// The name of the check.
+pub const CHECK: &str = "orders";
 
 /// The name of the check while an order waits for its modules.
 pub const MODULES_CHECK: &str = "modules";

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use fleet::refusal::RefusedOrder;
-use health::refused_order;
 use health::text::printable;
+use health::{orders, refused_order};
 
 use crate::findings::shorten;
 use crate::order_log::{OrderLog, Response};
 use crate::{Gateway, Observation};
 
 /// The findings with which a gateway says why it does not take an order.
-const OBSTACLES: [&str; 2] = [health::orders::MODULES_CHECK, "orders"];
+const OBSTACLES: [&str; 2] = [orders::MODULES_CHECK, orders::CHECK];
 
 const NO_RESPONSE: &str = "the site has not responded yet; it fetches orders while it is online";
 const NO_KEYS: &str = "the site takes no orders, because it has no fleet.keys";
