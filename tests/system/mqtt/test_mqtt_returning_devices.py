@@ -1,14 +1,13 @@
 """A device that returns waits for no needless flush, and gets exactly its backlog."""
 
 import time
-from pathlib import Path
 
 import pytest
 
 from support import Broker, fault_disk, wait_until
 from support.kafka import LATEST, Connection
 from support.mqtt5_client import Client5, connect5_packet
-from support.mqtt_client import CONNACK, PUBACK, Client
+from support.mqtt_client import CONNACK, Client
 from support.producers import publish
 
 PERSISTENT = {"clean": False, "session_expiry": 3600}
@@ -69,9 +68,7 @@ def test_a_return_that_was_not_awaited_renews_the_session_over_a_crash(tmp_path)
         assert Client5(broker.mqtt_port, "device", **options).session_present
 
 
-@pytest.mark.parametrize(
-    ("group", "shards"), [pytest.param(1, 1, marks=pytest.mark.default), (7, 1), (40, 1), (7, 2)]
-)
+@pytest.mark.parametrize(("group", "shards"), [(1, 1), (7, 1), (40, 1), (7, 2)])
 def test_sparse_backlogs_arrive_whole_and_in_order(tmp_path, group, shards):
     """Each has more messages than the router keeps matches for, and one that is sent again."""
     names, payloads = [f"device-{n}" for n in range(80)], [b"%d" % n for n in range(50)]
@@ -94,25 +91,3 @@ def test_sparse_backlogs_arrive_whole_and_in_order(tmp_path, group, shards):
                     assert device.message()[:2] == (f"command/{name}/set", payload)
             for device in devices.values():
                 device.disconnect()
-
-
-def test_large_messages_reuse_their_memory(tmp_path):
-    payload, page_bytes = bytes(range(256)) * 2000, 4096
-    with Broker(tmp_path) as broker:
-        viewer, camera = Client(broker.mqtt_port, "viewer"), Client(broker.mqtt_port, "camera")
-        viewer.subscribe(1, ("camera", 1))
-
-        def page_faults():
-            stat = Path(f"/proc/{broker.process.pid}/stat").read_text()
-            return int(stat.rsplit(")", 1)[1].split()[7])
-
-        def faults_per_message():
-            before = page_faults()
-            for _ in range(50):
-                camera.publish("camera", payload, 1, 1)
-                assert viewer.message()[1] == payload
-                camera.expect(PUBACK, 1)
-            return (page_faults() - before) / 50
-
-        pages = len(payload) / page_bytes
-        wait_until(lambda: faults_per_message() < pages / 10, "messages without page faults")

@@ -87,6 +87,26 @@ def test_a_certificate_names_the_user_and_one_of_another_site_is_refused(site, t
     site.audited(event="login_failed", mechanism="TLS", listener="mtls")
 
 
+def test_a_password_is_hashed_once_and_ends_with_its_change_or_its_user(site):
+    def hasher_wakes():
+        threads = Path(f"/proc/{site.process.pid}/task").glob("*/status")
+        texts = (text for text in map(Path.read_text, threads) if "-passw" in text)
+        return sum(int(re.search(r"\svoluntary_ctxt_switches:\s(\d+)", text)[1]) for text in texts)
+
+    def is_accepted(password):
+        return SecureMqtt(site, "ada", password=password).code == 0
+
+    assert is_accepted(PASSWORD)
+    before = wait_until(hasher_wakes, "the thread that hashes")
+    assert all(is_accepted(PASSWORD) for _ in range(20))
+    assert hasher_wakes() - before < 5
+    assert not is_accepted("new")
+    site.add_user("ada", "new")
+    assert not is_accepted(PASSWORD) and is_accepted("new")
+    site.cli("user", "delete", "ada")
+    assert not is_accepted("new")
+
+
 def test_no_password_goes_to_a_remote_admin_listener_in_clear_text(site):
     # The wildcard address is not loopback, and a connection to it stays on this machine.
     flags = ["--admin", f"0.0.0.0:{site.ports['admin']}", "--username", "ada"]
