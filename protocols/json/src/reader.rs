@@ -116,7 +116,7 @@ fn end_of_plain_text(bytes: &[u8], mut index: usize) -> usize {
 }
 
 /// A position in a record's value.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
     index: usize,

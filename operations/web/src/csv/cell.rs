@@ -1,6 +1,7 @@
 //! One cell, written so that no spreadsheet takes it for a formula.
 
 use std::borrow::Cow;
+use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,6 +18,7 @@ const OTHER_SEPARATORS: [char; 4] = [';', '\t', '\r', '\n'];
 #[derive(Clone, Debug)]
 pub(super) enum Cell<'a> {
     Empty,
+    Integer(i64),
     /// A number, a boolean or a time.
     Plain(Cow<'a, str>),
     Text(Cow<'a, str>),
@@ -51,6 +53,7 @@ impl<'a> Cell<'a> {
         match json.as_bytes().first() {
             None => Self::Empty,
             Some(_) if json == "null" => Self::Empty,
+            Some(b'"') if !json.contains('\\') => Self::Text(json.trim_matches('"').into()),
             Some(b'"') => {
                 Self::Text(serde_json::from_str(json).map_or(Cow::Borrowed(json), Cow::Owned))
             }
@@ -63,15 +66,21 @@ impl<'a> Cell<'a> {
     pub(super) fn write(&self, out: &mut String) {
         let text = match self {
             Self::Empty => return,
+            Self::Integer(number) => return write!(out, "{number}").unwrap_or_default(),
             Self::Plain(text) => return out.push_str(text),
             Self::Text(text) => text,
         };
         let is_word = text.starts_with(|sign: char| sign.is_ascii_alphabetic())
-            && text
-                .chars()
-                .all(|sign| sign.is_ascii_alphanumeric() || "_./-".contains(sign));
+            && text.bytes().all(|byte| {
+                byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'/' | b'-')
+            });
         if is_word {
             return out.push_str(text);
+        }
+        let needs_only_quotes = text.starts_with(char::is_alphanumeric)
+            && !text.contains(|sign| sign == '"' || OTHER_SEPARATORS.contains(&sign));
+        if needs_only_quotes {
+            return out.extend(["\"", text, "\""]);
         }
         let parts = Vec::from_iter(text.split_inclusive(OTHER_SEPARATORS));
         // Whatever the separator, a cell that starts in these has only numbers. A text such as

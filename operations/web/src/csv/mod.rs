@@ -17,6 +17,7 @@ use std::ops::Range;
 use kafka_lite::record_batch::Record;
 
 use self::cell::Cell;
+use self::members::Members;
 use crate::search::{Excerpt, Row, header};
 use crate::{sparkplug, units};
 
@@ -80,7 +81,8 @@ pub struct Sheet {
     /// Without one, a key must equal that of the selection.
     key_matcher: Option<KeyMatcher>,
     /// The column of each member, in the order of their first appearance.
-    members: BTreeMap<String, usize>,
+    columns: BTreeMap<String, usize>,
+    members: Members,
     has_mqtt_topic: bool,
     has_value: bool,
     surveyed: u64,
@@ -195,13 +197,16 @@ impl Sheet {
         let Some(value) = decoded.as_deref().or(entry.value) else {
             return;
         };
-        let members = members::of(value);
-        for (name, _) in &members {
-            if self.members.len() < MEMBERS_MAX && !self.members.contains_key(name) {
-                self.members.insert(name.clone(), self.members.len());
+        let members = self.members.read(value);
+        if arrange(&self.columns, members.clone()).1 {
+            return;
+        }
+        for (path, _) in members.clone() {
+            if self.columns.len() < MEMBERS_MAX && !self.columns.contains_key(path) {
+                self.columns.insert(path.to_owned(), self.columns.len());
             }
         }
-        self.has_value = self.has_value || !self.arrange(members).1;
+        self.has_value = self.has_value || !arrange(&self.columns, members).1;
     }
 
     /// The rows that the first pass has found.
@@ -212,12 +217,12 @@ impl Sheet {
 
     /// Appends the header.
     pub fn write_header(&self, out: &mut String) {
-        let mut cells = vec![Cell::Empty; self.members.len()];
+        let mut cells = vec![Cell::Empty; self.columns.len()];
         let mut renamed = BTreeSet::new();
-        for (member, column) in &self.members {
+        for (member, column) in &self.columns {
             let mut name = member.clone();
             if FIXED.contains(&&*name) && (self.has_value || name != "value") {
-                while self.members.contains_key(&name) || !renamed.insert(name.clone()) {
+                while self.columns.contains_key(&name) || !renamed.insert(name.clone()) {
                     name.insert_str(0, "value.");
                 }
             }
@@ -235,19 +240,20 @@ impl Sheet {
         }
         let decoded = entry.sparkplug();
         let value = decoded.as_deref().or(entry.value);
-        let (cells, fits) = self.arrange(value.map(members::of).unwrap_or_default());
+        let members = self.members.read(value.unwrap_or_default());
+        let (row, fits) = arrange(&self.columns, members);
         let rest = value.filter(|_| !fits);
         self.written += u64::from(rest.is_none() || self.has_value);
         let fixed = [
             Cell::Plain(units::time(entry.time_ms, units::FULL_TIME).into()),
             Cell::Text(entry.topic.into()),
-            Cell::Plain(entry.partition.to_string().into()),
-            Cell::Plain(entry.offset.to_string().into()),
+            Cell::Integer(entry.partition.into()),
+            Cell::Integer(entry.offset),
             entry.key.map_or(Cell::Empty, Cell::of_bytes),
             entry.mqtt_topic.map_or(Cell::Empty, Cell::of_bytes),
             rest.map_or(Cell::Empty, Cell::of_value),
         ];
-        self.write_line(fixed, cells, out);
+        self.write_line(fixed, row.into_iter().map(Cell::of_json), out);
     }
 
     /// Ends the second pass.
@@ -263,23 +269,12 @@ impl Sheet {
         }
     }
 
-    /// The cells of the members' columns, and whether they hold the whole value.
-    fn arrange<'a>(&self, members: Vec<(String, Cell<'a>)>) -> (Vec<Cell<'a>>, bool) {
-        let (mut cells, mut fits) = (vec![Cell::Empty; self.members.len()], !members.is_empty());
-        for (name, cell) in members {
-            match self
-                .members
-                .get(&name)
-                .and_then(|column| cells.get_mut(*column))
-            {
-                Some(free @ Cell::Empty) => *free = cell,
-                Some(_) | None => fits = false,
-            }
-        }
-        (cells, fits)
-    }
-
-    fn write_line<'a>(&self, fixed: [Cell<'a>; 7], members: Vec<Cell<'a>>, out: &mut String) {
+    fn write_line<'a>(
+        &self,
+        fixed: [Cell<'a>; 7],
+        members: impl IntoIterator<Item = Cell<'a>>,
+        out: &mut String,
+    ) {
         let used = FIXED
             .into_iter()
             .zip(fixed)
@@ -295,4 +290,19 @@ impl Sheet {
         out.pop();
         out.push_str("\r\n");
     }
+}
+
+/// The JSON in each of the members' columns, and whether they hold the whole value.
+fn arrange<'m, 'a>(
+    columns: &BTreeMap<String, usize>,
+    members: impl ExactSizeIterator<Item = (&'m str, &'a str)>,
+) -> (Vec<&'a str>, bool) {
+    let (mut row, mut fits) = (vec![""; columns.len()], members.len() > 0);
+    for (path, json) in members {
+        match columns.get(path).and_then(|column| row.get_mut(*column)) {
+            Some(free @ &mut ("" | "null")) => *free = json,
+            Some(_) | None => fits = false,
+        }
+    }
+    (row, fits)
 }

@@ -86,6 +86,36 @@ fn what_fits_no_column_stays_whole() {
 }
 
 #[test]
+fn a_part_that_cannot_be_taken_apart_leaves_the_other_members() {
+    let zeros = |count: usize| format!("[{}0]", "0,".repeat(count - 1));
+    let long_name = "n".repeat(300);
+    for part in [
+        zeros(MEMBERS_MAX + 1),
+        r#"{"a":1,"\ud800":2}"#.to_owned(),
+        format!(r#"{{"{long_name}":1,"\ud800":2}}"#),
+    ] {
+        let value = format!(r#"{{"first":1,"part":{part},"l\u0061st":2}}"#);
+        let row = format!("1,\"{}\",2", part.replace('"', "\"\""));
+        assert_eq!(lines(&[&value]), ["first,part,last", &row]);
+    }
+    // A value that exceeds a limit or has a syntax error leaves nothing to the next one.
+    for spoiled in [
+        format!(r#"{{"a":1,"b":{}}}"#, zeros(MEMBERS_MAX)),
+        format!(r#"{{"a":1,"{long_name}":2}}"#),
+        r#"{"a":1,"b":{"c":2,"d"}}"#.to_owned(),
+    ] {
+        let lines = lines(&[&spoiled, r#"{"z":3}"#]);
+        assert_eq!([&lines[0], &lines[2]], ["value,z", ",3"]);
+    }
+}
+
+#[test]
+fn an_element_is_named_by_its_first_name_wherever_that_stands() {
+    let value = r#"[{"v":1,"name":"r\u0070m"},{"name":7},{"v":{"name":"x"}}]"#;
+    assert_eq!(lines(&[value])[0], "rpm.v,rpm.name,\"1.name\",\"2.v.name\"");
+}
+
+#[test]
 fn one_late_timestamp_does_not_end_the_search_and_a_deletion_is_reported() {
     let selection = Selection {
         from_ms: Some(10),
