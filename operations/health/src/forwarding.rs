@@ -10,6 +10,9 @@ use crate::settings::IncompleteMirror;
 use crate::text::count;
 use crate::{Facts, Finding};
 
+/// Dead letters can still be delivered, so they are no losses, and the loss list lacks them.
+pub(crate) const DEAD_LETTERS_CHECK: &str = "dead letters";
+
 /// What one shard knows of this.
 #[derive(Debug, Default)]
 pub struct Forwarding {
@@ -224,7 +227,7 @@ fn dead_letters(facts: &Facts) -> Option<Finding> {
         "fix the cause at the centre{cause}, then run `sluice mirror retry {mirror}`; or give them up \
          with `sluice mirror forget {mirror} --topic {topic}`"
     );
-    Some(Finding::warning("losses", detail).advise(advice))
+    Some(Finding::warning(DEAD_LETTERS_CHECK, detail).advise(advice))
 }
 
 fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
@@ -267,7 +270,7 @@ fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
          this warning",
         offsets.end
     );
-    (!offsets.is_empty()).then(|| Finding::warning("losses", detail).advise(advice))
+    (!offsets.is_empty()).then(|| Finding::warning(DEAD_LETTERS_CHECK, detail).advise(advice))
 }
 
 fn forget_command(Reader { kind, name }: &Reader, topic: &str) -> String {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::centre_refusals::{Denial, LinkRefusal, explain_link};
+use crate::forwarding::DEAD_LETTERS_CHECK;
 use crate::text::{count, duration, next_attempt};
 use crate::{Facts, Finding};
 
@@ -180,7 +181,7 @@ pub(crate) fn bridge_letters(
         "fix the cause in the header `_error` of each{cause}, or give them up with `sluice mqtt \
          forget {name} --topic TOPIC.dead-letter`; then run `sluice mqtt retry {name}`"
     );
-    Some(Finding::warning("losses", detail).advise(advice))
+    Some(Finding::warning(DEAD_LETTERS_CHECK, detail).advise(advice))
 }
 
 fn lag(records: u64, age_seconds: u64) -> String {

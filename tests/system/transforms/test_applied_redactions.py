@@ -107,12 +107,13 @@ def test_a_redaction_without_an_input_covers_every_topic_of_its_mirror(tmp_path,
         assert rejections(gateway) == {("hq", 1)}
         assert "keep the redaction on all topics" in refusal(gateway, rules + mirror(centre))
         assert "+redact-all-topics" in (gateway.data_dir / "sluice.meta").read_text()
-        assert "private.dead-letter" not in str(findings(gateway, "losses"))
+        assert "private.dead-letter" not in str(findings(gateway, "dead letters"))
 
         apply(gateway, rules + mirror(centre) + redaction("all topics", **{"var.NOT_JSON": "pass"}))
         gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", "offset:1")
         read_until(centre, "hq.mqtt", "operator=Ada")
         assert not rejections(gateway) and not findings(gateway, "losses")
+        assert not findings(gateway, "dead letters")
         send(gateway, ORIGINAL, "1", topic="plant/alarm")
         assert read_until(centre, "hq.alarms", "1") == [REDACTED, REDACTED, "1"]
 

@@ -108,7 +108,9 @@ fn dead_letters_name_their_largest_topic() {
     };
     assert_adds(
         |facts| facts.dead_letters = vec![letters("b.dead", 7), letters("a.dead", 2)],
-        &["warning losses: *7 records*: b.dead (and 1 more topics) -> *`sluice mirror retry hq`*"],
+        &[
+            "warning dead letters: *7 records*: b.dead (and 1 more topics) -> *`sluice mirror retry hq`*",
+        ],
     );
 }
 
@@ -147,7 +149,7 @@ fn rejected_records_advise_a_command_of_their_writer() {
             "bridge hq, which no longer* -> *`sluice mqtt forget hq",
         ),
     ] {
-        let expected = format!("warning losses: on gw, {text}*topic trim dead --offset 5`*");
+        let expected = format!("warning dead letters: on gw, {text}*topic trim dead --offset 5`*");
         assert_adds(
             |facts| facts.rejected.push(rejected(by, 3..5)),
             &[&expected],

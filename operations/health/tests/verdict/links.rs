@@ -163,7 +163,7 @@ fn a_bridge_warns_unless_it_runs_without_an_error() {
         &json!({"forward": forward(json!({"unretried_dead_letters": 2})), "subscribes": true}),
         &[
             "ok bridge up: running at b:1883, 3 stored, 5 messages forwarded, lag 1 record",
-            "warning losses: *could not forward 2 messages* -> *`sluice mqtt retry up`",
+            "warning dead letters: *could not forward 2 messages* -> *`sluice mqtt retry up`",
         ],
     );
 }
