@@ -51,49 +51,40 @@ use crate::tail::ScanBudget;
 
 mod answers;
 mod build;
-mod centre_clock;
-mod centre_limits;
-mod copy_search;
+mod checks;
 mod deleted;
 mod destination;
 mod drive;
-mod expiry_checks;
-mod group;
-mod heartbeat;
-mod idle_checks;
 mod invariants;
 mod inventory;
 mod keys;
 mod place;
 mod range;
 mod reach;
-mod receipts;
-mod refused;
 mod replay;
-mod replica_watch;
 mod report;
 mod send;
+mod services;
 mod sharing;
 mod start;
 mod stop;
 mod survey;
 mod target_codec;
-mod targets;
-mod timing;
+mod timekeeping;
+mod traffic;
 mod translate;
 mod unplaced;
-mod verification;
 mod waking;
 
-pub use group::ReadId;
-use heartbeat::Heartbeat;
-pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusProgress, StatusRecord};
+pub use checks::targets::TargetProblem;
 pub use keys::Misplaced;
 pub use replay::Resend;
+pub use services::group::ReadId;
+use services::heartbeat::Heartbeat;
+pub use services::heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusProgress, StatusRecord};
+pub use services::verification::{Download, Polled};
 pub use start::SourceStart;
-pub use targets::TargetProblem;
 use unplaced::Unplaced;
-pub use verification::{Download, Polled};
 use waking::Fact;
 
 /// The state machine; see the module.
@@ -119,7 +110,7 @@ pub struct Mirror {
     blocked: Queues<Option<ConnectionId>, LaneKey>,
     /// Counts the lanes that have left those queues.
     unblocked: u32,
-    refusals: refused::Refusals,
+    refusals: traffic::refused::Refusals,
     /// Lanes with a batch to send, in the order of priority.
     ready: ByLeader<(u8, LaneKey)>,
     /// Slots of the reads that are under way.
@@ -135,20 +126,20 @@ pub struct Mirror {
     pace: Pace,
     heartbeat: Heartbeat,
     schemas: translate::Schemas,
-    centre_limits: centre_limits::CentreLimits,
+    centre_limits: traffic::centre_limits::CentreLimits,
     was_month_spent: bool,
     /// Bytes sent and received that the month has.
     counted_bytes: u64,
     counters: Counters,
     /// The records of `counters`, by the priority of their topic.
     records_by_priority: BTreeMap<u8, u64>,
-    idle_checks: idle_checks::IdleChecks,
+    idle_checks: checks::idle_checks::IdleChecks,
     scan_budget: ScanBudget,
     /// Lanes that may have offsets for [`Mirror::unrecoverable`].
     unrecoverable: BTreeSet<LaneKey>,
-    queries: verification::Queries,
-    group: group::Group,
-    copy_search: copy_search::CopySearch,
+    queries: services::verification::Queries,
+    group: services::group::Group,
+    copy_search: services::copy_search::CopySearch,
     /// Missing records of topics that were deleted.
     deleted_records: u64,
     outcomes: crate::Outcomes,
@@ -165,10 +156,10 @@ pub struct Mirror {
     turns: u32,
     /// The lane that sent last, for fairness between equals.
     last_sent: Option<LaneKey>,
-    clocks: centre_clock::Clocks,
-    timing: timing::Timing,
-    expiry: expiry_checks::ExpiryChecks,
-    targets: targets::Targets,
+    clocks: timekeeping::centre_clock::Clocks,
+    timing: timekeeping::timing::Timing,
+    expiry: checks::expiry_checks::ExpiryChecks,
+    targets: checks::targets::Targets,
     /// Something was to be sent or found out at the last input.
     was_wanted: bool,
     /// When the link moved last, or began to be wanted.
@@ -192,18 +183,18 @@ impl Mirror {
             ),
             schedule: Schedule::new(&options, usage),
             pace: Pace::new(options.rate_bytes_per_second),
-            centre_limits: centre_limits::CentreLimits::default(),
+            centre_limits: traffic::centre_limits::CentreLimits::default(),
             heartbeat: Heartbeat::default(),
             schemas: translate::Schemas::default(),
             was_month_spent: false,
             counted_bytes: 0,
-            idle_checks: idle_checks::IdleChecks::new(now, options.month_bytes_max),
+            idle_checks: checks::idle_checks::IdleChecks::new(now, options.month_bytes_max),
             scan_budget: ScanBudget::new(options.month_bytes_max),
             unrecoverable: BTreeSet::new(),
-            queries: verification::Queries::default(),
-            group: group::Group::default(),
-            copy_search: copy_search::CopySearch::default(),
-            targets: targets::Targets::new(now, &options),
+            queries: services::verification::Queries::default(),
+            group: services::group::Group::default(),
+            copy_search: services::copy_search::CopySearch::default(),
+            targets: checks::targets::Targets::new(now, &options),
             options,
             lanes: Indexed::default(),
             unplaced: BTreeMap::new(),
@@ -213,7 +204,7 @@ impl Mirror {
             unplaced_retry_at: None,
             blocked: Queues::default(),
             unblocked: 0,
-            refusals: refused::Refusals::default(),
+            refusals: traffic::refused::Refusals::default(),
             ready: ByLeader::default(),
             reads: 0,
             double_reads: BTreeSet::new(),
@@ -232,9 +223,9 @@ impl Mirror {
             keeps_mappings: false,
             turns: 0,
             last_sent: None,
-            clocks: centre_clock::Clocks::default(),
-            timing: timing::Timing::default(),
-            expiry: expiry_checks::ExpiryChecks::default(),
+            clocks: timekeeping::centre_clock::Clocks::default(),
+            timing: timekeeping::timing::Timing::default(),
+            expiry: checks::expiry_checks::ExpiryChecks::default(),
             was_wanted: false,
             progressed_at: now.monotonic,
             last_now: *now,

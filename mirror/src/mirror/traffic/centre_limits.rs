@@ -12,22 +12,22 @@ use mirror_policy::size_limit::SizeLimit;
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Limit;
 
-use super::Mirror;
 use crate::lane::Lane;
+use crate::mirror::Mirror;
 use crate::purpose::Purpose;
 
 /// What has been learned.
 #[derive(Debug, Default)]
-pub(super) struct CentreLimits {
+pub(in crate::mirror) struct CentreLimits {
     /// By target topic, once it has refused a batch.
-    pub(super) sizes: BTreeMap<String, SizeLimit>,
+    pub(in crate::mirror) sizes: BTreeMap<String, SizeLimit>,
     /// By broker.
     quotas: BTreeMap<Address, Quota>,
 }
 
 impl CentreLimits {
     /// The most bytes that may be unanswered at a broker.
-    pub(super) fn unanswered_bytes_max(&self, broker: &Address) -> usize {
+    pub(in crate::mirror) fn unanswered_bytes_max(&self, broker: &Address) -> usize {
         let bytes = self.quotas.get(broker).map_or(u64::MAX, Quota::bytes_max);
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
@@ -35,7 +35,7 @@ impl CentreLimits {
 
 impl Mirror {
     /// The most bytes of a lane's batch, by the limits of its target and of that one's leader.
-    pub(super) fn centre_bytes_max(&self, lane: &Lane) -> usize {
+    pub(in crate::mirror) fn centre_bytes_max(&self, lane: &Lane) -> usize {
         let limits = &self.centre_limits;
         let size = limits.sizes.get(&lane.target_topic);
         let leader = self.leader_of(lane);
@@ -45,7 +45,7 @@ impl Mirror {
 
     /// Whether the lane's next batch was built before a far lower limit was known, and can still be
     /// cut anew once the earlier ones are acknowledged.
-    pub(super) fn is_oversized(&self, now: &Now, lane: &Lane) -> bool {
+    pub(in crate::mirror) fn is_oversized(&self, now: &Now, lane: &Lane) -> bool {
         let Some(index) = lane.next_to_send(now) else {
             return false;
         };
@@ -63,7 +63,7 @@ impl Mirror {
     }
 
     /// The lane's first batch is too large for its target, or for the link.
-    pub(super) fn handle_too_large(&mut self, lane: &mut Lane, reason: &str) {
+    pub(in crate::mirror) fn handle_too_large(&mut self, lane: &mut Lane, reason: &str) {
         let bytes = lane.batches.front().and_then(|batch| batch.bytes.as_ref());
         if let Some((bytes, intent)) = bytes.zip(lane.progress.in_flight.front()) {
             let sizes = &mut self.centre_limits.sizes;
@@ -92,7 +92,7 @@ impl Mirror {
     }
 
     /// Whether a request of this size may follow those that a broker has not answered.
-    pub(super) fn fits_quota(&self, broker: &Address, bytes: usize) -> bool {
+    pub(in crate::mirror) fn fits_quota(&self, broker: &Address, bytes: usize) -> bool {
         let bytes_max = self.centre_limits.unanswered_bytes_max(broker);
         let connection = self.link.ready_connection(broker);
         let throttled = connection.filter(|_| bytes_max < usize::MAX);
@@ -101,7 +101,12 @@ impl Mirror {
     }
 
     /// Gives the time of a response to the send window, unless a throttle time is part of it.
-    pub(super) fn review_pace(&mut self, now: &Now, connection: ConnectionId, load: Passage) {
+    pub(in crate::mirror) fn review_pace(
+        &mut self,
+        now: &Now,
+        connection: ConnectionId,
+        load: Passage,
+    ) {
         let broker = self.link.address(connection);
         let quota = broker.and_then(|broker| self.centre_limits.quotas.get(broker));
         match quota.is_some_and(|quota| quota.has_delayed(load.sent_at)) {
@@ -111,7 +116,7 @@ impl Mirror {
     }
 
     /// The response to a Produce request with batches.
-    pub(super) fn review_quota(
+    pub(in crate::mirror) fn review_quota(
         &mut self,
         now: &Now,
         connection: ConnectionId,
@@ -132,7 +137,12 @@ impl Mirror {
     }
 
     /// The broker responds at once to a request above its quota, and expects a pause (KIP-219).
-    pub(super) fn handle_throttle(&mut self, now: &Now, connection: ConnectionId, time_ms: i32) {
+    pub(in crate::mirror) fn handle_throttle(
+        &mut self,
+        now: &Now,
+        connection: ConnectionId,
+        time_ms: i32,
+    ) {
         if time_ms > 0 {
             self.link.mute(now, connection, throttle_time(time_ms));
             self.link.warnings.reach(now, Limit::CentreQuota);

@@ -11,23 +11,23 @@ use mirror_policy::time::Now;
 use mirror_state::Timestamps;
 use mirror_state::progress::LaneKey;
 
-use super::Mirror;
 use crate::batching::Built;
 use crate::lane::Lane;
+use crate::mirror::Mirror;
 
 /// The lanes that wait for a time service or for the centre's clock.
 #[derive(Debug, Default)]
-pub(super) struct Timing {
-    pub(super) wait: EvidenceWait,
+pub(in crate::mirror) struct Timing {
+    pub(in crate::mirror) wait: EvidenceWait,
     interruptions: Interruptions,
-    pub(super) held: BTreeSet<LaneKey>,
+    pub(in crate::mirror) held: BTreeSet<LaneKey>,
     /// When the first of them began to wait.
-    pub(super) held_since: Duration,
+    pub(in crate::mirror) held_since: Duration,
     /// The last status record is too old, or from before a reconnect. The machine may have been
     /// paused since, so even confirmed times wait.
     is_reading_overdue: bool,
     /// Marked records that the centre has stored, until the caller takes the count.
-    pub(super) marked_count: u64,
+    pub(in crate::mirror) marked_count: u64,
 }
 
 impl Mirror {
@@ -57,7 +57,7 @@ impl Mirror {
     }
 
     /// Whether a batch that was just built must be discarded, because its lane waits for evidence.
-    pub(super) fn holds(&mut self, now: &Now, key: LaneKey, built: &Built) -> bool {
+    pub(in crate::mirror) fn holds(&mut self, now: &Now, key: LaneKey, built: &Built) -> bool {
         let overdue_ms = self
             .timing
             .is_reading_overdue
@@ -89,7 +89,7 @@ impl Mirror {
     }
 
     /// Releases the held lanes once their wait has ended.
-    pub(super) fn review_held(&mut self, now: &Now) {
+    pub(in crate::mirror) fn review_held(&mut self, now: &Now) {
         if !self.awaits_evidence() {
             return;
         }
@@ -105,13 +105,18 @@ impl Mirror {
         }
     }
 
-    pub(super) fn evidence_timeout(&self) -> Option<Duration> {
+    pub(in crate::mirror) fn evidence_timeout(&self) -> Option<Duration> {
         self.awaits_evidence()
             .then(|| self.last_now.monotonic + EVIDENCE_POLL_INTERVAL)
     }
 
     /// The centre refuses a timestamp of the lane's first batch, which the caller then cuts anew.
-    pub(super) fn handle_invalid_timestamp(&mut self, now: &Now, lane: &mut Lane, reason: &str) {
+    pub(in crate::mirror) fn handle_invalid_timestamp(
+        &mut self,
+        now: &Now,
+        lane: &mut Lane,
+        reason: &str,
+    ) {
         let bytes = lane.batches.front().and_then(|batch| batch.bytes.as_ref());
         let timestamps = bytes
             .and_then(|bytes| timestamps_of(bytes))

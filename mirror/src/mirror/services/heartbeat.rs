@@ -19,8 +19,8 @@ use mirror_policy::limits::{STATUS_PARTITIONS, STATUS_RETRY_PAUSE, STATUS_UPDATE
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
 
-use super::Mirror;
-use super::send::produce_request;
+use crate::mirror::Mirror;
+use crate::mirror::send::produce_request;
 use crate::purpose::Purpose;
 use crate::schedule::Gate;
 
@@ -59,12 +59,12 @@ pub struct StatusProgress {
 
 /// The records that the centre has not acknowledged.
 #[derive(Debug, Default)]
-pub(super) struct Heartbeat {
+pub(in crate::mirror) struct Heartbeat {
     waiting: Option<StatusRecord>,
     sent: Option<StatusRecord>,
     sent_at: Duration,
     /// After a failure: when the waiting record is tried again.
-    pub(super) retry_at: Option<Duration>,
+    pub(in crate::mirror) retry_at: Option<Duration>,
     retry: Backoff,
     /// Why the last record was not stored.
     fault: Option<Fault>,
@@ -76,16 +76,16 @@ pub(super) struct Heartbeat {
 }
 
 impl Heartbeat {
-    pub(super) fn is_pending(&self) -> bool {
+    pub(in crate::mirror) fn is_pending(&self) -> bool {
         self.waiting.is_some() || self.sent.is_some()
     }
 
-    pub(super) fn wants_link(&self) -> bool {
+    pub(in crate::mirror) fn wants_link(&self) -> bool {
         self.waiting.is_some() && self.retry_at.is_none()
     }
 
     /// The record that was sent did not arrive, or may not have.
-    pub(super) fn handle_lost(&mut self) {
+    pub(in crate::mirror) fn handle_lost(&mut self) {
         let sent = self.sent.take();
         self.waiting = self.waiting.take().or(sent);
     }
@@ -127,7 +127,7 @@ impl Mirror {
     }
 
     /// Ends a pause that is over, and has the topic looked up.
-    pub(super) fn prepare_status(&mut self, now: &Now) {
+    pub(in crate::mirror) fn prepare_status(&mut self, now: &Now) {
         if self.heartbeat.waiting.is_some() {
             let unusable = [LinkState::Down, LinkState::Paused, LinkState::Waiting];
             self.heartbeat.is_outdated |= unusable.contains(&self.link_state());
@@ -141,7 +141,7 @@ impl Mirror {
     }
 
     /// Sends the waiting record if the leader of its partition is known and connected.
-    pub(super) fn pump_status(&mut self, now: &Now) {
+    pub(in crate::mirror) fn pump_status(&mut self, now: &Now) {
         let is_free = self.heartbeat.wants_link() && self.heartbeat.sent.is_none();
         if !is_free || self.gate(now) != Gate::Open {
             return;
@@ -201,7 +201,7 @@ impl Mirror {
         Ok(sent.is_ok())
     }
 
-    pub(super) fn handle_status_response(
+    pub(in crate::mirror) fn handle_status_response(
         &mut self,
         now: &Now,
         connection: ConnectionId,

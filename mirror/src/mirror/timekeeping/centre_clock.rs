@@ -23,8 +23,8 @@ use mirror_policy::limits::STATUS_TIME_WAIT;
 use mirror_policy::time::Now;
 use mirror_state::progress::LaneKey;
 
-use super::Mirror;
 use crate::lane::{BatchState, Lane};
+use crate::mirror::Mirror;
 use crate::purpose::Purpose;
 use crate::schedule::Gate;
 
@@ -56,17 +56,17 @@ struct Reconnects {
 
 /// What a mirror knows about the clocks.
 #[derive(Debug, Default)]
-pub(super) struct Clocks {
-    pub(super) own: Arc<ClockStatus>,
+pub(in crate::mirror) struct Clocks {
+    pub(in crate::mirror) own: Arc<ClockStatus>,
     sends_status: bool,
     /// The clock is read even if no lane has anything to send.
     is_always_read: bool,
     /// The last status record has failed, or its response had no time.
-    pub(super) is_status_untimed: bool,
+    pub(in crate::mirror) is_status_untimed: bool,
     /// A topic whose timestamps the centre has refused, until the caller takes it.
-    pub(super) untimed_topic: Option<String>,
+    pub(in crate::mirror) untimed_topic: Option<String>,
     /// The same for a topic whose timestamps the centre has replaced.
-    pub(super) restamped_topic: Option<String>,
+    pub(in crate::mirror) restamped_topic: Option<String>,
     next_read_at: Duration,
     reconnects: Reconnects,
     /// When the request was sent whose response is outstanding.
@@ -81,7 +81,7 @@ pub(super) struct Clocks {
 
 impl Clocks {
     /// `now` with the known error of the wall clock removed.
-    pub(super) fn corrected(&self, now: &Now) -> Now {
+    pub(in crate::mirror) fn corrected(&self, now: &Now) -> Now {
         Now {
             wall_ms: now.wall_ms.saturating_add(self.own.shift_ms),
             is_disputed: now.is_disputed && self.own.ahead_of_centre_ms.is_none(),
@@ -99,19 +99,19 @@ impl Clocks {
     }
 
     /// Whether a status record or an outstanding request will show the centre's clock.
-    pub(super) const fn expects_reading(&self) -> bool {
+    pub(in crate::mirror) const fn expects_reading(&self) -> bool {
         self.is_timed_by_status() || self.sent_at.is_some()
     }
 
-    pub(super) fn wants_link(&self, now: &Now) -> bool {
+    pub(in crate::mirror) fn wants_link(&self, now: &Now) -> bool {
         self.is_always_read && !self.is_timed_by_status() && self.is_read_due(now)
     }
 
-    pub(super) fn handle_disconnected(&mut self) {
+    pub(in crate::mirror) fn handle_disconnected(&mut self) {
         self.reconnects.has_lost_connection = true;
     }
 
-    pub(super) fn handle_lost(&mut self, now: &Now) {
+    pub(in crate::mirror) fn handle_lost(&mut self, now: &Now) {
         self.sent_at = None;
         self.lost_count += 1;
         if self.lost_count >= LOST_REQUESTS_MAX {
@@ -120,7 +120,12 @@ impl Clocks {
     }
 
     /// The response to a request that left at `sent_at` shows the centre's clock.
-    pub(super) fn handle_centre_time(&mut self, now: &Now, sent_at: Duration, centre_ms: i64) {
+    pub(in crate::mirror) fn handle_centre_time(
+        &mut self,
+        now: &Now,
+        sent_at: Duration,
+        centre_ms: i64,
+    ) {
         let round_trip = now.monotonic.saturating_sub(sent_at);
         if round_trip > Duration::from_millis(CLOCK_TOLERANCE_MS) {
             self.next_read_at = now.monotonic + RETRY_INTERVAL;
@@ -175,7 +180,7 @@ impl Mirror {
     /// A connection is open. If one was lost before, the machine may have been paused, so a time
     /// that only the centre has confirmed needs a new reading. That includes the batches that were
     /// sent on the lost connection.
-    pub(super) fn review_clock_on_connect(&mut self) {
+    pub(in crate::mirror) fn review_clock_on_connect(&mut self) {
         if !std::mem::take(&mut self.clocks.reconnects.has_lost_connection) {
             return;
         }
@@ -227,7 +232,7 @@ impl Mirror {
     }
 
     /// Discards batches with outdated timestamps, so that they are rebuilt from their intents.
-    pub(super) fn discard_outdated(&mut self, lane: &mut Lane) {
+    pub(in crate::mirror) fn discard_outdated(&mut self, lane: &mut Lane) {
         let is_waiting = |state: &BatchState| *state == BatchState::Waiting;
         if lane.batches.iter().all(|batch| is_waiting(&batch.state))
             && self.clocks.outdated.remove(&lane.key)
@@ -237,7 +242,12 @@ impl Mirror {
     }
 
     /// Requests the centre's clock if that is due; returns whether the lane must wait for it.
-    pub(super) fn awaits_centre_time(&mut self, now: &Now, key: LaneKey, id: ConnectionId) -> bool {
+    pub(in crate::mirror) fn awaits_centre_time(
+        &mut self,
+        now: &Now,
+        key: LaneKey,
+        id: ConnectionId,
+    ) -> bool {
         if !self.clocks.is_timed_by_status() && self.clocks.is_read_due(now) {
             let is_busy = self.request_centre_time(now, id) == Err(SendFault::Busy);
             if is_busy {
@@ -249,7 +259,7 @@ impl Mirror {
     }
 
     /// Requests the centre's clock if that is due and the status records do not reveal it.
-    pub(super) fn pump_clock_request(&mut self, now: &Now) {
+    pub(in crate::mirror) fn pump_clock_request(&mut self, now: &Now) {
         let is_status_late =
             self.awaits_evidence() && now.monotonic >= self.timing.held_since + STATUS_TIME_WAIT;
         if (self.clocks.is_status_untimed || is_status_late || self.clocks.wants_link(now))
@@ -279,7 +289,7 @@ impl Mirror {
     }
 
     /// The controller's leader reports itself as caught up at the present time (KIP-836).
-    pub(super) fn handle_quorum(
+    pub(in crate::mirror) fn handle_quorum(
         &mut self,
         now: &Now,
         response: Option<DescribeQuorumResponse<'_>>,

@@ -16,13 +16,13 @@ use mirror_policy::limits::{
 use mirror_policy::time::Now;
 use mirror_state::progress::LaneKey;
 
-use super::Mirror;
 use super::replica_watch::ReplicaWatch;
 use crate::lane::{Lane, Probe};
+use crate::mirror::Mirror;
 
 /// The refused lanes of a mirror.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(in crate::mirror) struct Refusals {
     /// By target topic: the latest attempt that is scheduled.
     turns: BTreeMap<String, Duration>,
     resting: BTreeSet<LaneKey>,
@@ -43,7 +43,7 @@ impl Mirror {
     }
 
     /// Extends the pause of a lane whose attempt has just failed.
-    pub(super) fn pace_refusals(&mut self, now: &Now, lane: &mut Lane) {
+    pub(in crate::mirror) fn pace_refusals(&mut self, now: &Now, lane: &mut Lane) {
         if lane.refused.streak.failures() == 0 && self.refusals.resting.remove(&lane.key) {
             self.end_rests();
         }
@@ -76,7 +76,7 @@ impl Mirror {
     }
 
     /// Ends all pauses if the watched partition may take records again.
-    pub(super) fn watch_replicas(&mut self, now: &Now) {
+    pub(in crate::mirror) fn watch_replicas(&mut self, now: &Now) {
         let watch = &mut self.refusals.watch;
         watch.take_if(|watch| self.lanes.get(&watch.lane).is_none());
         if let Some(watch) = watch
@@ -98,7 +98,12 @@ impl Mirror {
     }
 
     /// The response to a probe, with its error.
-    pub(super) fn handle_probed(&mut self, now: &Now, lane: &mut Lane, code: Option<ErrorCode>) {
+    pub(in crate::mirror) fn handle_probed(
+        &mut self,
+        now: &Now,
+        lane: &mut Lane,
+        code: Option<ErrorCode>,
+    ) {
         if lane.probe != Probe::Sent {
             return;
         }
@@ -121,11 +126,11 @@ impl Mirror {
 
 impl Refusals {
     /// When the metadata of the watched partition is requested next.
-    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
         Some(self.watch.as_ref()?.due_at)
     }
 
-    pub(super) fn wants_link(&self, now: &Now) -> bool {
+    pub(in crate::mirror) fn wants_link(&self, now: &Now) -> bool {
         self.poll_timeout().is_some_and(|at| at <= now.monotonic)
     }
 
@@ -152,7 +157,7 @@ impl Refusals {
 
 impl Lane {
     /// The centre has refused the first batch for a reason other than its records.
-    pub(super) fn handle_refused(&mut self, now: &Now, code: ErrorCode) {
+    pub(in crate::mirror) fn handle_refused(&mut self, now: &Now, code: ErrorCode) {
         let is_large = self.kept_bytes() > PROBED_BATCH_BYTES;
         // A probe could cause these errors itself.
         let is_ambiguous = matches!(
@@ -181,7 +186,7 @@ impl Lane {
     }
 
     /// The connection of a probe is gone. A centre may close it because of the probe.
-    pub(super) fn handle_probe_lost(&mut self) {
+    pub(in crate::mirror) fn handle_probe_lost(&mut self) {
         let refused = &mut self.refused;
         refused.probe_misses += u32::from(refused.code.is_some());
         refused

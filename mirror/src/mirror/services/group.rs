@@ -21,7 +21,7 @@ use mirror_policy::brokers::Address;
 use mirror_policy::time::Now;
 
 use self::requests::Offset;
-use super::Mirror;
+use crate::mirror::Mirror;
 use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
 
@@ -51,7 +51,7 @@ enum Request {
 
 /// The group, as one shard uses it.
 #[derive(Debug, Default)]
-pub(super) struct Group {
+pub(in crate::mirror) struct Group {
     coordinator: Option<Address>,
     positions: BTreeMap<PartitionKey, Position>,
     uncommitted: BTreeMap<PartitionKey, Position>,
@@ -67,23 +67,23 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn wants_link(&self) -> bool {
+    pub(in crate::mirror) fn wants_link(&self) -> bool {
         let has_work = self.completed_read < self.requested_read || !self.uncommitted.is_empty();
         has_work && self.retry_at.is_none()
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
         self.retry_at.or(self.refresh_at)
     }
 
-    pub(super) fn handle_time(&mut self, now: &Now) {
+    pub(in crate::mirror) fn handle_time(&mut self, now: &Now) {
         self.retry_at = self.retry_at.filter(|at| *at > now.monotonic);
         if self.refresh_at.take_if(|at| *at <= now.monotonic).is_some() {
             self.uncommitted.clone_from(&self.positions);
         }
     }
 
-    pub(super) fn end_pause(&mut self) {
+    pub(in crate::mirror) fn end_pause(&mut self) {
         self.retry_at = None;
     }
 }
@@ -145,7 +145,7 @@ impl Mirror {
         self.group.uncommitted.remove(key);
     }
 
-    pub(super) fn pump_group(&mut self, now: &Now) {
+    pub(in crate::mirror) fn pump_group(&mut self, now: &Now) {
         let is_due = self.group.wants_link() && self.group.in_flight.is_none();
         if !is_due || self.gate(now) != Gate::Open {
             return;
@@ -184,7 +184,7 @@ impl Mirror {
         Ok(Request::Commit(positions))
     }
 
-    pub(super) fn handle_group_response(&mut self, now: &Now, answer: &Answer) {
+    pub(in crate::mirror) fn handle_group_response(&mut self, now: &Now, answer: &Answer) {
         if let Some(request) = self.group.in_flight.take()
             && let Err(code) = self.complete_group_request(now, request, answer)
         {
@@ -221,7 +221,7 @@ impl Mirror {
     }
 
     /// The connection of the request in flight has ended.
-    pub(super) fn handle_group_lost(&mut self) {
+    pub(in crate::mirror) fn handle_group_lost(&mut self) {
         let now = self.last_now;
         self.group.in_flight = None;
         self.fail_group(&now, ErrorCode::NetworkException);

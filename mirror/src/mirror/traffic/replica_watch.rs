@@ -19,12 +19,12 @@ struct Replicas {
 
 /// The target of a lane that pauses.
 #[derive(Debug)]
-pub(super) struct ReplicaWatch {
-    pub(super) lane: LaneKey,
+pub(in crate::mirror) struct ReplicaWatch {
+    pub(in crate::mirror) lane: LaneKey,
     target: Target,
     known: Replicas,
     /// When its metadata is requested next.
-    pub(super) due_at: Duration,
+    pub(in crate::mirror) due_at: Duration,
 }
 
 impl Replicas {
@@ -37,7 +37,12 @@ impl Replicas {
 }
 
 impl ReplicaWatch {
-    pub(super) fn new(now: Duration, lane: LaneKey, target: Target, metadata: &Metadata) -> Self {
+    pub(in crate::mirror) fn new(
+        now: Duration,
+        lane: LaneKey,
+        target: Target,
+        metadata: &Metadata,
+    ) -> Self {
         Self {
             lane,
             known: Replicas::of(metadata, &target),
@@ -47,7 +52,11 @@ impl ReplicaWatch {
     }
 
     /// Requests the metadata when that is due. Returns whether a response justifies a new attempt.
-    pub(super) fn has_improved(&mut self, now: Duration, metadata: &mut Metadata) -> bool {
+    pub(in crate::mirror) fn has_improved(
+        &mut self,
+        now: Duration,
+        metadata: &mut Metadata,
+    ) -> bool {
         if now < self.due_at {
             return false;
         }

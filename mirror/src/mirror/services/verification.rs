@@ -14,7 +14,7 @@ use mirror_policy::limits::{VERIFY_ANNOUNCED_MAX, VERIFY_QUERIES_MAX, VERIFY_QUE
 use mirror_policy::time::Now;
 use mirror_state::origin::Site;
 
-use super::Mirror;
+use crate::mirror::Mirror;
 use crate::purpose::Answer;
 use crate::verify::{Origins, Query, Response, Subject};
 
@@ -113,7 +113,7 @@ impl Download {
 
 /// The queries whose results have not been collected.
 #[derive(Debug, Default)]
-pub(super) struct Queries {
+pub(in crate::mirror) struct Queries {
     /// The latest runs that have begun.
     runs: VecDeque<u64>,
     entries: BTreeMap<u64, Entry>,
@@ -123,21 +123,21 @@ pub(super) struct Queries {
 }
 
 impl Queries {
-    pub(super) fn wants_link(&self) -> bool {
+    pub(in crate::mirror) fn wants_link(&self) -> bool {
         self.entries.values().any(|one| one.response.is_none())
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
         let entries = self.entries.values().chain(&self.rest);
         entries.map(|entry| entry.expires_at).min()
     }
 
-    pub(super) fn expire(&mut self, now: &Now) {
+    pub(in crate::mirror) fn expire(&mut self, now: &Now) {
         self.entries.retain(|_, one| one.expires_at > now.monotonic);
         self.rest.take_if(|rest| rest.expires_at <= now.monotonic);
     }
 
-    pub(super) fn handle_lost(&mut self, ids: &[u64]) {
+    pub(in crate::mirror) fn handle_lost(&mut self, ids: &[u64]) {
         for id in ids {
             let reason = "the connection to the centre was lost".to_owned();
             self.complete(*id, Response::Unavailable(reason));

@@ -15,11 +15,11 @@ use mirror_policy::warnings::Kind;
 use mirror_state::SourceKey;
 use mirror_state::progress::Target;
 
-use super::place::{EARLIEST, LATEST};
-use super::waking::is_resting;
-use super::{Mirror, lanes_of};
 use crate::batching::lane_of;
 use crate::lane::{Lane, Phase};
+use crate::mirror::place::{EARLIEST, LATEST};
+use crate::mirror::waking::is_resting;
+use crate::mirror::{Mirror, lanes_of};
 use crate::purpose::{Answer, Purpose};
 use crate::receipt_check::{Outcome, ReceiptCheck, Step, Truncation};
 use crate::status::resend_command;
@@ -66,7 +66,7 @@ impl Mirror {
     }
 
     /// Advances the check of a lane's receipts; returns whether the lane must wait for it.
-    pub(super) fn check_receipts(&mut self, now: &Now, lane: &mut Lane) -> bool {
+    pub(in crate::mirror) fn check_receipts(&mut self, now: &Now, lane: &mut Lane) -> bool {
         self.follow_connection(lane);
         if lane.receipt_state.absent_since.is_some() && self.present_target(lane).is_some() {
             lane.receipt_state.absent_since = None;
@@ -146,7 +146,7 @@ impl Mirror {
     }
 
     /// Whether the target's name now stands for another log. An upgrade may give a topic its id.
-    pub(super) fn is_replaced(&self, target: &Target) -> bool {
+    pub(in crate::mirror) fn is_replaced(&self, target: &Target) -> bool {
         let metadata = &self.link.metadata;
         metadata.topic(&target.topic).is_some_and(|info| {
             let has_ids = !info.topic_id.is_zero() && !target.topic_id.is_zero();
@@ -174,7 +174,7 @@ impl Mirror {
 
     /// Notes that the metadata lacks the lane's target, and returns whether to believe that. A
     /// broker that has just started may not know a topic or its new partitions yet.
-    pub(super) fn has_absence_lasted(&mut self, lane: &mut Lane) -> bool {
+    pub(in crate::mirror) fn has_absence_lasted(&mut self, lane: &mut Lane) -> bool {
         let answered_at = self.link.metadata.answered_at(&lane.target_topic);
         let since = *lane.receipt_state.absent_since.get_or_insert(answered_at);
         let has_lasted = answered_at >= since + TARGET_ABSENCE_TIME;
@@ -266,7 +266,7 @@ impl Mirror {
     }
 
     /// Errors: the response is not Kafka's.
-    pub(super) fn handle_receipt_response(
+    pub(in crate::mirror) fn handle_receipt_response(
         &mut self,
         now: &Now,
         lane: &mut Lane,
@@ -387,7 +387,12 @@ impl Mirror {
             && known.map(|target| &target.cluster_id) == self.options.former_centre.as_ref()
     }
 
-    pub(super) fn handle_truncation(&mut self, now: &Now, lane: &mut Lane, lost: Truncation) {
+    pub(in crate::mirror) fn handle_truncation(
+        &mut self,
+        now: &Now,
+        lane: &mut Lane,
+        lost: Truncation,
+    ) {
         if self.is_planned_move(lane) {
             lane.expire_receipts();
         }

@@ -18,8 +18,8 @@ use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
 use mirror_state::progress::{LaneKey, Target};
 
-use super::Mirror;
-use super::place::EARLIEST;
+use crate::mirror::Mirror;
+use crate::mirror::place::EARLIEST;
 use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
 use crate::status::resend_command;
@@ -42,7 +42,7 @@ struct Watch {
 
 /// The state of all lanes.
 #[derive(Debug, Default)]
-pub(super) struct ExpiryChecks {
+pub(in crate::mirror) struct ExpiryChecks {
     watches: BTreeMap<LaneKey, Watch>,
     due: BTreeSet<(Duration, LaneKey)>,
     /// By target topic: when a check needed its retention. An earlier value may be outdated.
@@ -50,11 +50,11 @@ pub(super) struct ExpiryChecks {
     /// Target topics that were checked for the unconfirmed time since the last loss.
     sampled: BTreeSet<String>,
     /// A request is outstanding. There is one at a time.
-    pub(super) is_sent: bool,
+    pub(in crate::mirror) is_sent: bool,
 }
 
 impl ExpiryChecks {
-    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
         self.due.first().map(|(at, _)| *at)
     }
 
@@ -83,7 +83,7 @@ impl Mirror {
     }
 
     /// The centre has stored the batch in flight that begins at `first_offset`.
-    pub(super) fn watch_arrival(
+    pub(in crate::mirror) fn watch_arrival(
         &mut self,
         now: &Now,
         (key, first_offset): (LaneKey, i64),
@@ -185,7 +185,7 @@ impl Mirror {
     }
 
     /// Sends the next check that is due.
-    pub(super) fn pump_expiry_checks(&mut self, now: &Now) {
+    pub(in crate::mirror) fn pump_expiry_checks(&mut self, now: &Now) {
         while !self.expiry.is_sent
             && let Some(&(at, key)) = self.expiry.due.first()
             && at <= now.monotonic
@@ -224,7 +224,7 @@ impl Mirror {
         Some(())
     }
 
-    pub(super) fn handle_log_start(&mut self, now: &Now, key: LaneKey, answer: &Answer) {
+    pub(in crate::mirror) fn handle_log_start(&mut self, now: &Now, key: LaneKey, answer: &Answer) {
         self.expiry.is_sent = false;
         let start = (answer.read().ok()).and_then(|response| listed_offset(&response).ok());
         if let Some((watch, start)) = self.expiry.watches.get_mut(&key).zip(start) {

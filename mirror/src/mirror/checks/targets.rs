@@ -22,8 +22,8 @@ use mirror_policy::time::Now;
 use mirror_state::SourceKey;
 use mirror_state::progress::LaneKey;
 
-use super::{Mirror, lanes_of};
 use crate::lane::Lane;
+use crate::mirror::{Mirror, lanes_of};
 use crate::options::Options;
 use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
@@ -54,9 +54,9 @@ pub enum TargetProblem {
 
 /// What the centre has described of a target.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TargetSettings {
-    pub(super) cleanup: CleanupPolicy,
-    pub(super) retention: Retention,
+pub(in crate::mirror) struct TargetSettings {
+    pub(in crate::mirror) cleanup: CleanupPolicy,
+    pub(in crate::mirror) retention: Retention,
     /// The site lacks the right to describe it.
     is_denied: bool,
 }
@@ -73,7 +73,7 @@ struct Entry {
 
 /// The targets in use, by name.
 #[derive(Debug)]
-pub(super) struct Targets {
+pub(in crate::mirror) struct Targets {
     entries: BTreeMap<String, Entry>,
     /// By source topic. All others have the policy `delete`.
     compacted_sources: BTreeMap<String, CleanupPolicy>,
@@ -85,14 +85,14 @@ pub(super) struct Targets {
     requested: Vec<String>,
     is_request_charged: bool,
     /// A connection that has just responded, or on which a check waits.
-    pub(super) connection: Option<ConnectionId>,
+    pub(in crate::mirror) connection: Option<ConnectionId>,
     time_per_byte: Duration,
     /// When the bytes so far are paid for. Those of one day may be spent in advance.
     paid_at: Duration,
 }
 
 impl Targets {
-    pub(super) fn new(now: &Now, options: &Options) -> Self {
+    pub(in crate::mirror) fn new(now: &Now, options: &Options) -> Self {
         let cap = options.month_bytes_max.unwrap_or(u64::MAX);
         let month_bytes =
             (options.target_check_bytes).min(cap.div_euclid(TARGET_CHECK_SHARE.into()));
@@ -111,27 +111,31 @@ impl Targets {
     }
 
     /// The settings of a target, if they were read at `since` or later.
-    pub(super) fn settings(&self, target: &str, since: Duration) -> Option<TargetSettings> {
+    pub(in crate::mirror) fn settings(
+        &self,
+        target: &str,
+        since: Duration,
+    ) -> Option<TargetSettings> {
         let entry = self.entries.get(target)?;
         (entry.read_at? >= since).then_some(entry.settings)
     }
 
     /// The centre has records of an earlier run in this target.
-    pub(super) fn add(&mut self, target: &str) {
+    pub(in crate::mirror) fn add(&mut self, target: &str) {
         if !self.entries.contains_key(target) {
             self.schedule(target, Duration::ZERO);
         }
     }
 
     /// A lane has ended. The other lanes of its target add it again.
-    pub(super) fn remove(&mut self, target: &str) {
+    pub(in crate::mirror) fn remove(&mut self, target: &str) {
         if let Some(entry) = self.entries.remove(target) {
             self.due.remove(&(entry.due_at, target.to_owned()));
         }
     }
 
     /// The connection of the request is gone. The request may have been the cause.
-    pub(super) fn handle_lost(&mut self, now: &Now) {
+    pub(in crate::mirror) fn handle_lost(&mut self, now: &Now) {
         self.charge(now, HANDSHAKE_BYTES);
         for target in std::mem::take(&mut self.requested) {
             self.schedule(&target, now.monotonic + SHORT_INTERVAL);
@@ -218,7 +222,7 @@ impl Mirror {
     }
 
     /// Whether the source or the target of a lane is compacted, or the centre has refused to say.
-    pub(super) fn may_be_compacted(&self, lane: &Lane) -> bool {
+    pub(in crate::mirror) fn may_be_compacted(&self, lane: &Lane) -> bool {
         let target = self.targets.settings(&lane.target_topic, Duration::ZERO);
         self.targets.compacted_sources.contains_key(&lane.topic)
             || target.is_some_and(|settings| settings.cleanup.may_compact())
@@ -254,7 +258,7 @@ impl Mirror {
 
     /// Whether the settings of a lane's target have been read. If not, they are requested, and the
     /// lane is driven again after the response.
-    pub(super) fn require_settings(&mut self, now: &Now, lane: &Lane) -> bool {
+    pub(in crate::mirror) fn require_settings(&mut self, now: &Now, lane: &Lane) -> bool {
         let target = lane.target_topic.as_str();
         if self.targets.settings(target, Duration::ZERO).is_some() {
             return true;
@@ -269,7 +273,7 @@ impl Mirror {
     }
 
     /// A target has acknowledged a batch of so many bytes.
-    pub(super) fn handle_target_used(&mut self, target: String, bytes: u64) {
+    pub(in crate::mirror) fn handle_target_used(&mut self, target: String, bytes: u64) {
         let targets = &mut self.targets;
         let earned = targets.price(bytes) / TARGET_CHECK_SHARE;
         targets.paid_at = targets.paid_at.saturating_sub(earned);
@@ -287,7 +291,7 @@ impl Mirror {
     }
 
     /// As [`Targets::settings`], but it requests settings that are too old.
-    pub(super) fn current_settings(
+    pub(in crate::mirror) fn current_settings(
         &mut self,
         now: &Now,
         (connection, target): (ConnectionId, &str),
@@ -303,7 +307,7 @@ impl Mirror {
     }
 
     /// Sends the next request, if one is due.
-    pub(super) fn pump_target_settings(&mut self, now: &Now) {
+    pub(in crate::mirror) fn pump_target_settings(&mut self, now: &Now) {
         if !self.targets.requested.is_empty() || self.gate(now) != Gate::Open {
             return;
         }
@@ -333,7 +337,7 @@ impl Mirror {
         }
     }
 
-    pub(super) fn handle_target_settings(&mut self, now: &Now, answer: &Answer) {
+    pub(in crate::mirror) fn handle_target_settings(&mut self, now: &Now, answer: &Answer) {
         self.count_settings_bytes(now, answer.frame.len() as u64 + EXCHANGE_BYTES);
         self.take_settings(now, &answer.read().unwrap_or_default());
     }

@@ -15,8 +15,8 @@ use mirror_client::fetched::{listed_offset, visit_records};
 use mirror_policy::time::Now;
 use mirror_state::progress::LaneKey;
 
-use super::Mirror;
-use super::place::EARLIEST;
+use crate::mirror::Mirror;
+use crate::mirror::place::EARLIEST;
 use crate::purpose::{Answer, Purpose};
 use crate::schedule::Gate;
 
@@ -36,7 +36,7 @@ struct LaneSearch {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct CopySearch {
+pub(in crate::mirror) struct CopySearch {
     has_begun: bool,
     /// The last one is being searched.
     lanes: Vec<LaneSearch>,
@@ -45,12 +45,12 @@ pub(super) struct CopySearch {
 }
 
 impl CopySearch {
-    pub(super) fn wants_link(&self) -> bool {
+    pub(in crate::mirror) fn wants_link(&self) -> bool {
         !self.lanes.is_empty()
     }
 
     /// A lost request counts as a fetch, so that a centre which closes the connection ends it.
-    pub(super) fn handle_lost(&mut self) {
+    pub(in crate::mirror) fn handle_lost(&mut self) {
         self.is_sent = false;
         if let Some(search) = self.lanes.last_mut() {
             search.fetch_count += 1;
@@ -92,7 +92,7 @@ impl Mirror {
         self.copy_search.found_ms
     }
 
-    pub(super) fn pump_copy_search(&mut self, now: &Now) {
+    pub(in crate::mirror) fn pump_copy_search(&mut self, now: &Now) {
         while self.copy_search.wants_link()
             && !self.copy_search.is_sent
             && self.gate(now) == Gate::Open
@@ -131,7 +131,7 @@ impl Mirror {
         })
     }
 
-    pub(super) fn handle_copy_response(&mut self, now: &Now, answer: &Answer) {
+    pub(in crate::mirror) fn handle_copy_response(&mut self, now: &Now, answer: &Answer) {
         self.schedule.spend(now, answer.frame.len() as u64);
         self.copy_search.is_sent = false;
         if let Some(mut search) = self.copy_search.lanes.pop()

@@ -1,0 +1,4 @@
+//! What a mirror knows of the time.
+
+pub(super) mod centre_clock;
+pub(super) mod timing;
