@@ -32,17 +32,17 @@ use std::time::Duration;
 
 use kafka_lite::random::Random;
 use mirror_client::indexed::{ByLeader, Indexed, Queues};
-use mirror_client::{CloseCause, ConnectionId, Link};
-use mirror_policy::limits::{WATCHDOG_DOUBLINGS_MAX, WIDE_KEY_LANES_MAX, WRITE_PAUSE};
+use mirror_client::{ConnectionId, Link};
+use mirror_policy::limits::{WATCHDOG_DOUBLINGS_MAX, WRITE_PAUSE};
 use mirror_policy::pace::Pace;
 use mirror_policy::planted;
 use mirror_policy::time::Now;
-use mirror_policy::warnings::{Kind, Limit};
+use mirror_policy::warnings::Kind;
 use mirror_state::SourceKey;
-use mirror_state::progress::{LaneKey, Progress, Share, StateKey, Usage};
+use mirror_state::progress::{LaneKey, StateKey, Usage};
 
-use crate::lane::{Lane, Linger};
-use crate::options::{Options, PartitionMapping};
+use crate::lane::Lane;
+use crate::options::Options;
 use crate::output::{Output, WriteId};
 use crate::purpose::Purpose;
 use crate::schedule::{Gate, Schedule};
@@ -52,6 +52,7 @@ use crate::tail::ScanBudget;
 mod answers;
 mod build;
 mod checks;
+mod connections;
 mod deleted;
 mod destination;
 mod drive;
@@ -66,6 +67,7 @@ mod report;
 mod send;
 mod services;
 mod sharing;
+mod sources;
 mod start;
 mod stop;
 mod survey;
@@ -233,17 +235,6 @@ impl Mirror {
         }
     }
 
-    /// Whether there is room for the lanes of another source partition.
-    #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.lane_count() < self.options.lanes_max
-    }
-
-    /// A partition was left out because [`Mirror::has_room`] is false.
-    pub fn handle_partition_refused(&mut self, now: &Now) {
-        self.link.warnings.reach(now, Limit::Partitions);
-    }
-
     /// Queues a warning of the caller under the mirror's rate limit.
     pub fn warn(&mut self, now: &Now, text: &str) {
         self.link.warnings.warn(now, Kind::Caller, text);
@@ -252,261 +243,6 @@ impl Mirror {
     /// The next warning for the log; ask until there is none. They are rate-limited already.
     pub fn poll_warning(&mut self) -> Option<String> {
         self.link.warnings.poll()
-    }
-
-    /// A source partition is led by this node and belongs to this mirror. To be given only while
-    /// [`Mirror::has_room`].
-    pub fn handle_source(&mut self, now: &Now, key: SourceKey, mut start: SourceStart) {
-        for id in self.link.awaiting(|purpose| purpose.concerns(key)) {
-            let lost = self.link.close(now, &mut self.random, id, "new leadership");
-            self.handle_lost(lost);
-        }
-        let truncated = start.truncate_progress();
-        if !truncated.is_empty() {
-            let text = format!(
-                "topic {} has lost records that the mirror had read; the records that replace \
-                 them are forwarded",
-                start.topic
-            );
-            self.link.warnings.warn(now, Kind::Diverged, &text);
-        }
-        let target = self.options.target_of(&start.topic);
-        self.link.metadata.want(&target, start.partitions);
-        for target in start
-            .progress
-            .values()
-            .filter_map(|one| one.target.as_ref())
-        {
-            self.link.clusters.expect(&target.cluster_id);
-        }
-        self.pace.has_priorities |= start.priority > 0;
-        let known = start.lanes();
-        // Dead letters go to any partition of the target, so a retry has a lane for each.
-        let mapping = match key.is_retry() {
-            true => PartitionMapping::Key,
-            false => self.options.mapping,
-        };
-        match (known, mapping) {
-            (Some(lanes), mapping) => {
-                self.keeps_mappings |=
-                    !key.is_retry() && !self.options.rekeys && start.keeps_mapping(mapping, &key);
-                self.add_lanes(now, key, &start, lanes);
-            }
-            (None, PartitionMapping::Sticky | PartitionMapping::Preserve) => {
-                self.add_lanes(now, key, &start, 1);
-            }
-            (None, PartitionMapping::Key) => {
-                self.unplaced.insert(key, Unplaced::new(start));
-                self.unplaced_due.insert(key);
-            }
-        }
-        for key in Vec::from_iter(self.lanes.range(lanes_of(key)).map(|(key, _)| *key)) {
-            self.with_lane(key, |mirror, lane| {
-                if let Some(&sent_end) = truncated.get(&key.lane) {
-                    lane.handle_lost_end(now, sent_end);
-                }
-                if let Some(switch) = lane.follow_target(now) {
-                    mirror.report_switch(now, lane, &switch);
-                }
-            });
-        }
-        self.drive(now);
-    }
-
-    fn add_lanes(&mut self, now: &Now, source: SourceKey, start: &SourceStart, lanes: i32) {
-        let target = self.options.target_of(&start.topic);
-        for number in 0..lanes.clamp(1, WIDE_KEY_LANES_MAX) {
-            let key = LaneKey {
-                source,
-                lane: number,
-            };
-            let known = start.progress.get(&number).cloned();
-            let is_written = known.as_ref().is_some_and(|one| one.lanes == lanes);
-            let mut progress = known.unwrap_or_else(|| Progress::starting_at(start.begin()));
-            let receipts = start.receipts.get(&number).cloned();
-            let is_current = receipts
-                .as_ref()
-                .is_some_and(|one| one.leader_epoch >= progress.leader_epoch);
-            progress.lanes = lanes;
-            progress.leader_epoch = start.leader_epoch;
-            let shared_end = progress.shared_epoch.map(|epoch| start.end_of(epoch));
-            let mut lane = Lane::new(key, &start.topic, target.clone(), progress);
-            lane.durability
-                .configure(self.options.cursor_delay, is_written);
-            lane.priority = start.priority;
-            if start.priority < self.options.last_priority {
-                lane.linger = Linger::URGENT;
-            }
-            lane.source_partitions = start.partitions;
-            lane.kind = start.kind;
-            lane.omitted_end = start.omitted_end;
-            lane.take_over(start.own_offset, start.high_watermark, shared_end);
-            lane.inheritance.others_end = start.end_of_others(&lane.progress);
-            if let Some(replay) = start.replays.get(&number) {
-                lane.resume_replay(*replay);
-            }
-            lane.marks = start.marks.get(&number).cloned().unwrap_or_default();
-            lane.marks.release(start.omitted_end);
-            lane.marks.begin(now, start.leader_epoch);
-            lane.handle_source(
-                now,
-                start.log_start_offset,
-                start.high_watermark,
-                self.options.linger,
-            );
-            lane.resume_receipts(receipts, is_current && !start.may_be_outdated);
-            if start.may_be_outdated {
-                lane.count_backlog(now, lane.waits_from());
-            }
-            self.lanes.insert(key, Box::new(lane));
-            self.due.insert(key);
-        }
-    }
-
-    /// A source partition has grown or lost its beginning.
-    pub fn handle_source_moved(
-        &mut self,
-        now: &Now,
-        key: SourceKey,
-        log_start_offset: i64,
-        high_watermark: i64,
-    ) {
-        if let Some(unplaced) = self.unplaced.get_mut(&key) {
-            unplaced.start.log_start_offset = log_start_offset;
-            unplaced.start.high_watermark = high_watermark;
-            self.unplaced_due.insert(key);
-        }
-        let linger = self.options.linger;
-        for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
-            let missing = lane.unannounced();
-            lane.handle_source(now, log_start_offset, high_watermark, linger);
-            if lane.unannounced() > missing {
-                let text = format!(
-                    "records of topic {} were deleted before they were mirrored; unless they were \
-                     trimmed, raise storage.bytes.max or set mirror.when.full = \"reject\"",
-                    lane.topic
-                );
-                self.link.warnings.warn(now, Kind::Gap, &text);
-            }
-            self.due.insert(*key);
-        }
-        self.drive(now);
-    }
-
-    /// A source partition is gone, or led elsewhere.
-    pub fn handle_source_removed(&mut self, now: &Now, key: SourceKey) {
-        self.unplaced.remove(&key);
-        self.unplaced_filled.remove(&key);
-        // It may have waited for these lanes.
-        self.unplaced_due.extend(self.unplaced_filled.first());
-        let gone: Vec<LaneKey> = self
-            .lanes
-            .range(lanes_of(key))
-            .map(|(key, _)| *key)
-            .collect();
-        for lane in gone {
-            if let Some(removed) = self.lanes.remove(&lane) {
-                self.ready.set((removed.priority, lane), None);
-                self.targets.remove(&removed.target_topic);
-            }
-            self.due.remove(&lane);
-            self.unrecoverable.remove(&lane);
-        }
-        self.drive(now);
-    }
-
-    /// A connection is open.
-    pub fn handle_connected(&mut self, now: &Now, connection: ConnectionId) {
-        self.link.handle_connected(now, connection);
-        self.review_clock_on_connect();
-        self.drive(now);
-    }
-
-    /// A connection could not be opened, or is gone.
-    pub fn handle_closed(
-        &mut self,
-        now: &Now,
-        connection: ConnectionId,
-        cause: CloseCause,
-        reason: &str,
-    ) {
-        let lost = self
-            .link
-            .handle_closed(now, &mut self.random, connection, cause, reason);
-        self.handle_lost(lost);
-        self.drive(now);
-    }
-
-    /// Bytes went over the link beyond those of frames: TLS's own.
-    pub fn handle_overhead(&mut self, now: &Now, sent: u64, received: u64) {
-        self.idle_checks.charge(now, sent.saturating_add(received));
-        self.count_bytes(now, sent, received);
-    }
-
-    fn count_bytes(&mut self, now: &Now, sent: u64, received: u64) {
-        self.link.sent_bytes = self.link.sent_bytes.saturating_add(sent);
-        self.link.received_bytes = self.link.received_bytes.saturating_add(received);
-        self.drive(now);
-    }
-
-    /// Bytes went over the connections of the downlink: they count for the month and the rate.
-    pub fn handle_downlink(&mut self, now: &Now, sent: u64, received: u64) {
-        self.schedule.spend(now, sent.saturating_add(received));
-        self.count_bytes(now, sent, received);
-    }
-
-    /// Until when the link may not be used, if it may not: rate, month and windows.
-    #[must_use]
-    pub fn closed_until(&self, now: &Now) -> Option<Duration> {
-        match self.schedule.gate(now) {
-            Gate::Open => None,
-            Gate::ClosedUntil(until) => Some(until),
-        }
-    }
-
-    /// Bytes of a frame have come that is not whole yet.
-    pub fn handle_arriving(&mut self, now: &Now, connection: ConnectionId, bytes: u64) {
-        self.link.handle_arriving(now, connection, bytes);
-        self.progressed_at = now.monotonic;
-        self.drive(now);
-    }
-
-    /// A frame came, without its length prefix.
-    pub fn handle_frame(&mut self, now: &Now, connection: ConnectionId, frame: Vec<u8>) {
-        let (was_up, bytes) = (self.link.is_up(), frame.len() as u64);
-        let answer = self
-            .link
-            .handle_frame(now, &mut self.random, connection, frame);
-        let handled = match answer {
-            Ok(Some(answer)) => {
-                self.targets.connection = Some(connection);
-                self.handle_answer(now, connection, &answer)
-            }
-            Ok(None) => {
-                // A login or metadata, whose request is about as large.
-                self.idle_checks.charge(now, 2 * bytes);
-                self.wake_all();
-                Ok(())
-            }
-            Err(reason) => Err(reason),
-        };
-        if std::mem::take(&mut self.link.clusters.has_changed) {
-            // Producer ids and offsets of the old cluster mean nothing to the new one.
-            self.lanes.values_mut().for_each(Lane::enter_placing);
-        }
-        if !was_up && self.link.is_up() {
-            // What was not possible before says nothing of this connection.
-            self.progressed_at = now.monotonic;
-        }
-        if let Err(reason) = handled {
-            let lost = self.link.close(now, &mut self.random, connection, &reason);
-            self.handle_lost(lost);
-        }
-        if let Some(deposed) = self.link.take_deposed() {
-            let lost = self.link.abandon(now, &mut self.random, deposed);
-            self.handle_lost(lost);
-        }
-        self.drive(now);
     }
 
     /// Says before [`Mirror::take_draft`] whether a transform has made the records. Such a lane
@@ -565,24 +301,6 @@ impl Mirror {
             self.close_all(now, "paused");
         }
         self.retry_now(now);
-    }
-
-    /// Shares the rate and the monthly cap with the other shards of a single node; call it before
-    /// any input. This shard's part in the options then only sets the sizes of batches.
-    pub fn join_pool(&mut self, pool: std::sync::Arc<crate::LinkPool>) {
-        self.schedule.join(pool, self.options.writer.shard);
-    }
-
-    /// News of the other shards of a cluster. `limits` are the rate and the monthly cap of the
-    /// whole cluster; the options hold this shard's part until the first call.
-    pub fn handle_share(&mut self, now: &Now, limits: (Option<u64>, Option<u64>), share: Share) {
-        let was_spent = self.schedule.is_month_spent(now);
-        self.schedule.share(now, limits, share);
-        if was_spent && !self.schedule.is_month_spent(now) {
-            self.progressed_at = now.monotonic;
-            self.wake_all();
-        }
-        self.drive(now);
     }
 
     /// Time has come for something.
@@ -766,82 +484,6 @@ impl Mirror {
 
     fn watchdog_at(&self) -> Duration {
         self.progressed_at + self.options.watchdog * (1 << self.futile_resets)
-    }
-
-    fn close_all(&mut self, now: &Now, reason: &str) {
-        for id in self.link.ids() {
-            let lost = self.link.close(now, &mut self.random, id, reason);
-            self.handle_lost(lost);
-        }
-    }
-
-    /// Requests that will not be answered.
-    fn handle_lost(&mut self, lost: Vec<Purpose>) {
-        self.clocks.handle_disconnected();
-        for lane in self.lanes.values_mut() {
-            lane.handle_disconnected();
-        }
-        for purpose in lost {
-            match purpose {
-                Purpose::Produce(batches, load) => {
-                    self.pace.handle_lost(load);
-                    for (key, first_offset) in batches {
-                        if let Some(lane) = self.lanes.get_mut(&key) {
-                            lane.handle_dropped(first_offset);
-                            lane.handle_lost(first_offset);
-                        }
-                        self.counters.retries += 1;
-                    }
-                }
-                Purpose::CopySearch => self.copy_search.handle_lost(),
-                Purpose::Group => self.handle_group_lost(),
-                Purpose::Verify(ids) => self.queries.handle_lost(&ids),
-                Purpose::Receipt(key) => {
-                    let lane = self.lanes.get_mut(&key);
-                    if let Some(check) = lane.and_then(|lane| lane.receipt_state.check.as_mut()) {
-                        check.handle_failed();
-                    }
-                }
-                Purpose::Status => self.heartbeat.handle_lost(),
-                Purpose::Clock => self.clocks.handle_lost(&self.last_now),
-                Purpose::TargetSettings => self.targets.handle_lost(&self.last_now),
-                Purpose::LogStart(_) => self.expiry.is_sent = false,
-                Purpose::Probe(key) => {
-                    if let Some(lane) = self.lanes.get_mut(&key) {
-                        lane.handle_probe_lost();
-                    }
-                }
-                Purpose::ProducerId(key) => {
-                    if let Some(lane) = self.lanes.get_mut(&key) {
-                        lane.is_asking = false;
-                    }
-                }
-                Purpose::Describe(key) | Purpose::ListOffsets(key) | Purpose::TailFetch(key) => {
-                    if let Some(lane) = self.lanes.get_mut(&key) {
-                        lane.enter_placing();
-                    }
-                }
-                Purpose::Codec(_) => {}
-            }
-        }
-        self.wake_all();
-    }
-
-    /// Counts what went over the link since the last call, and writes the count down when due.
-    pub(super) fn settle_usage(&mut self, now: &Now) {
-        let bytes = self
-            .link
-            .sent_bytes
-            .saturating_add(self.link.received_bytes);
-        let new = bytes.saturating_sub(self.counted_bytes);
-        if new > 0 {
-            self.counted_bytes = bytes;
-            self.schedule.count(now, new);
-        }
-        if let Some(usage) = self.schedule.poll_write(now) {
-            let key = StateKey::usage(&self.options.name, self.options.writer);
-            self.write(None, &key, usage.encode(), Some(Duration::MAX));
-        }
     }
 
     fn write(

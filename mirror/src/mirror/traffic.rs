@@ -3,3 +3,4 @@
 pub(super) mod centre_limits;
 pub(super) mod refused;
 mod replica_watch;
+mod usage;
