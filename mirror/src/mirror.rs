@@ -8,7 +8,8 @@
 //! *target*. A source has one lane, or one for each target if records are partitioned by key. The
 //! *link* is the Kafka client that all lanes share.
 //!
-//! This file has the state and most inputs. A batch then passes these submodules:
+//! This file has the type, its timers and its outputs. `sources.rs` and `connections.rs` have most
+//! inputs. A batch then passes these submodules:
 //!
 //! 1. `place.rs` finds the lane's target, and gets a producer id.
 //! 2. `drive.rs` asks the daemon to read the log, once `linger` has passed. The lanes of one source
@@ -27,14 +28,11 @@
 //! 1. After each input, every lane that it concerns has advanced until it waits for something.
 //! 2. A lane has at most one read, one write and one dead letter under way.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kafka_lite::random::Random;
-use mirror_client::indexed::{ByLeader, Indexed, Queues};
-use mirror_client::{ConnectionId, Link};
-use mirror_policy::limits::{WATCHDOG_DOUBLINGS_MAX, WRITE_PAUSE};
-use mirror_policy::pace::Pace;
+use mirror_client::Link;
+use mirror_client::indexed::Indexed;
 use mirror_policy::planted;
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
@@ -43,11 +41,9 @@ use mirror_state::progress::{LaneKey, StateKey, Usage};
 
 use crate::lane::Lane;
 use crate::options::Options;
-use crate::output::{Output, WriteId};
+use crate::output::Output;
 use crate::purpose::Purpose;
-use crate::schedule::{Gate, Schedule};
-use crate::status::Counters;
-use crate::tail::ScanBudget;
+use crate::schedule::Gate;
 
 mod answers;
 mod build;
@@ -59,9 +55,12 @@ mod drive;
 mod invariants;
 mod inventory;
 mod keys;
+mod lane_queues;
+mod outbox;
 mod place;
 mod range;
 mod reach;
+mod read_slots;
 mod replay;
 mod report;
 mod send;
@@ -69,6 +68,7 @@ mod services;
 mod sharing;
 mod sources;
 mod start;
+mod statistics;
 mod stop;
 mod survey;
 mod target_codec;
@@ -77,23 +77,29 @@ mod traffic;
 mod translate;
 mod unplaced;
 mod waking;
+mod watchdog;
 
-pub use checks::targets::TargetProblem;
+use checks::Checks;
+pub use checks::TargetProblem;
 pub use keys::Misplaced;
+use lane_queues::LaneQueues;
+use outbox::Outbox;
+use read_slots::ReadSlots;
 pub use replay::Resend;
-pub use services::group::ReadId;
-use services::heartbeat::Heartbeat;
-pub use services::heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusProgress, StatusRecord};
-pub use services::verification::{Download, Polled};
+use services::Services;
+pub use services::{
+    CLOCK_HEADER, Download, Polled, ReadId, STATUS_TOPIC, StatusProgress, StatusRecord,
+};
 pub use start::SourceStart;
-use unplaced::Unplaced;
+use statistics::Statistics;
+use timekeeping::Timekeeping;
+use traffic::Traffic;
+use translate::Schemas;
+use unplaced::UnplacedSources;
 use waking::Fact;
+use watchdog::Watchdog;
 
 /// The state machine; see the module.
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "independent facts about one mirror"
-)]
 #[derive(Debug)]
 pub struct Mirror {
     options: Options,
@@ -101,74 +107,26 @@ pub struct Mirror {
     link: Link<Purpose>,
     lanes: Indexed<LaneKey, Lane>,
     /// Sources whose number of lanes is not known yet.
-    unplaced: BTreeMap<SourceKey, Unplaced>,
-    /// Those of them that have changed, and those with records.
-    unplaced_due: BTreeSet<SourceKey>,
-    unplaced_filled: BTreeSet<SourceKey>,
-    /// When their failed writes are repeated.
-    unplaced_retry_at: Option<Duration>,
-    due: BTreeSet<LaneKey>,
-    /// Lanes with a request for a connection that is full; `None` stands for any connection.
-    blocked: Queues<Option<ConnectionId>, LaneKey>,
-    /// Counts the lanes that have left those queues.
-    unblocked: u32,
-    refusals: traffic::refused::Refusals,
-    /// Lanes with a batch to send, in the order of priority.
-    ready: ByLeader<(u8, LaneKey)>,
-    /// Slots of the reads that are under way.
-    reads: usize,
-    /// The lanes whose shared read has two slots.
-    double_reads: BTreeSet<LaneKey>,
-    /// Rises when batches that have not left must be built again. Earlier drafts are discarded.
-    draft_generation: u64,
-    /// Lanes that would read and wait for memory, by whether they have a batch already.
-    crowded: Queues<bool, LaneKey>,
-    outputs: VecDeque<Output>,
-    schedule: Schedule,
-    pace: Pace,
-    heartbeat: Heartbeat,
-    schemas: translate::Schemas,
-    centre_limits: traffic::centre_limits::CentreLimits,
-    was_month_spent: bool,
-    /// Bytes sent and received that the month has.
-    counted_bytes: u64,
-    counters: Counters,
-    /// The records of `counters`, by the priority of their topic.
-    records_by_priority: BTreeMap<u8, u64>,
-    idle_checks: checks::idle_checks::IdleChecks,
-    scan_budget: ScanBudget,
-    /// Lanes that may have offsets for [`Mirror::unrecoverable`].
-    unrecoverable: BTreeSet<LaneKey>,
-    queries: services::verification::Queries,
-    group: services::group::Group,
-    copy_search: services::copy_search::CopySearch,
-    /// Missing records of topics that were deleted.
-    deleted_records: u64,
-    outcomes: crate::Outcomes,
-    next_write: u64,
-    is_paused: bool,
-    is_stopping: bool,
-    /// The link could not be used at the last input.
-    was_shut: bool,
-    /// Resets by the watchdog since the last acknowledgement.
-    futile_resets: u32,
-    /// A source partition goes on as an earlier setting said.
-    keeps_mappings: bool,
-    /// Counts sends, for the turn of the lowest priority.
-    turns: u32,
-    /// The lane that sent last, for fairness between equals.
-    last_sent: Option<LaneKey>,
-    clocks: timekeeping::centre_clock::Clocks,
-    timing: timekeeping::timing::Timing,
-    expiry: checks::expiry_checks::ExpiryChecks,
-    targets: checks::targets::Targets,
-    /// Something was to be sent or found out at the last input.
-    was_wanted: bool,
-    /// When the link moved last, or began to be wanted.
-    progressed_at: Duration,
-    last_now: Now,
-    /// Everything due up to here was looked at.
-    last_timeout: Duration,
+    unplaced: UnplacedSources,
+    /// Which lane is driven next, and which one sends next.
+    queues: LaneQueues,
+    /// Which lanes may read the log.
+    reads: ReadSlots,
+    /// The centre's ids of the local schemas.
+    schemas: Schemas,
+    /// The time of the last input, and how far the wall clock can be trusted.
+    time: Timekeeping,
+    /// When the link may be used, and for how many bytes.
+    traffic: Traffic,
+    /// When a link that makes no progress is reset.
+    watchdog: Watchdog,
+    /// Whether the centre keeps what it has acknowledged.
+    checks: Checks,
+    /// Requests for the status record, the downlink and `sluice mirror verify`.
+    services: Services,
+    /// What the daemon has yet to collect.
+    outbox: Outbox,
+    statistics: Statistics,
 }
 
 impl Mirror {
@@ -183,55 +141,19 @@ impl Mirror {
                 options.create_topics,
                 options.login.clone(),
             ),
-            schedule: Schedule::new(&options, usage),
-            pace: Pace::new(options.rate_bytes_per_second),
-            centre_limits: traffic::centre_limits::CentreLimits::default(),
-            heartbeat: Heartbeat::default(),
-            schemas: translate::Schemas::default(),
-            was_month_spent: false,
-            counted_bytes: 0,
-            idle_checks: checks::idle_checks::IdleChecks::new(now, options.month_bytes_max),
-            scan_budget: ScanBudget::new(options.month_bytes_max),
-            unrecoverable: BTreeSet::new(),
-            queries: services::verification::Queries::default(),
-            group: services::group::Group::default(),
-            copy_search: services::copy_search::CopySearch::default(),
-            targets: checks::targets::Targets::new(now, &options),
-            options,
             lanes: Indexed::default(),
-            unplaced: BTreeMap::new(),
-            due: BTreeSet::new(),
-            unplaced_due: BTreeSet::new(),
-            unplaced_filled: BTreeSet::new(),
-            unplaced_retry_at: None,
-            blocked: Queues::default(),
-            unblocked: 0,
-            refusals: traffic::refused::Refusals::default(),
-            ready: ByLeader::default(),
-            reads: 0,
-            double_reads: BTreeSet::new(),
-            draft_generation: 0,
-            crowded: Queues::default(),
-            outputs: VecDeque::new(),
-            counters: Counters::default(),
-            records_by_priority: BTreeMap::new(),
-            deleted_records: 0,
-            outcomes: crate::Outcomes::default(),
-            next_write: 0,
-            is_paused: false,
-            is_stopping: false,
-            was_shut: false,
-            futile_resets: 0,
-            keeps_mappings: false,
-            turns: 0,
-            last_sent: None,
-            clocks: timekeeping::centre_clock::Clocks::default(),
-            timing: timekeeping::timing::Timing::default(),
-            expiry: checks::expiry_checks::ExpiryChecks::default(),
-            was_wanted: false,
-            progressed_at: now.monotonic,
-            last_now: *now,
-            last_timeout: Duration::ZERO,
+            unplaced: UnplacedSources::default(),
+            queues: LaneQueues::default(),
+            reads: ReadSlots::default(),
+            schemas: Schemas::default(),
+            time: Timekeeping::new(now),
+            traffic: Traffic::new(&options, usage),
+            watchdog: Watchdog::new(now, options.watchdog),
+            checks: Checks::new(now, &options),
+            services: Services::default(),
+            outbox: Outbox::default(),
+            statistics: Statistics::default(),
+            options,
         }
     }
 
@@ -256,14 +178,10 @@ impl Mirror {
     /// A write ended.
     pub fn handle_written(&mut self, now: &Now, lane: Option<LaneKey>, is_durable: bool) {
         if lane.is_none() && !is_durable {
-            self.schedule.handle_not_written();
+            self.traffic.handle_usage_not_written();
         }
-        if let Some(unplaced) = lane.and_then(|lane| self.unplaced.get_mut(&lane.source)) {
-            unplaced.handle_written(now, is_durable);
-            self.unplaced_due.extend(lane.map(|lane| lane.source));
-            if !is_durable {
-                self.unplaced_retry_at = Some(now.monotonic + WRITE_PAUSE);
-            }
+        if let Some(lane) = lane {
+            self.unplaced.handle_written(now, lane.source, is_durable);
         }
         if let Some(key) = lane
             && let Some(lane) = self.lanes.get_mut(&key)
@@ -271,7 +189,7 @@ impl Mirror {
             lane.handle_written(now, is_durable);
             if !planted!(ForgetsWrittenLane) {
                 // Lane 0 may wait for the start of this one.
-                self.due.extend([key, LaneKey { lane: 0, ..key }]);
+                self.queues.wake_each([key, LaneKey { lane: 0, ..key }]);
             }
         }
         self.drive(now);
@@ -281,7 +199,7 @@ impl Mirror {
     pub fn handle_dead_letter(&mut self, now: &Now, key: LaneKey, is_durable: bool) {
         if let Some(lane) = self.lanes.get_mut(&key) {
             lane.handle_dead_letter(now, is_durable);
-            self.due.insert(key);
+            self.queues.wake(key);
         }
         self.drive(now);
     }
@@ -293,10 +211,9 @@ impl Mirror {
 
     /// The operator stops the mirror or lets it go on.
     pub fn handle_paused(&mut self, now: &Now, is_paused: bool) {
-        if self.is_paused == is_paused {
+        if !self.traffic.set_paused(is_paused) {
             return;
         }
-        self.is_paused = is_paused;
         if is_paused {
             self.close_all(now, "paused");
         }
@@ -305,17 +222,16 @@ impl Mirror {
 
     /// Time has come for something.
     pub fn handle_timeout(&mut self, now: &Now) {
-        let link = self.link.poll_timeout(self.is_wanted(), self.last_timeout);
-        let is_retry_due = self
-            .unplaced_retry_at
-            .take_if(|at| *at <= now.monotonic)
-            .is_some();
+        let link = self
+            .link
+            .poll_timeout(self.is_wanted(), self.time.last_timeout());
+        let is_retry_due = self.unplaced.handle_timeout(now);
         if is_retry_due || link.is_some_and(|at| at <= now.monotonic) {
             self.wake_all();
         }
-        if self.schedule.shut_until(now).is_some() || self.link.is_muted() {
+        if self.traffic.shut_until(now).is_some() || self.link.is_muted() {
             // Nothing may move.
-            self.progressed_at = now.monotonic;
+            self.watchdog.restart(now);
         }
         for id in self.link.overdue(now) {
             let lost = self
@@ -324,52 +240,42 @@ impl Mirror {
             self.handle_lost(lost);
         }
         if self.is_stalled(now) {
-            self.counters.watchdog_resets += 1;
-            self.futile_resets = (self.futile_resets + 1).min(WATCHDOG_DOUBLINGS_MAX);
+            self.statistics.count_watchdog_reset();
             self.close_all(now, "timeout: nothing was acknowledged for too long");
-            self.progressed_at = now.monotonic;
+            self.watchdog.handle_reset(now);
         }
-        self.last_timeout = now.monotonic;
-        self.due.extend(self.lanes.expired(now.monotonic));
+        self.time.handle_timeout(now);
+        self.queues.wake_each(self.lanes.expired(now.monotonic));
         self.drive(now);
     }
 
     /// What is to be done outside; ask until there is nothing.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs
-            .pop_front()
+        self.outbox
+            .pop()
             .or_else(|| self.link.outputs.pop_front().map(Output::Link))
     }
 
     /// When [`Mirror::handle_timeout`] is due, in monotonic time.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
-        if self.is_paused {
+        if self.traffic.is_paused() {
             return None;
         }
-        let lanes = self.lanes.next_timer();
-        let is_wanted = self.is_wanted();
-        let link = self.link.poll_timeout(is_wanted, self.last_timeout);
-        let gate = match self.gate(&self.last_now) {
-            Gate::ClosedUntil(until) if is_wanted => Some(until),
-            Gate::ClosedUntil(_) | Gate::Open => None,
-        };
-        let watchdog = is_wanted.then(|| self.watchdog_at());
-        let usage = self.schedule.poll_timeout();
-        let all = [lanes, link, gate, watchdog, usage, self.heartbeat.retry_at];
-        all.into_iter()
-            .chain([
-                self.idle_checks_timeout(),
-                self.queries.poll_timeout(),
-                self.group.poll_timeout(),
-                self.expiry.poll_timeout(),
-                self.evidence_timeout(),
-                self.refusals.poll_timeout(),
-                self.unplaced_retry_at,
-            ])
-            .flatten()
-            .filter(|at| *at > self.last_timeout)
-            .min()
+        let (now, is_wanted) = (self.time.last_input(), self.is_wanted());
+        let timers = [
+            self.lanes.next_timer(),
+            self.link.poll_timeout(is_wanted, self.time.last_timeout()),
+            is_wanted.then(|| self.watchdog.deadline()),
+            self.idle_checks_timeout(),
+            self.checks.expiry_timeout(),
+            self.time.evidence_timeout(),
+            self.unplaced.poll_timeout(),
+        ];
+        let timers = timers
+            .into_iter()
+            .chain(self.traffic.timers(now, is_wanted));
+        self.time.next_timer(timers.chain(self.services.timers()))
     }
 
     /// First offset of a source partition that may not be removed; `None` if it is not forwarded.
@@ -412,8 +318,8 @@ impl Mirror {
     }
 
     fn first_held(&self, key: SourceKey, of_lane: impl Fn(&Lane) -> i64) -> Option<i64> {
-        if let Some(unplaced) = self.unplaced.get(&key) {
-            return Some(unplaced.first_held());
+        if let Some(offset) = self.unplaced.first_held(key) {
+            return Some(offset);
         }
         let lanes = self.lanes.range(lanes_of(key));
         lanes.map(|(_, lane)| of_lane(lane)).min()
@@ -435,14 +341,14 @@ impl Mirror {
     /// Whether the operator has stopped it.
     #[must_use]
     pub fn is_paused(&self) -> bool {
-        self.is_paused
+        self.traffic.is_paused()
     }
 
     /// Whether a source partition was found that had begun under another mapping than is configured
     /// now, and keeps it: records of it may be under way.
     #[must_use]
     pub fn keeps_mappings(&self) -> bool {
-        self.keeps_mappings
+        self.statistics.keeps_mappings()
     }
 
     /// Bytes of batches that are kept until they are acknowledged.
@@ -454,16 +360,13 @@ impl Mirror {
     /// Whether anything is to be sent or found out.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
-        !self.is_paused
+        !self.traffic.is_paused()
             && (self.any_lane(Fact::WantsLink)
-                || self.heartbeat.wants_link()
-                || self.clocks.wants_link(&self.last_now)
-                || self.idle_checks.is_open()
-                || self.refusals.wants_link(&self.last_now)
-                || self.queries.wants_link()
-                || self.group.wants_link()
-                || self.copy_search.wants_link()
-                || !self.unplaced_filled.is_empty())
+                || self.services.wants_link()
+                || self.time.wants_link()
+                || self.checks.is_in_round()
+                || self.traffic.wants_link(self.time.last_input())
+                || self.unplaced.wants_link())
     }
 
     /// Whether a broker of the centre has accepted a connection that is still open.
@@ -479,11 +382,7 @@ impl Mirror {
             && !self.link.is_sending(now)
             && self.link.is_up()
             && self.any_lane(Fact::ShouldAdvance)
-            && now.monotonic >= self.watchdog_at()
-    }
-
-    fn watchdog_at(&self) -> Duration {
-        self.progressed_at + self.options.watchdog * (1 << self.futile_resets)
+            && now.monotonic >= self.watchdog.deadline()
     }
 
     fn write(
@@ -493,15 +392,8 @@ impl Mirror {
         value: Vec<u8>,
         delay_max: Option<Duration>,
     ) {
-        let write = WriteId(self.next_write);
-        self.next_write += 1;
-        self.outputs.push_back(Output::Write {
-            lane,
-            write,
-            delay_max: delay_max.filter(|_| !self.is_stopping),
-            key: key.encode(),
-            value,
-        });
+        let delay_max = delay_max.filter(|_| !self.traffic.is_stopping());
+        self.outbox.write(lane, key, value, delay_max);
     }
 }
 

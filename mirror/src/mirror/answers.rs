@@ -121,7 +121,7 @@ impl Mirror {
         let found = tail.handle_fetched(site, &lane.key, &lane.progress, response);
         if let Some(target) = &lane.progress.target {
             let bytes = tail.others_bytes - bytes_before;
-            self.scan_budget.handle_fetched(target.fingerprint(), bytes);
+            self.checks.charge_scan(target.fingerprint(), bytes);
         }
         let receipt = tail.receipt;
         self.handle_found(now, lane, found);
@@ -148,7 +148,7 @@ impl Mirror {
         if let Some(mut lane) = self.lanes.remove(&key) {
             then(self, &mut lane);
             self.lanes.insert(key, lane);
-            self.due.insert(key);
+            self.queues.wake(key);
         }
     }
 
@@ -193,33 +193,24 @@ impl Mirror {
             if let Some(append_ms) = stored.and_then(|stored| stored.log_append_time_ms)
                 && batch.is_some_and(|batch| batch.has_lost_time(append_ms))
             {
-                self.clocks.restamped_topic = Some(lane.topic.clone());
+                self.time.handle_restamped(lane);
             }
             let bytes = batch
                 .and_then(|batch| batch.bytes.as_ref())
                 .map_or(0, bytes::Bytes::len);
             lane.refused.spent_bytes += EXCHANGE_BYTES + bytes as u64;
-            if let Some(size) = self
-                .centre_limits
-                .sizes
-                .get_mut(&lane.target_topic)
-                .filter(|_| result.is_ok())
-            {
-                size.handle_accepted(bytes);
+            if result.is_ok() {
+                self.traffic.handle_accepted(lane, bytes);
             }
             let records = lane.handle_answer(now, *first_offset, result);
-            self.due.insert(*key);
+            self.queues.wake(*key);
             if records > 0 {
                 let (priority, target) = (lane.priority, lane.target_topic.clone());
                 self.handle_target_used(target, bytes as u64);
-                self.count_forwarded(priority, records);
                 self.review_partition_counts(now);
-                self.counters.batches += 1;
-                self.futile_resets = 0;
-                self.idle_checks.handle_forwarded(bytes as u64);
-                self.scan_budget.handle_forwarded(bytes as u64);
-                self.counters.batch_bytes += u64::try_from(bytes).unwrap_or(0);
-                self.progressed_at = now.monotonic;
+                self.statistics.count_batch(priority, records, bytes as u64);
+                self.checks.handle_forwarded(bytes as u64);
+                self.watchdog.handle_acknowledged(now);
             }
         }
     }
@@ -242,7 +233,7 @@ impl Mirror {
 
     /// A fetch has returned nothing, and is repeated after `pause`. The link itself works.
     pub(super) fn handle_withheld(&mut self, now: &Now, lane: &mut Lane, pause: Duration) {
-        self.progressed_at = now.monotonic;
+        self.watchdog.restart(now);
         lane.retry_at = Some(now.monotonic + pause);
         // The first few are normal.
         if pause >= Duration::from_secs(1) {
@@ -333,8 +324,9 @@ impl Mirror {
     ) {
         let landed = match found {
             Ok(None) => {
-                self.progressed_at = now.monotonic;
-                self.count_forwarded(lane.priority, lane.handle_scanned(now));
+                self.watchdog.restart(now);
+                self.statistics
+                    .count_forwarded(lane.priority, lane.handle_scanned(now));
                 if lane.take_seen_copy() {
                     self.handle_conflict(now, lane);
                 }
@@ -383,7 +375,7 @@ impl Mirror {
         if lane.repeats_other_mirror() {
             return;
         }
-        self.counters.conflicts += 1;
+        self.statistics.count_conflict();
         let text = format!(
             "the centre has records of topic {} that were sent from another copy of this data \
              directory, as after a restore, a promotion or cloning; new records are forwarded, and \
@@ -422,9 +414,9 @@ impl Mirror {
         }
         if let Landed::Batches(found) = landed {
             let records = lane.handle_landed(now, found);
-            self.count_forwarded(lane.priority, records);
+            self.statistics.count_forwarded(lane.priority, records);
             if records > 0 {
-                self.progressed_at = now.monotonic;
+                self.watchdog.restart(now);
             }
         }
         if tail.is_of_records && !is_unknown && !lane.has_overtaken() && !lane.has_landed() {

@@ -87,7 +87,7 @@ impl Mirror {
 
     /// How the batch that begins with `pieces` is built, if the lane still needs it.
     fn begin_batch(&self, now: &Now, lane: &mut Lane, pieces: &[Bytes]) -> Option<Batching> {
-        lane.reading.as_mut()?.generation = self.draft_generation;
+        lane.reading.as_mut()?.generation = self.reads.generation();
         let reading = lane.reading?;
         if !reading.is_rebuild {
             lane.skip_lost(pieces);
@@ -171,7 +171,7 @@ impl Mirror {
     }
 
     fn read_more(&mut self, now: &Now, key: LaneKey, draft: Box<Draft>) {
-        let lane = self.lanes.get(&key).filter(|_| !self.is_stopping);
+        let lane = self.lanes.get(&key).filter(|_| !self.traffic.is_stopping());
         let Some(lane) = lane.filter(|lane| lane.reading.is_some()) else {
             return self.end_reading(now, key, |_, _, _| {});
         };
@@ -179,7 +179,7 @@ impl Mirror {
             true => READ_BYTES_MAX,
             false => draft.missing_source_bytes(),
         };
-        self.outputs.push_back(Output::Read {
+        self.outbox.push(Output::Read {
             lane: key,
             first_offset: draft.next_offset,
             end_offset: draft.end_offset,
@@ -202,8 +202,7 @@ impl Mirror {
         key: LaneKey,
         then: impl FnMut(&mut Self, &mut Lane, Reading),
     ) {
-        let slots = 1 + usize::from(self.double_reads.remove(&key));
-        self.reads = self.reads.saturating_sub(slots);
+        self.reads.release(key);
         self.release_readers(key, then);
         self.drive(now);
     }
@@ -229,7 +228,7 @@ impl Mirror {
         let Some(current) = self.batching_of(now, lane, reading) else {
             return false;
         };
-        reading.generation == self.draft_generation
+        reading.generation == self.reads.generation()
             && used.first_offset == current.first_offset
             && used.end_offset == current.end_offset
             && used.gap_start == current.gap_start
@@ -302,7 +301,7 @@ impl Mirror {
 
     /// Counts skipped copies. Between two gateways they are normal, so each lane warns once.
     pub(super) fn count_loops(&mut self, now: &Now, lane: &mut Lane, loops: u64) {
-        self.counters.loops += loops;
+        self.statistics.count_loops(loops);
         if loops > 0 && !std::mem::replace(&mut lane.has_reported_loops, true) {
             let text = format!(
                 "skipping records of topic {} to prevent a loop: their _o header names the centre \

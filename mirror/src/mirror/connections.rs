@@ -33,7 +33,7 @@ impl Mirror {
     /// Bytes of a frame have come that is not whole yet.
     pub fn handle_arriving(&mut self, now: &Now, connection: ConnectionId, bytes: u64) {
         self.link.handle_arriving(now, connection, bytes);
-        self.progressed_at = now.monotonic;
+        self.watchdog.restart(now);
         self.drive(now);
     }
 
@@ -45,12 +45,12 @@ impl Mirror {
             .handle_frame(now, &mut self.random, connection, frame);
         let handled = match answer {
             Ok(Some(answer)) => {
-                self.targets.connection = Some(connection);
+                self.checks.handle_response(connection);
                 self.handle_answer(now, connection, &answer)
             }
             Ok(None) => {
                 // A login or metadata, whose request is about as large.
-                self.idle_checks.charge(now, 2 * bytes);
+                self.checks.charge_overhead(now, 2 * bytes);
                 self.wake_all();
                 Ok(())
             }
@@ -62,7 +62,7 @@ impl Mirror {
         }
         if !was_up && self.link.is_up() {
             // What was not possible before says nothing of this connection.
-            self.progressed_at = now.monotonic;
+            self.watchdog.restart(now);
         }
         if let Err(reason) = handled {
             let lost = self.link.close(now, &mut self.random, connection, &reason);
@@ -84,35 +84,35 @@ impl Mirror {
 
     /// Requests that will not be answered.
     pub(super) fn handle_lost(&mut self, lost: Vec<Purpose>) {
-        self.clocks.handle_disconnected();
+        self.time.handle_disconnected();
         for lane in self.lanes.values_mut() {
             lane.handle_disconnected();
         }
         for purpose in lost {
             match purpose {
                 Purpose::Produce(batches, load) => {
-                    self.pace.handle_lost(load);
+                    self.traffic.handle_lost(load);
                     for (key, first_offset) in batches {
                         if let Some(lane) = self.lanes.get_mut(&key) {
                             lane.handle_dropped(first_offset);
                             lane.handle_lost(first_offset);
                         }
-                        self.counters.retries += 1;
+                        self.statistics.count_retry();
                     }
                 }
-                Purpose::CopySearch => self.copy_search.handle_lost(),
+                Purpose::CopySearch => self.services.handle_search_lost(),
                 Purpose::Group => self.handle_group_lost(),
-                Purpose::Verify(ids) => self.queries.handle_lost(&ids),
+                Purpose::Verify(ids) => self.services.handle_queries_lost(&ids),
                 Purpose::Receipt(key) => {
                     let lane = self.lanes.get_mut(&key);
                     if let Some(check) = lane.and_then(|lane| lane.receipt_state.check.as_mut()) {
                         check.handle_failed();
                     }
                 }
-                Purpose::Status => self.heartbeat.handle_lost(),
-                Purpose::Clock => self.clocks.handle_lost(&self.last_now),
-                Purpose::TargetSettings => self.targets.handle_lost(&self.last_now),
-                Purpose::LogStart(_) => self.expiry.is_sent = false,
+                Purpose::Status => self.services.handle_status_lost(),
+                Purpose::Clock => self.time.handle_request_lost(),
+                Purpose::TargetSettings => self.checks.handle_settings_lost(self.time.last_input()),
+                Purpose::LogStart(_) => self.checks.handle_log_start_lost(),
                 Purpose::Probe(key) => {
                     if let Some(lane) = self.lanes.get_mut(&key) {
                         lane.handle_probe_lost();

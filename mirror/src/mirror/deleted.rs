@@ -24,7 +24,8 @@ impl Mirror {
     /// Takes the count that earlier processes have stored.
     pub fn handle_deleted_loaded(&mut self, claimed: &Claimed) {
         let stored = claimed.progress.get(&self.deleted_key().lane);
-        self.deleted_records += stored.map_or(0, |stored| stored.missing_records);
+        let records = stored.map_or(0, |stored| stored.missing_records);
+        self.statistics.count_deleted(records);
     }
 
     fn deleted_key(&self) -> LaneKey {

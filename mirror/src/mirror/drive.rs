@@ -4,24 +4,24 @@ use std::collections::BTreeSet;
 
 use kafka_lite::error_code::ErrorCode;
 use mirror_policy::fault::{Fault, Right};
-use mirror_policy::limits::{FIRST_READ_BYTES_MAX, READ_BYTES_MAX, READS_MAX};
-use mirror_policy::planted;
+use mirror_policy::limits::{FIRST_READ_BYTES_MAX, READ_BYTES_MAX};
 use mirror_policy::time::Now;
 use mirror_policy::warnings::{Kind, Limit};
 use mirror_state::SourceKey;
 use mirror_state::dead_letter::dead_letter;
 use mirror_state::progress::{LaneKey, StateKey};
 
+use super::Mirror;
+use super::read_slots::BatchMemory;
 use super::waking::is_resting;
-use super::{Mirror, SourceStart};
 use crate::lane::{Lane, Phase, Verdict, is_about_the_producer};
 use crate::output::{Output, ReadKind};
 
 impl Mirror {
     /// Does everything that can be done now.
     pub(super) fn drive(&mut self, now: &Now) {
-        self.last_now = *now;
-        if self.may_connect(now) && std::mem::take(&mut self.was_shut) {
+        self.time.handle_input(now);
+        if self.may_connect(now) && self.queues.handle_link_usable() {
             self.wake_all();
         }
         self.settle_usage(now);
@@ -30,18 +30,15 @@ impl Mirror {
         self.review_held(now);
         self.advance_idle_checks(now);
         self.watch_replicas(now);
-        self.queries.expire(now);
-        self.group.handle_time(now);
+        self.services.handle_time(now);
         self.refresh();
         let is_wanted = self.settle_wanted(now);
-        let is_month_spent = self.schedule.is_month_spent(now);
-        if is_month_spent && !self.was_month_spent {
+        if self.traffic.poll_month_spent(now) {
             self.link.warnings.reach(now, Limit::Month);
         }
-        self.was_month_spent = is_month_spent;
-        let unplaced = std::mem::take(&mut self.unplaced_due);
+        let unplaced = self.unplaced.take_due();
         if !self.may_connect(now) {
-            self.was_shut = true;
+            self.queues.handle_link_unusable();
             return self.write_due(now);
         }
         if is_wanted {
@@ -56,7 +53,7 @@ impl Mirror {
             self.collect_outcomes(&mut lane);
             self.warn_of_fault(now, &lane);
             let leader = lane.next_to_send(now).and_then(|_| self.leader_of(&lane));
-            self.ready.set((lane.priority, key), leader);
+            self.queues.set_ready(&lane, leader);
             let has_siblings = lane.progress.lanes > 1;
             self.lanes.insert(key, lane);
             self.finish_rekey(now, key);
@@ -84,23 +81,19 @@ impl Mirror {
         self.settle_wanted(now);
     }
 
-    /// Whether the link is wanted. The watchdog counts from when it began to be: a link that had
-    /// nothing to do was not stuck.
+    /// Whether the link is wanted, which the watchdog must know too.
     fn settle_wanted(&mut self, now: &Now) -> bool {
         let is_wanted = self.is_wanted();
-        if is_wanted && !self.was_wanted {
-            self.progressed_at = now.monotonic;
-        }
-        self.was_wanted = is_wanted;
+        self.watchdog.set_wanted(now, is_wanted);
         is_wanted
     }
 
     /// Writes down what is due of the lanes; nothing else is done while the mirror may not use the
     /// link.
     fn write_due(&mut self, now: &Now) {
-        while let Some(key) = self.due.pop_first() {
+        while let Some(key) = self.queues.pop_due() {
             if let Some(mut lane) = self.lanes.remove(&key) {
-                if self.is_stopping {
+                if self.traffic.is_stopping() {
                     lane.write_soon(now);
                 }
                 self.write_lane(now, &mut lane);
@@ -113,9 +106,7 @@ impl Mirror {
 
     fn write_lane(&mut self, now: &Now, lane: &mut Lane) {
         lane.advance_replay(now);
-        if lane.unrecoverable().is_some() {
-            self.unrecoverable.insert(lane.key);
-        }
+        self.outbox.note_unrecoverable(lane);
         if let Some(value) = lane.poll_receipts_write(now) {
             let key = StateKey::Receipts(self.options.name.clone(), lane.key);
             self.write(
@@ -142,25 +133,9 @@ impl Mirror {
 
     /// Makes the lanes of sources whose target has become known.
     fn place_waiting(&mut self, now: &Now, keys: &BTreeSet<SourceKey>) {
-        if keys.is_empty() {
-            return;
-        }
-        let target_of = |start: &SourceStart| self.options.target_of(&start.topic);
-        let lanes_of = |start: &SourceStart| {
-            let info = self.link.metadata.topic(&target_of(start))?;
-            i32::try_from(info.leaders.len()).ok()
-        };
-        let changed = keys
-            .iter()
-            .filter_map(|key| self.unplaced.get_key_value(key))
-            .filter(|(_, unplaced)| self.link.metadata.is_current(&target_of(&unplaced.start)));
-        let placed: Vec<(SourceKey, i32)> = changed
-            .clone()
-            .filter(|(_, unplaced)| !unplaced.is_writing)
-            .filter_map(|(key, unplaced)| Some((*key, lanes_of(&unplaced.start)?)))
-            .collect();
-        let filled = changed.map(|(_, one)| one).filter(|one| one.has_records());
-        let needed: Vec<String> = filled.map(|one| target_of(&one.start)).collect();
+        let (needed, placed) = self
+            .unplaced
+            .resolve(keys, &self.options, &self.link.metadata);
         for target in needed {
             self.need(now, &target);
         }
@@ -169,8 +144,7 @@ impl Mirror {
             let wanted = usize::try_from(lanes).unwrap_or(1);
             if self.lanes.len().saturating_add(wanted) > self.options.lanes_max {
                 // It stays, and is held, until lanes have gone.
-                let unplaced = self.unplaced.get_mut(&key);
-                if unplaced.is_some_and(|one| !std::mem::replace(&mut one.is_over_limit, true)) {
+                if self.unplaced.handle_over_limit(key) {
                     self.link.warnings.reach(now, Limit::Partitions);
                 }
                 continue;
@@ -178,9 +152,8 @@ impl Mirror {
             if lanes < partition_count && !key.is_retry() {
                 self.link.warnings.reach(now, Limit::TargetPartitions);
             }
-            self.unplaced_filled.remove(&key);
-            if let Some(unplaced) = self.unplaced.remove(&key) {
-                self.add_lanes(now, key, &unplaced.start, lanes);
+            if let Some(start) = self.unplaced.take(key) {
+                self.add_lanes(now, key, &start, lanes);
             }
         }
     }
@@ -248,7 +221,7 @@ impl Mirror {
     fn mark(&mut self, now: &Now, lane: &mut Lane) {
         let keep = self.options.keep;
         if lane.marks.advance(now, keep, lane.progress.cursor) {
-            self.outputs.push_back(Output::Note {
+            self.outbox.push(Output::Note {
                 key: StateKey::Marks(self.options.name.clone(), lane.key).encode(),
                 value: lane.marks.encode(now),
             });
@@ -263,7 +236,7 @@ impl Mirror {
         let text = format!("{} {sentence}", code.name()).trim().to_owned();
         lane.last_fault = Some(Fault::of_response(text, code, Right::Write));
         self.warn_of_fault(now, lane);
-        self.due.insert(lane.key);
+        self.queues.wake(lane.key);
         if matches!(verdict, Verdict::Relocate | Verdict::Check) {
             // The leader may have changed, and changed back, on the same connection.
             lane.receipt_state.confirmed_on = None;
@@ -273,19 +246,19 @@ impl Mirror {
                 lane.retry_later(now, &mut self.random);
                 lane.forgive();
                 lane.repeat_check_if_in_doubt(now);
-                self.counters.retries += 1;
+                self.statistics.count_retry();
             }
             Verdict::Relocate => {
                 lane.retry_later(now, &mut self.random);
                 self.link.metadata.mark_stale(&lane.target_topic);
                 lane.forgive();
                 lane.enter_placing();
-                self.counters.retries += 1;
+                self.statistics.count_retry();
             }
             Verdict::Check | Verdict::Overtaken | Verdict::Unsure => {
                 lane.retry_later(now, &mut self.random);
                 lane.checks += u32::from(is_about_the_producer(code));
-                self.counters.tail_checks += 1;
+                self.statistics.count_tail_check();
                 lane.begin_check(now);
             }
             Verdict::Codec => {
@@ -297,7 +270,7 @@ impl Mirror {
             Verdict::Untimely | Verdict::Narrow if lane.is_in_doubt() => lane.recut_after_check(),
             Verdict::Untimely => {
                 self.handle_invalid_timestamp(now, lane, &format!("{} {sentence}", code.name()));
-                self.counters.retries += 1;
+                self.statistics.count_retry();
                 lane.recut(now);
             }
             Verdict::Narrow => {
@@ -330,7 +303,7 @@ impl Mirror {
 
     /// The centre refuses the codec: the next one is tried, or the lane waits.
     fn fall_back(&mut self, now: &Now, lane: &mut Lane) {
-        self.counters.retries += 1;
+        self.statistics.count_retry();
         let Some((refused, next)) = lane.fall_back(now) else {
             return lane.retry_later(now, &mut self.random);
         };
@@ -362,7 +335,7 @@ impl Mirror {
         let Some(batch) = lane.poll_dead_letter(now) else {
             return;
         };
-        self.outputs.push_back(Output::DeadLetter {
+        self.outbox.push(Output::DeadLetter {
             lane: lane.key,
             topic: lane.topic.clone(),
             batch,
@@ -376,7 +349,7 @@ impl Mirror {
         if lane.reading.is_some() || must_wait || is_probing || lane.must_recut {
             return;
         }
-        if self.timing.held.contains(&lane.key) {
+        if self.time.is_held(lane.key) {
             return;
         }
         lane.adaptations.refused_times.expire(now);
@@ -403,16 +376,17 @@ impl Mirror {
     }
 
     pub(super) fn queue_for_read(&mut self, has_batch: bool, key: LaneKey) {
-        // Waiting for one of the few read slots is no lack of memory.
-        if self.crowded.push(has_batch, key) && self.reads == 0 {
-            self.link.warnings.reach(&self.last_now, Limit::BatchMemory);
+        if self.reads.enqueue(has_batch, key) {
+            self.link
+                .warnings
+                .reach(self.time.last_input(), Limit::BatchMemory);
         }
     }
 
     /// Takes a slot for the lane's `reading`, and requests its first read.
     pub(super) fn request_read(&mut self, lane: &Lane) {
         let Some(reading) = lane.reading else { return };
-        self.reads += 1;
+        self.reads.acquire();
         let bytes_max = match reading.is_rebuild || self.needs_large_reads(lane) {
             true => READ_BYTES_MAX,
             false => self
@@ -420,7 +394,7 @@ impl Mirror {
                 .record_bytes
                 .min(FIRST_READ_BYTES_MAX),
         };
-        self.outputs.push_back(Output::Read {
+        self.outbox.push(Output::Read {
             lane: lane.key,
             // What is gone is found out by what comes.
             first_offset: reading.first_offset.max(lane.log_start_offset),
@@ -444,22 +418,22 @@ impl Mirror {
 
     /// Whether another read fits. `unindexed_bytes` are those of the lane that is being driven.
     pub(super) fn may_read(&self, has_batch: bool, unindexed_bytes: usize) -> bool {
-        let kept = self.kept_bytes() + unindexed_bytes;
-        let most = self.options.kept_bytes_max;
-        let limit = match has_batch {
-            true => most.saturating_mul(4).div_euclid(5),
-            false => most,
-        };
-        // Reads under way become batches, and so will this one.
-        let coming = (self.reads + 1).saturating_mul(self.batch_bytes_max());
-        let is_alone = kept == 0 && self.reads == 0;
-        let has_slot = self.reads < READS_MAX || planted!(IgnoresReadLimit);
-        has_slot && (is_alone || kept.saturating_add(coming) <= limit)
+        let mut memory = self.batch_memory();
+        memory.kept_bytes += unindexed_bytes;
+        self.reads.admits(has_batch, memory)
+    }
+
+    pub(super) fn batch_memory(&self) -> BatchMemory {
+        BatchMemory {
+            kept_bytes: self.kept_bytes(),
+            kept_bytes_max: self.options.kept_bytes_max,
+            batch_bytes_max: self.batch_bytes_max(),
+        }
     }
 
     /// A read waits for a download. Other lanes get its slot until [`Mirror::resume_read`].
     pub fn suspend_read(&mut self, now: &Now) {
-        self.reads = self.reads.saturating_sub(1);
+        self.reads.suspend();
         self.drive(now);
     }
 
@@ -472,10 +446,10 @@ impl Mirror {
         self.refresh();
         let has_slot = self.may_read(has_batch, 0);
         if has_slot {
-            self.reads += 1;
+            self.reads.acquire();
         } else {
             self.release_readers(key, |_, _, _| {});
-            self.crowded.push(has_batch, key);
+            self.reads.enqueue(has_batch, key);
             self.refresh();
         }
         has_slot

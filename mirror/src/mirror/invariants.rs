@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mirror_policy::limits::READS_MAX;
 use mirror_policy::time::Now;
 use mirror_state::progress::LaneKey;
 
 use super::Mirror;
 use crate::lane::Lane;
-use crate::output::Output;
 use crate::purpose::Purpose;
 
 impl Mirror {
@@ -40,7 +38,8 @@ impl Mirror {
             lane.check_invariants(&offsets);
             self.check_driven(lane);
         }
-        self.check_outputs();
+        self.reads.check_invariants();
+        self.outbox.check_invariants();
         self.check_followers();
     }
 
@@ -60,46 +59,24 @@ impl Mirror {
     }
 
     fn check_driven(&self, lane: &Lane) {
-        if self.due.contains(&lane.key) {
+        if self.queues.is_due(lane.key) {
             return;
         }
         // A pause that has ended since the last timeout still has its timer.
         let now = Now {
-            monotonic: self.last_timeout,
-            ..self.last_now
+            monotonic: self.time.last_timeout(),
+            ..*self.time.last_input()
         };
         assert!(
             !lane.has_unstarted_write(&now),
             "[mirror driven] an intent is not being written: {lane:?}"
         );
-        let can_send = !self.was_shut && lane.next_to_send(&now).is_some();
+        let can_send = lane.next_to_send(&now).is_some();
         if let Some(leader) = self.leader_of(lane).filter(|_| can_send) {
-            let queue = self.ready.0.get(&leader);
             assert!(
-                queue.is_some_and(|queue| queue.contains(&(lane.priority, lane.key))),
+                !self.queues.has_overlooked(lane, &leader),
                 "[mirror driven] a batch is not queued for {leader:?}: {lane:?}"
             );
-        }
-    }
-
-    fn check_outputs(&self) {
-        assert!(
-            self.reads <= READS_MAX,
-            "[mirror outputs] {} reads are in progress",
-            self.reads
-        );
-        let mut seen = Vec::new();
-        for output in &self.outputs {
-            if let Output::Read { lane, .. }
-            | Output::DeadLetter { lane, .. }
-            | Output::Write {
-                lane: Some(lane), ..
-            } = output
-            {
-                let kind = (*lane, std::mem::discriminant(output));
-                assert!(!seen.contains(&kind), "[mirror outputs] twice: {output:?}");
-                seen.push(kind);
-            }
         }
     }
 }

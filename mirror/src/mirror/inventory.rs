@@ -41,7 +41,7 @@ impl Mirror {
         Plan {
             source: (key.topic_id.0, key.partition),
             target_topic: self.target_of(topic),
-            is_checking: self.idle_checks.is_open() && lanes.clone().any(Lane::is_unconfirmed),
+            is_checking: self.checks.is_in_round() && lanes.clone().any(Lane::is_unconfirmed),
             revision: self.revision(key),
             lanes: lanes.map(plan).collect(),
             ..Plan::default()
@@ -72,7 +72,7 @@ impl Mirror {
                     receipts.add_lost(offsets.start.max(0)..offsets.end.min(cursor));
                 }
             });
-            self.due.insert(*key);
+            self.queues.wake(*key);
         }
         self.drive(now);
     }
@@ -94,7 +94,7 @@ impl Mirror {
         let batching = Batching {
             centre: centre.to_owned(),
             lane: None,
-            ..self.batching(lane, None, &self.last_now)
+            ..self.batching(lane, None, self.time.last_input())
         };
         let mut runs: Vec<(Range<i64>, Class)> = Vec::new();
         let next_offset = visit_stored(pieces, offsets, |batch, offsets, record| {

@@ -59,7 +59,7 @@ impl Mirror {
             if lane.outstanding() > 0 {
                 return;
             }
-            self.counters.tail_checks += 1;
+            self.statistics.count_tail_check();
             lane.begin_check(now);
             self.ask_tail(now, lane);
         } else {
@@ -163,7 +163,7 @@ impl Mirror {
             return;
         }
         let Some(id) = self.link.any_connection(now) else {
-            self.blocked.push(None, lane.key);
+            self.queues.block(None, lane.key);
             return;
         };
         let request = InitProducerIdRequest {
@@ -176,7 +176,7 @@ impl Mirror {
         match self.link.send(now, id, &request, purpose) {
             Ok(()) => lane.is_asking = true,
             Err(SendFault::Busy) => {
-                self.blocked.push(Some(id), lane.key);
+                self.queues.block(Some(id), lane.key);
             }
             Err(SendFault::Unsupported) => {
                 lane.last_fault = Some("the centre does not support InitProducerId".into());
@@ -198,11 +198,11 @@ impl Mirror {
         match self.ask_offset(now, (id, target), LATEST, Purpose::ListOffsets(lane.key)) {
             Ok(()) => lane.is_asking = true,
             Err(SendFault::Busy) => {
-                self.blocked.push(Some(id), lane.key);
+                self.queues.block(Some(id), lane.key);
             }
             Err(SendFault::Unsupported) => {
                 lane.progress.acknowledged_offset = Some(-1);
-                self.due.insert(lane.key);
+                self.queues.wake(lane.key);
             }
         }
     }
@@ -296,9 +296,9 @@ impl Mirror {
             return;
         }
         let has_batches = !lane.has_landed();
-        let budget = &self.scan_budget;
+        let checks = &self.checks;
         if matches!(tail.question, Question::Fetch(_))
-            && !budget.allows(target.fingerprint(), tail.others_bytes, has_batches)
+            && !checks.allows_scan(target.fingerprint(), tail.others_bytes, has_batches)
         {
             return self.abandon_scan(now, lane);
         }
@@ -321,7 +321,7 @@ impl Mirror {
         match sent {
             Ok(()) => tail.is_asked = true,
             Err(SendFault::Busy) => {
-                self.blocked.push(Some(id), lane.key);
+                self.queues.block(Some(id), lane.key);
             }
             Err(SendFault::Unsupported) => {
                 match tail.question {
@@ -330,7 +330,7 @@ impl Mirror {
                         self.handle_found(now, lane, Ok(Some(Landed::Unknown)));
                     }
                 }
-                self.due.insert(lane.key);
+                self.queues.wake(lane.key);
             }
         }
     }
@@ -347,7 +347,7 @@ impl Mirror {
             self.link.warnings.warn(now, Kind::Partition, &text);
         }
         self.handle_found(now, lane, Ok(Some(Landed::Unknown)));
-        self.due.insert(lane.key);
+        self.queues.wake(lane.key);
     }
 
     pub(super) fn ask_describe(

@@ -30,19 +30,13 @@ impl Mirror {
     /// a transform must advance together instead, so its cache ends their batches.
     fn must_yield_slot(&self, lane: &Lane) -> bool {
         let shares_transform = lane.is_transformed && lane.progress.lanes > 1;
-        self.crowded.awaited().next().is_some() && !shares_transform
+        self.reads.is_contended() && !shares_transform
     }
 
     /// The bytes of records that suit the link, up to `expansion` times the base.
     fn record_bytes(&self, lane: &Lane, expansion: usize) -> usize {
-        let uncompressed = |link_bytes: u64| {
-            let link_bytes = usize::try_from(link_bytes).unwrap_or(usize::MAX);
-            link_bytes.saturating_mul(lane.density)
-        };
-        uncompressed(self.pace.large_batch_bytes())
-            .clamp(self.base_bytes(), self.base_bytes() * expansion)
-            .min(uncompressed(self.pace.bytes_max()))
-            .min(self.schedule.batch_bytes_max())
+        let wanted = self.base_bytes()..=self.base_bytes() * expansion;
+        self.traffic.record_bytes(lane, wanted)
     }
 
     /// Whether batches would exceed the base if the target allowed that.
@@ -78,7 +72,7 @@ impl Mirror {
         let own = (lanes > 1).then_some((lane.key.lane, lanes));
         let first_offset = lane.first_unread();
         // What an earlier process wrote knows another clock: a batch holds one or the other.
-        let corrections = &self.clocks.own.corrections;
+        let corrections = &self.time.own_clock().corrections;
         let is_own = corrections.unset_shift_ms == 0 || first_offset >= lane.own_offset;
         let records_max = lane.adaptations.records_max().unwrap_or(usize::MAX);
         let base = Batching {
@@ -97,15 +91,15 @@ impl Mirror {
             limits: Some(self.size_limits(lane)),
             records_max: records_max.min(BATCH_RECORDS_MAX),
             lane: own,
-            timestamps: Timestamps::at(&self.clocks.corrected(now)),
+            timestamps: Timestamps::at(&self.time.corrected(now)),
             refused_times: lane.adaptations.refused_times.clone(),
-            ends_before_pending: intent.is_none() && !self.timing.wait.is_over(),
+            ends_before_pending: intent.is_none() && self.time.may_await_evidence(),
             corrections: corrections.clone(),
             confirmed_now_ms: self
-                .clocks
-                .own
+                .time
+                .own_clock()
                 .is_confirmed
-                .then(|| self.clocks.corrected(now).wall_ms),
+                .then(|| self.time.corrected(now).wall_ms),
             shift_ms: if is_own {
                 corrections.unset_shift_ms
             } else {

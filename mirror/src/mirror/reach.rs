@@ -52,6 +52,6 @@ impl Mirror {
     /// False during a pause, outside the windows, and when the month's bytes are used up.
     #[must_use]
     pub fn may_connect(&self, now: &Now) -> bool {
-        !self.is_paused && !self.is_stopping && self.schedule.shut_until(now).is_none()
+        self.traffic.may_connect(now)
     }
 }

@@ -13,10 +13,7 @@ impl Mirror {
     /// Everything that an operator may want to know.
     #[must_use]
     pub fn status(&self) -> MirrorStatus {
-        let mut counters = self.counters;
-        counters.sent_bytes = self.link.sent_bytes;
-        counters.received_bytes = self.link.received_bytes;
-        counters.connects = self.link.connects;
+        let (month_bytes, others_month_bytes) = self.traffic.month_bytes();
         let link_fault = self.link.last_fault.clone().filter(|_| self.needs_link());
         MirrorStatus {
             name: self.options.name.clone(),
@@ -25,14 +22,14 @@ impl Mirror {
             link_fault: link_fault.or_else(|| self.first_fault()),
             next_attempt_at: self.next_attempt_at(),
             limits_reached: self.link.warnings.limits_reached.clone(),
-            counters,
-            missing_records: self.deleted_records,
-            month_bytes: self.schedule.usage().bytes,
-            others_month_bytes: self.schedule.others_bytes,
+            counters: self.statistics.counters(&self.link),
+            missing_records: self.statistics.deleted_records(),
+            month_bytes,
+            others_month_bytes,
             lanes: self
                 .lanes
                 .values()
-                .map(|lane| lane_status(lane, &self.last_now))
+                .map(|lane| lane_status(lane, self.time.last_input()))
                 .collect(),
         }
     }
@@ -40,35 +37,25 @@ impl Mirror {
     /// The records that the centre has acknowledged since the start, of topics with this priority.
     #[must_use]
     pub fn forwarded_records(&self, priority: u8) -> u64 {
-        self.records_by_priority
-            .get(&priority)
-            .copied()
-            .unwrap_or(0)
-    }
-
-    pub(super) fn count_forwarded(&mut self, priority: u8, records: u64) {
-        self.counters.records += records;
-        *self.records_by_priority.entry(priority).or_default() += records;
+        self.statistics.forwarded_records(priority)
     }
 
     /// The offsets that were delivered or skipped since the last call. Every gap is among them
     /// before its `_gap` header is sent.
     pub fn poll_outcomes(&mut self) -> crate::Outcomes {
-        std::mem::take(&mut self.outcomes)
+        self.outbox.take_outcomes()
     }
 
     pub(super) fn collect_outcomes(&mut self, lane: &mut Lane) {
-        self.timing.marked_count += std::mem::take(&mut lane.marked_count);
-        for (outcome, offsets) in lane.outcomes.drain(..) {
-            self.outcomes.push(lane.key.source, outcome, offsets);
-        }
+        self.time.collect_marked(lane);
+        self.outbox.collect_outcomes(lane);
     }
 
     pub(super) fn link_state(&self) -> LinkState {
-        if self.is_paused {
+        if self.traffic.is_paused() {
             return LinkState::Paused;
         }
-        let is_shut = self.schedule.shut_until(&self.last_now).is_some();
+        let is_shut = self.traffic.shut_until(self.time.last_input()).is_some();
         match self.is_wanted() {
             true if is_shut => LinkState::Waiting,
             _ if self.link.is_up() => LinkState::Up,
@@ -80,9 +67,9 @@ impl Mirror {
 
     fn next_attempt_at(&self) -> Option<Duration> {
         match self.link_state() {
-            LinkState::Waiting => self.schedule.opens_at(&self.last_now),
+            LinkState::Waiting => self.traffic.opens_at(self.time.last_input()),
             LinkState::Down if self.is_wanted() => {
-                Some(self.link.next_attempt_at(self.last_now.monotonic))
+                Some(self.link.next_attempt_at(self.time.last_input().monotonic))
             }
             LinkState::Down
             | LinkState::Connecting
@@ -94,15 +81,14 @@ impl Mirror {
 
     /// False on a node that has handed all its partitions over: its missing uplink is no fault.
     fn needs_link(&self) -> bool {
-        let has_sources = !self.lanes.is_empty() || !self.unplaced.is_empty();
-        has_sources || self.heartbeat.is_pending() || self.queries.wants_link()
+        self.lane_count() > 0 || self.services.depends_on_link()
     }
 
     /// Why some partition does not advance although the link works.
     fn first_fault(&self) -> Option<String> {
         let mut waiting = self.lanes.values().filter(|lane| lane.is_lagging());
         waiting.find_map(|lane| {
-            let fault = lane.reported_fault(&self.last_now)?;
+            let fault = lane.reported_fault(self.time.last_input())?;
             Some(format!("{}: {fault}", lane.topic))
         })
     }

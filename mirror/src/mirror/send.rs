@@ -1,41 +1,27 @@
 //! Which batches leave next.
 //!
-//! Invariants        1. lower priority numbers first; every [`LOWEST_PRIORITY_TURN`]th request
+//! Invariants        1. lower priority numbers first; every `LOWEST_PRIORITY_TURN`th request
 //!                   begins with the highest number, so that it does not starve. 2. lanes of one
 //!                   priority take turns. 3. a request has one batch of a lane and one of a target
 //!                   partition. 4. what is not urgent waits until what is on the link has
 //!                   nearly passed, and until it fits the bound of a broker that throttles.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use bytes::Bytes;
 use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 use mirror_client::{ConnectionId, RequestKind, SendFault};
 use mirror_policy::brokers::Address;
-use mirror_policy::limits::{
-    LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX, REQUEST_LANES_MAX,
-};
+use mirror_policy::limits::{PRODUCE_TIMEOUT, REQUEST_LANES_MAX};
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Limit;
-use mirror_state::SourceKey;
 use mirror_state::progress::LaneKey;
 
 use super::Mirror;
 use crate::lane::{Lane, Probe};
 use crate::purpose::Purpose;
 use crate::schedule::Gate;
-
-/// Above the key of every lane.
-const LAST_KEY: LaneKey = LaneKey {
-    source: SourceKey {
-        topic_id: Uuid([u8::MAX; 16]),
-        partition: i32::MAX,
-    },
-    lane: i32::MAX,
-};
 
 /// One batch on its way into a request.
 struct Load {
@@ -61,7 +47,7 @@ impl Mirror {
             if !self.send_loads(now, connection, loads) {
                 return;
             }
-            if self.options.rate_bytes_per_second.is_some() && !self.ready.0.is_empty() {
+            if self.options.rate_bytes_per_second.is_some() && self.queues.has_ready() {
                 self.link.warnings.reach(now, Limit::Rate);
             }
         }
@@ -69,7 +55,7 @@ impl Mirror {
 
     /// Whether a batch may leave now, by the schedule.
     pub(super) fn gate(&self, now: &Now) -> Gate {
-        self.schedule.gate(now)
+        self.traffic.gate(now)
     }
 
     /// Sends the empty Produce request that precedes a batch with which connections were lost, or
@@ -109,44 +95,15 @@ impl Mirror {
         ) {
             Ok(()) => lane.probe = Probe::Sent,
             Err(SendFault::Busy) => {
-                self.blocked.push(Some(connection), lane.key);
+                self.queues.block(Some(connection), lane.key);
             }
             Err(SendFault::Unsupported) => {}
         }
     }
 
-    /// For each leader and priority: the first ready lane, and the one after the last sender.
-    fn candidates(&self) -> Vec<(u8, LaneKey)> {
-        let mut found = Vec::new();
-        for ready in self.ready.0.values() {
-            let after = |entry: (u8, LaneKey)| {
-                ready
-                    .range((Bound::Excluded(entry), Bound::Unbounded))
-                    .next()
-            };
-            for first in std::iter::successors(ready.first(), |one| after((one.0, LAST_KEY))) {
-                found.push(*first);
-                found.extend(self.last_sent.and_then(|last| after((first.0, last))));
-            }
-        }
-        found.sort_unstable();
-        found.dedup();
-        found
-    }
-
     /// The lane whose turn it is, among those whose connection takes a request.
     fn pick(&mut self, now: &Now) -> Option<(LaneKey, Address, ConnectionId)> {
-        let mut order = self.candidates();
-        let last = self.last_sent;
-        // Within one priority those behind the last one come first.
-        order.stable_sort_by_key(|(priority, key)| {
-            (*priority, last.is_some_and(|last| *key <= last))
-        });
-        if self.turns.wrapping_add(1).checked_rem(LOWEST_PRIORITY_TURN) == Some(0) {
-            let lowest = order.last().map(|(priority, _)| *priority);
-            order.stable_sort_by_key(|(priority, _)| Some(*priority) != lowest);
-        }
-        for (_, key) in order {
+        for key in self.queues.send_order() {
             let address = self.lanes.get(&key).and_then(|lane| self.leader_of(lane));
             let Some(address) = address else { continue };
             let is_paced =
@@ -155,8 +112,7 @@ impl Mirror {
             if is_paced || self.lanes.get(&key).is_some_and(awaits_cut) {
                 continue;
             }
-            let may_wait = !self.is_urgent(key) && !self.pace.is_clear();
-            if may_wait && !self.pace.has_room(self.next_bytes(now, key)) {
+            if !self.is_urgent(key) && !self.traffic.admits_first_batch(self.next_bytes(now, key)) {
                 continue;
             }
             let Some(connection) = self.link.connection_to(now, &address) else {
@@ -175,8 +131,8 @@ impl Mirror {
 
     /// Whether it does not wait for what is on the link.
     fn is_urgent(&self, key: LaneKey) -> bool {
-        let is_first = self.lanes.get(&key).is_some_and(|lane| lane.priority == 0);
-        self.pace.has_priorities && is_first
+        let lane = self.lanes.get(&key);
+        lane.is_some_and(|lane| self.traffic.is_urgent(lane))
     }
 
     /// Bytes of the batch that a lane sends next.
@@ -197,11 +153,8 @@ impl Mirror {
         let mut loads = Vec::new();
         let mut partitions = BTreeSet::new();
         let mut bytes = 0;
-        let bytes_max = REQUEST_BYTES_MAX
-            .min(self.schedule.batch_bytes_max())
-            .min(self.centre_limits.unanswered_bytes_max(address));
-        let ready = self.ready.0.get(address).into_iter().flatten();
-        let others = ready.take(REQUEST_LANES_MAX).map(|(_, key)| *key);
+        let bytes_max = self.traffic.request_bytes_max(address);
+        let others = self.queues.ready_for(address).take(REQUEST_LANES_MAX);
         for key in [first]
             .into_iter()
             .chain(others.filter(|key| *key != first))
@@ -217,7 +170,7 @@ impl Mirror {
             let passes = !load.is_resend
                 && all <= bytes_max
                 && (self.is_urgent(key)
-                    || (self.fits_quota(address, all) && self.pace.has_room(all)));
+                    || (self.fits_quota(address, all) && self.traffic.admits_request(all)));
             if (loads.is_empty() || passes)
                 && partitions.insert((load.topic.clone(), load.partition))
             {
@@ -264,7 +217,7 @@ impl Mirror {
         let batches = loads.iter().map(|load| (load.key, load.first_offset));
         let bytes = loads.iter().map(|load| load.bytes.len()).sum::<usize>();
         let load = self
-            .pace
+            .traffic
             .handle_sent(now, u64::try_from(bytes).unwrap_or(0));
         let purpose = Purpose::Produce(batches.collect(), load);
         let before = self.link.sent_bytes;
@@ -272,28 +225,27 @@ impl Mirror {
         let kind = RequestKind::Records(load.expected_time);
         let sent = self.link.send_as(now, connection, &request, purpose, kind);
         if sent.is_err() {
-            self.pace.handle_lost(load);
+            self.traffic.handle_lost(load);
             return false;
         }
         let sent_bytes = self.link.sent_bytes - before;
-        self.schedule.spend(now, sent_bytes);
+        self.traffic.spend(now, sent_bytes);
         let mut lanes = loads.iter().filter_map(|load| self.lanes.get(&load.key));
         if lanes.any(|lane| lane.refused.losses > 0) {
             self.link.allow_slow_request(now, connection, sent_bytes);
         }
         // The next request must see what this one has used.
         self.settle_usage(now);
-        self.turns = self.turns.wrapping_add(1);
-        self.last_sent = loads.first().map(|load| load.key);
+        self.queues.handle_sent(loads.first().map(|load| load.key));
         drop(request);
         for load in loads {
             if let Some(lane) = self.lanes.get_mut(&load.key) {
                 lane.handle_sent(load.place);
                 if lane.next_to_send(now).is_none() {
-                    self.ready.set((lane.priority, load.key), None);
+                    self.queues.set_ready(lane, None);
                 }
                 // The next batch may be read while this one is under way.
-                self.due.insert(load.key);
+                self.queues.wake(load.key);
             }
         }
         true

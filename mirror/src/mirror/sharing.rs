@@ -25,7 +25,7 @@ use crate::lane::{Lane, Position};
 impl Mirror {
     /// Starts the reads of a source's ready lanes, once all its due lanes have been driven.
     pub(super) fn start_shared_reads(&mut self, now: &Now, source: SourceKey) {
-        if self.due.range(lanes_of(source)).next().is_some() {
+        if self.queues.has_due_lane(source) {
             return;
         }
         let mut groups: BTreeMap<Position, Vec<LaneKey>> = BTreeMap::new();
@@ -46,7 +46,8 @@ impl Mirror {
             let offsets = (self.sharing_lanes(source)).map(|lane| lane.position().first_offset);
             let ahead = offsets.filter(|offset| has_backlog && *offset > position.first_offset);
             let end_offset = ahead.min().unwrap_or(i64::MAX);
-            self.due.extend(group.get(SHARED_READ_LANES_MAX));
+            self.queues
+                .wake_each(group.get(SHARED_READ_LANES_MAX).copied());
             group.truncate(SHARED_READ_LANES_MAX);
             self.start_group(&group, end_offset);
         }
@@ -165,11 +166,8 @@ impl Mirror {
         self.refresh();
         let lane = self.lanes.get(&key);
         let is_compressible = lane.is_some_and(|lane| lane.sharing.is_compressible);
-        let is_double = lane.is_some_and(Lane::has_backlog)
-            && self.crowded.awaited().next().is_none()
-            && self.may_read(true, 0)
-            && self.double_reads.insert(key);
-        self.reads += usize::from(is_double);
+        let memory = self.batch_memory();
+        let is_double = lane.is_some_and(Lane::has_backlog) && self.reads.try_double(key, memory);
         SharedLimit {
             batch_bytes: self.batch_bytes_max() << usize::from(is_double),
             density: 1 + usize::from(is_compressible),

@@ -6,7 +6,6 @@ use mirror_policy::warnings::{Kind, Limit};
 use mirror_state::SourceKey;
 use mirror_state::progress::{LaneKey, Progress};
 
-use super::unplaced::Unplaced;
 use super::{Mirror, SourceStart, lanes_of};
 use crate::lane::{Lane, Linger};
 use crate::options::PartitionMapping;
@@ -48,7 +47,7 @@ impl Mirror {
         {
             self.link.clusters.expect(&target.cluster_id);
         }
-        self.pace.has_priorities |= start.priority > 0;
+        self.traffic.add_priority(start.priority);
         let known = start.lanes();
         // Dead letters go to any partition of the target, so a retry has a lane for each.
         let mapping = match key.is_retry() {
@@ -57,17 +56,15 @@ impl Mirror {
         };
         match (known, mapping) {
             (Some(lanes), mapping) => {
-                self.keeps_mappings |=
-                    !key.is_retry() && !self.options.rekeys && start.keeps_mapping(mapping, &key);
+                if !key.is_retry() && !self.options.rekeys && start.keeps_mapping(mapping, &key) {
+                    self.statistics.note_kept_mapping();
+                }
                 self.add_lanes(now, key, &start, lanes);
             }
             (None, PartitionMapping::Sticky | PartitionMapping::Preserve) => {
                 self.add_lanes(now, key, &start, 1);
             }
-            (None, PartitionMapping::Key) => {
-                self.unplaced.insert(key, Unplaced::new(start));
-                self.unplaced_due.insert(key);
-            }
+            (None, PartitionMapping::Key) => self.unplaced.insert(key, start),
         }
         for key in Vec::from_iter(self.lanes.range(lanes_of(key)).map(|(key, _)| *key)) {
             self.with_lane(key, |mirror, lane| {
@@ -134,7 +131,7 @@ impl Mirror {
                 lane.count_backlog(now, lane.waits_from());
             }
             self.lanes.insert(key, Box::new(lane));
-            self.due.insert(key);
+            self.queues.wake(key);
         }
     }
 
@@ -146,11 +143,8 @@ impl Mirror {
         log_start_offset: i64,
         high_watermark: i64,
     ) {
-        if let Some(unplaced) = self.unplaced.get_mut(&key) {
-            unplaced.start.log_start_offset = log_start_offset;
-            unplaced.start.high_watermark = high_watermark;
-            self.unplaced_due.insert(key);
-        }
+        self.unplaced
+            .handle_moved(key, log_start_offset, high_watermark);
         let linger = self.options.linger;
         for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
             let missing = lane.unannounced();
@@ -163,17 +157,14 @@ impl Mirror {
                 );
                 self.link.warnings.warn(now, Kind::Gap, &text);
             }
-            self.due.insert(*key);
+            self.queues.wake(*key);
         }
         self.drive(now);
     }
 
     /// A source partition is gone, or led elsewhere.
     pub fn handle_source_removed(&mut self, now: &Now, key: SourceKey) {
-        self.unplaced.remove(&key);
-        self.unplaced_filled.remove(&key);
-        // It may have waited for these lanes.
-        self.unplaced_due.extend(self.unplaced_filled.first());
+        self.unplaced.handle_removed(key);
         let gone: Vec<LaneKey> = self
             .lanes
             .range(lanes_of(key))
@@ -181,11 +172,10 @@ impl Mirror {
             .collect();
         for lane in gone {
             if let Some(removed) = self.lanes.remove(&lane) {
-                self.ready.set((removed.priority, lane), None);
-                self.targets.remove(&removed.target_topic);
+                self.queues.remove(&removed);
+                self.checks.handle_lane_removed(&removed);
             }
-            self.due.remove(&lane);
-            self.unrecoverable.remove(&lane);
+            self.outbox.forget_unrecoverable(lane);
         }
         self.drive(now);
     }

@@ -12,8 +12,7 @@ use crate::lane::Lane;
 impl Mirror {
     /// Sends nothing more, and stores the progress as the outstanding responses arrive.
     pub fn begin_stop(&mut self, now: &Now) {
-        self.is_stopping = true;
-        self.schedule.is_flushing = true;
+        self.traffic.begin_stop();
         self.wake_all();
         self.drive(now);
     }
@@ -22,13 +21,13 @@ impl Mirror {
     /// returns true, which says that the centre lacks some below `end_offset` and can get them.
     pub fn hasten(&mut self, now: &Now, source: SourceKey, end_offset: i64) -> bool {
         let keys = Vec::from_iter(self.lanes.range(lanes_of(source)).map(|(key, _)| *key));
-        let mut is_lacking = self.unplaced.contains_key(&source);
+        let mut is_lacking = self.unplaced.contains(source);
         for key in keys {
             self.with_lane(key, |_, lane| {
                 lane.linger_until = lane.linger_until.map(|until| until.min(now.monotonic));
                 is_lacking |= lane.waits_from() < end_offset;
             });
-            self.due.insert(key);
+            self.queues.wake(key);
         }
         self.drive(now);
         is_lacking && self.may_connect(now) && self.link_state() != LinkState::Down

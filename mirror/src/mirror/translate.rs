@@ -73,7 +73,7 @@ impl Mirror {
     }
 
     fn discard_waiting(&mut self, now: &Now, lanes: Vec<LaneKey>) {
-        self.draft_generation += 1;
+        self.reads.invalidate_drafts();
         for key in lanes {
             if let Some(lane) = self.lanes.get_mut(&key) {
                 let waiting = lane
@@ -82,7 +82,7 @@ impl Mirror {
                     .filter(|one| one.state == BatchState::Waiting);
                 waiting.for_each(|batch| batch.bytes = None);
             }
-            self.due.insert(key);
+            self.queues.wake(key);
         }
         self.drive(now);
     }
@@ -183,7 +183,7 @@ impl Mirror {
     pub fn handle_mapping(&mut self, now: &Now, wanted: Wanted, stored: Option<&[u8]>) {
         match stored.map(|value| Mapping::decode(value).filter(|one| one.centre == wanted.centre)) {
             Some(Some(mapping)) => self.use_mapping(now, wanted, mapping.remote_id),
-            Some(None) if self.is_paused || self.closed_until(now).is_some() => {
+            Some(None) if self.traffic.is_paused() || self.closed_until(now).is_some() => {
                 self.fail(now, wanted, "the link may not be used now", RETRY_PAUSE);
             }
             Some(None) => self
@@ -246,7 +246,8 @@ impl Mirror {
     }
 
     fn wake_lanes(&mut self, now: &Now) {
-        self.due.append(&mut self.schemas.waiting);
+        self.queues
+            .wake_each(std::mem::take(&mut self.schemas.waiting));
         self.drive(now);
     }
 }

@@ -3,9 +3,8 @@
 //! An input drives the lanes that it concerns, and as many queued ones as it has freed resources
 //! for. Only a change of the connections or the metadata drives all of them.
 
-use mirror_client::ConnectionId;
-use mirror_client::indexed::{Queues, Summary};
-use mirror_policy::limits::{LONG_LINGER, STARTS_PER_PRODUCE};
+use mirror_client::indexed::Summary;
+use mirror_policy::limits::LONG_LINGER;
 use mirror_policy::time::Now;
 use mirror_state::progress::LaneKey;
 
@@ -30,9 +29,9 @@ impl Mirror {
     /// Brings the index up to date.
     pub(super) fn refresh(&mut self) {
         self.lanes.refresh(|lane| {
-            let is_active = !is_resting(&self.last_now, &self.options, lane);
+            let is_active = !is_resting(self.time.last_input(), &self.options, lane);
             Summary {
-                timer: lane.poll_timeout(self.last_timeout, self.options.keep),
+                timer: lane.poll_timeout(self.time.last_timeout(), self.options.keep),
                 kept_bytes: lane.kept_bytes(),
                 flags: [
                     (is_active && lane.wants_link()) || lane.must_identify_centre,
@@ -45,40 +44,20 @@ impl Mirror {
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.blocked = Queues::default();
-        self.due.extend(self.lanes.keys().copied());
-        self.unplaced_due.extend(self.unplaced.keys().copied());
+        self.queues.wake_all(self.lanes.keys().copied());
+        self.unplaced.wake_all();
     }
 
     /// The next lane to drive.
     pub(super) fn next_due(&mut self, now: &Now) -> Option<LaneKey> {
-        let readable = self
-            .crowded
-            .awaited()
-            .find(|has_batch| self.may_read(*has_batch, 0));
-        if let Some(has_batch) = readable {
-            return self.crowded.pop(has_batch);
-        }
-        if let Some(key) = self.due.pop_first() {
+        let admitted = self.reads.pop_admitted(self.batch_memory());
+        if let Some(key) = admitted.or_else(|| self.queues.pop_due()) {
             return Some(key);
         }
-        // Batches and the requests of starting lanes take turns on a full connection.
-        if self.blocked.awaited().any(|one| self.takes_request(one)) {
-            self.unblocked = self.unblocked.wrapping_add(1);
-            if self.unblocked.is_multiple_of(STARTS_PER_PRODUCE) {
-                self.pump(now);
-            }
+        if self.queues.count_unblocking(&self.link) {
+            self.pump(now);
         }
-        let free = self
-            .blocked
-            .awaited()
-            .find(|one| self.takes_request(*one))?;
-        self.blocked.pop(free)
-    }
-
-    fn takes_request(&self, connection: Option<ConnectionId>) -> bool {
-        let connection = connection.or_else(|| self.link.any_ready());
-        connection.is_some_and(|id| self.link.room(id) > 0)
+        self.queues.pop_unblocked(&self.link)
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kafka_lite::wall_clock::ClockTag;
 use mirror_client::fetched::listed_offset;
-use mirror_policy::expiry::{Arrival, Arrivals, CentreTime, OLD_MS, Retention};
+use mirror_policy::expiry::{Arrival, Arrivals, OLD_MS, Retention};
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
 use mirror_state::progress::{LaneKey, Target};
@@ -42,7 +42,7 @@ struct Watch {
 
 /// The state of all lanes.
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct ExpiryChecks {
+pub(super) struct ExpiryChecks {
     watches: BTreeMap<LaneKey, Watch>,
     due: BTreeSet<(Duration, LaneKey)>,
     /// By target topic: when a check needed its retention. An earlier value may be outdated.
@@ -50,11 +50,11 @@ pub(in crate::mirror) struct ExpiryChecks {
     /// Target topics that were checked for the unconfirmed time since the last loss.
     sampled: BTreeSet<String>,
     /// A request is outstanding. There is one at a time.
-    pub(in crate::mirror) is_sent: bool,
+    pub(super) is_sent: bool,
 }
 
 impl ExpiryChecks {
-    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
         self.due.first().map(|(at, _)| *at)
     }
 
@@ -72,16 +72,6 @@ impl ExpiryChecks {
 }
 
 impl Mirror {
-    fn centre_time(&self, now: &Now) -> CentreTime {
-        let own = &self.clocks.own;
-        let ahead_ms = own.ahead_of_centre_ms.unwrap_or(-own.shift_ms);
-        CentreTime {
-            monotonic: now.monotonic,
-            wall_ms: now.wall_ms.saturating_sub(ahead_ms),
-            is_confirmed: own.ahead_of_centre_ms.is_some() || !own.is_in_doubt,
-        }
-    }
-
     /// The centre has stored the batch in flight that begins at `first_offset`.
     pub(in crate::mirror) fn watch_arrival(
         &mut self,
@@ -90,11 +80,11 @@ impl Mirror {
         (base_offset, log_start_offset): (i64, Option<i64>),
     ) -> Option<()> {
         // Ages mean nothing before the caller has described the clock.
-        (self.clocks.own.tag != ClockTag::NONE && base_offset >= 0).then_some(())?;
-        let (time, progress) = (self.centre_time(now), &self.lanes.get(&key)?.progress);
+        (self.time.own_clock().tag != ClockTag::NONE && base_offset >= 0).then_some(())?;
+        let (time, progress) = (self.time.centre_time(now), &self.lanes.get(&key)?.progress);
         let mut intents = progress.in_flight.iter();
         let intent = intents.find(|intent| intent.first_offset == first_offset)?;
-        let (target, checks) = (progress.target.as_ref()?, &mut self.expiry);
+        let (target, checks) = (progress.target.as_ref()?, &mut self.checks.expiry);
         let arrival = Arrival {
             source_offsets: intent.first_offset..intent.end_offset,
             target_offset: base_offset.saturating_add(i64::from(intent.records) - 1),
@@ -121,22 +111,22 @@ impl Mirror {
     }
 
     fn retention(&self, now: &Now, topic: &str) -> Option<Retention> {
-        let needed_at = *self.expiry.needed_at.get(topic)?;
-        let settings = self.targets.settings(topic, needed_at)?;
+        let needed_at = *self.checks.expiry.needed_at.get(topic)?;
+        let settings = self.checks.targets.settings(topic, needed_at)?;
         (now.monotonic < needed_at + RETENTION_LIFETIME).then_some(settings.retention)
     }
 
     /// The target of a lane, while it is the one that its watch is about.
     fn watched_target(&self, key: LaneKey) -> Option<&Target> {
         let target = self.lanes.get(&key)?.progress.target.as_ref()?;
-        (self.expiry.watches.get(&key)?.target == target.fingerprint()).then_some(target)
+        (self.checks.expiry.watches.get(&key)?.target == target.fingerprint()).then_some(target)
     }
 
     /// Decides about the arrivals below the centre's log start, once its retention is known.
     fn judge_deletions(&mut self, now: &Now, key: LaneKey) -> Option<()> {
         let retention = self.retention(now, &self.watched_target(key)?.topic);
-        let time = self.centre_time(now);
-        let watch = self.expiry.watches.get_mut(&key)?;
+        let time = self.time.centre_time(now);
+        let watch = self.checks.expiry.watches.get_mut(&key)?;
         let (start, mut expired, mut is_undecided) = (watch.log_start_offset, Vec::new(), false);
         watch.arrivals.0.retain(|arrival| {
             if arrival.target_offset >= start || arrival.is_harmless(time) {
@@ -149,14 +139,14 @@ impl Mirror {
             retention.is_none()
         });
         if is_undecided && watch.check.is_none() {
-            self.expiry.schedule(now, key, CHECK_PAUSE.0);
-        } else if !expired.is_empty() && !self.expiry.sampled.is_empty() {
+            self.checks.expiry.schedule(now, key, CHECK_PAUSE.0);
+        } else if !expired.is_empty() && !self.checks.expiry.sampled.is_empty() {
             // The clock is wrong, so the lanes that were not in the sample have lost records too.
-            self.expiry.sampled.clear();
-            let watches = self.expiry.watches.iter();
+            self.checks.expiry.sampled.clear();
+            let watches = self.checks.expiry.watches.iter();
             let idle = watches.filter(|(_, watch)| watch.check.is_none());
             for key in Vec::from_iter(idle.map(|(key, _)| *key)) {
-                self.expiry.schedule(now, key, CHECK_PAUSE.0);
+                self.checks.expiry.schedule(now, key, CHECK_PAUSE.0);
             }
         }
         for offsets in expired {
@@ -170,7 +160,7 @@ impl Mirror {
             return;
         };
         lane.change_centre_lost(|receipts| receipts.add_lost(offsets.clone()));
-        self.due.insert(key);
+        self.queues.wake(key);
         let text = format!(
             "the centre has deleted records on arrival, because their timestamps are older than \
              its retention: some or all of offsets {} to {} of topic {}, partition {}; correct the \
@@ -186,24 +176,32 @@ impl Mirror {
 
     /// Sends the next check that is due.
     pub(in crate::mirror) fn pump_expiry_checks(&mut self, now: &Now) {
-        while !self.expiry.is_sent
-            && let Some(&(at, key)) = self.expiry.due.first()
+        while !self.checks.expiry.is_sent
+            && let Some(&(at, key)) = self.checks.expiry.due.first()
             && at <= now.monotonic
         {
-            self.expiry.due.pop_first();
-            let check = self.expiry.watches.get(&key).and_then(|watch| watch.check);
+            self.checks.expiry.due.pop_first();
+            let check = self
+                .checks
+                .expiry
+                .watches
+                .get(&key)
+                .and_then(|watch| watch.check);
             let pause = check.map_or(Duration::MAX, |(_, pause)| pause * 2);
             let must_continue = self.send_expiry_check(now, key).is_some();
             let pause = if must_continue { pause } else { Duration::MAX };
-            self.expiry.schedule(now, key, pause);
+            self.checks.expiry.schedule(now, key, pause);
         }
     }
 
     /// `None` if the lane needs no further check.
     fn send_expiry_check(&mut self, now: &Now, key: LaneKey) -> Option<()> {
-        let (target, time) = (self.watched_target(key)?.clone(), self.centre_time(now));
+        let (target, time) = (
+            self.watched_target(key)?.clone(),
+            self.time.centre_time(now),
+        );
         let retention = self.retention(now, &target.topic);
-        let mut arrivals = self.expiry.watches.get(&key)?.arrivals.0.iter();
+        let mut arrivals = self.checks.expiry.watches.get(&key)?.arrivals.0.iter();
         arrivals.find(|arrival| retention.is_none_or(|known| arrival.is_expired(time, known)))?;
         let leader = self.link.metadata.leader(&target.topic, target.partition);
         let connection = leader.and_then(|address| self.link.ready_connection(&address));
@@ -211,7 +209,7 @@ impl Mirror {
             return Some(());
         };
         if retention.is_none() {
-            let needed_at = &mut self.expiry.needed_at;
+            let needed_at = &mut self.checks.expiry.needed_at;
             needed_at.retain(|_, at| now.monotonic < *at + RETENTION_LIFETIME);
             let since = *needed_at
                 .entry(target.topic.clone())
@@ -220,14 +218,14 @@ impl Mirror {
         }
         // A broker responds in order, so the retention is known when the log start arrives.
         let sent = self.ask_offset(now, (id, &target), EARLIEST, Purpose::LogStart(key));
-        self.expiry.is_sent = sent.is_ok();
+        self.checks.expiry.is_sent = sent.is_ok();
         Some(())
     }
 
     pub(in crate::mirror) fn handle_log_start(&mut self, now: &Now, key: LaneKey, answer: &Answer) {
-        self.expiry.is_sent = false;
+        self.checks.expiry.is_sent = false;
         let start = (answer.read().ok()).and_then(|response| listed_offset(&response).ok());
-        if let Some((watch, start)) = self.expiry.watches.get_mut(&key).zip(start) {
+        if let Some((watch, start)) = self.checks.expiry.watches.get_mut(&key).zip(start) {
             watch.log_start_offset = start;
         }
         self.judge_deletions(now, key);

@@ -19,7 +19,7 @@ const MONTH: Duration = Duration::from_secs(31 * 86_400);
 
 /// The budget and the timers.
 #[derive(Debug)]
-pub(in crate::mirror) struct IdleChecks {
+pub(super) struct IdleChecks {
     time_per_byte: Duration,
     /// When the bytes so far are paid for.
     paid_at: Duration,
@@ -28,11 +28,11 @@ pub(in crate::mirror) struct IdleChecks {
     next_at: Duration,
     interval: Duration,
     /// Some lane may be unconfirmed.
-    pub(in crate::mirror) is_pending: bool,
+    pub(super) is_pending: bool,
 }
 
 impl IdleChecks {
-    pub(in crate::mirror) fn new(now: &Now, month_bytes_max: Option<u64>) -> Self {
+    pub(super) fn new(now: &Now, month_bytes_max: Option<u64>) -> Self {
         let share = month_bytes_max
             .unwrap_or(u64::MAX)
             .div_euclid(IDLE_CHECK_SHARE);
@@ -47,18 +47,18 @@ impl IdleChecks {
         }
     }
 
-    pub(in crate::mirror) const fn is_open(&self) -> bool {
+    pub(super) const fn is_open(&self) -> bool {
         self.open_until.is_some()
     }
 
     /// Starts a round whatever the budget, or extends the present one.
-    pub(in crate::mirror) fn open(&mut self, now: &Now) {
+    pub(super) fn open(&mut self, now: &Now) {
         self.open_until = Some(now.monotonic + IDLE_CHECK_PATIENCE);
         self.is_pending = true;
     }
 
     /// Counts bytes, if a round has caused them.
-    pub(in crate::mirror) fn charge(&mut self, now: &Now, bytes: u64) {
+    pub(super) fn charge(&mut self, now: &Now, bytes: u64) {
         if self.is_open() {
             let paid_at = self
                 .paid_at
@@ -69,7 +69,7 @@ impl IdleChecks {
     }
 
     /// A link that carries many records can afford more checks.
-    pub(in crate::mirror) fn handle_forwarded(&mut self, bytes: u64) {
+    pub(super) fn handle_forwarded(&mut self, bytes: u64) {
         let earned = self.price(bytes.div_euclid(IDLE_CHECK_SHARE));
         self.paid_at = self.paid_at.saturating_sub(earned);
     }
@@ -79,7 +79,7 @@ impl IdleChecks {
     }
 
     /// When the present round ends, or the next one may start.
-    pub(in crate::mirror) fn due_at(&self) -> Duration {
+    pub(super) fn due_at(&self) -> Duration {
         match self.open_until {
             Some(until) => until,
             None if self.is_pending => self.paid_at.saturating_sub(IDLE_CHECK_DEBT.0),
@@ -92,7 +92,7 @@ impl Mirror {
     /// Starts a round that is due, and interrupts one that may not continue.
     pub(in crate::mirror) fn advance_idle_checks(&mut self, now: &Now) {
         let may_connect = self.may_connect(now);
-        let checks = &mut self.idle_checks;
+        let checks = &mut self.checks.idle;
         if !may_connect || checks.due_at() <= now.monotonic {
             checks.open_until = None;
         }
@@ -117,7 +117,7 @@ impl Mirror {
     /// Ends a round whose lanes are all confirmed.
     pub(in crate::mirror) fn end_idle_checks(&mut self) {
         let is_confirmed = !self.any_lane(Fact::IsUnconfirmed);
-        let checks = &mut self.idle_checks;
+        let checks = &mut self.checks.idle;
         if checks.is_pending && is_confirmed {
             (checks.is_pending, checks.open_until) = (false, None);
         }
@@ -126,8 +126,11 @@ impl Mirror {
     /// When [`Mirror::advance_idle_checks`] has something to do.
     pub(in crate::mirror) fn idle_checks_timeout(&self) -> Option<Duration> {
         let has_receipts = self.any_lane(Fact::HasReceipts);
-        let shut_until = self.schedule.shut_until(&self.last_now).unwrap_or_default();
-        let soon = self.last_timeout + Duration::from_millis(1);
-        has_receipts.then(|| self.idle_checks.due_at().max(shut_until).max(soon))
+        let shut_until = self
+            .traffic
+            .shut_until(self.time.last_input())
+            .unwrap_or_default();
+        let soon = self.time.last_timeout() + Duration::from_millis(1);
+        has_receipts.then(|| self.checks.idle.due_at().max(shut_until).max(soon))
     }
 }

@@ -33,8 +33,8 @@ impl Mirror {
     #[must_use]
     pub fn unrecoverable(&self) -> Option<(SourceKey, Range<i64>)> {
         let mut lanes = self
-            .unrecoverable
-            .iter()
+            .outbox
+            .unrecoverable_lanes()
             .filter_map(|key| self.lanes.get(key));
         lanes.find_map(|lane| Some((lane.key.source, lane.unrecoverable()?)))
     }
@@ -59,8 +59,8 @@ impl Mirror {
     pub fn handle_loss_listed(&mut self, now: &Now, key: SourceKey, offsets: &Range<i64>) {
         for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
             lane.change_centre_lost(|receipts| receipts.remove_lost(offsets));
-            self.unrecoverable.remove(key);
-            self.due.insert(*key);
+            self.outbox.forget_unrecoverable(*key);
+            self.queues.wake(*key);
         }
         self.drive(now);
     }
@@ -75,13 +75,13 @@ impl Mirror {
             lane.receipt_state.found_shorter_at = None;
             return false;
         }
-        self.idle_checks.is_pending |= !lane.is_lagging();
+        self.checks.idle.is_pending |= !lane.is_lagging();
         let is_busy = lane.outstanding() > 0
             || lane.is_asking
             || matches!(&lane.phase, Phase::Checking(tail) if tail.is_asked)
             || (lane.receipt_state.check.as_ref()).is_some_and(|check| check.is_sent);
         let is_sending = lane.is_lagging() && !is_resting(now, &self.options, lane);
-        let is_wanted = is_sending || self.idle_checks.is_open();
+        let is_wanted = is_sending || self.checks.idle.is_open();
         // The known leader is dialled at once, but is asked only with a current leader epoch.
         let is_current = self.link.metadata.is_current(&lane.target_topic);
         let is_located = is_current || self.present_target(lane).is_some();
@@ -235,7 +235,7 @@ impl Mirror {
             return self.finish_receipt_check(now, lane, outcome);
         }
         let target = check.target.fingerprint();
-        if matches!(check.step, Step::Scan(_)) && !self.scan_budget.allows(target, 0, false) {
+        if matches!(check.step, Step::Scan(_)) && !self.checks.allows_scan(target, 0, false) {
             let outcome = check.conclude(&lane.receipts);
             return self.finish_receipt_check(now, lane, outcome);
         }
@@ -252,13 +252,13 @@ impl Mirror {
                 self.ask_fetch(now, to, (offset, VERIFY_FETCH_BYTES), FETCH_WAIT, purpose)
             }
         };
-        self.idle_checks.charge(now, self.link.sent_bytes - before);
+        self.checks.idle.charge(now, self.link.sent_bytes - before);
         check.is_sent = sent.is_ok();
         if sent == Err(SendFault::Busy) {
-            self.blocked.push(Some(id), lane.key);
+            self.queues.block(Some(id), lane.key);
         }
         if sent == Err(SendFault::Unsupported) {
-            self.due.insert(lane.key);
+            self.queues.wake(lane.key);
             if let Some(outcome) = check.handle_refused(&lane.receipts) {
                 self.finish_receipt_check(now, lane, outcome);
             }
@@ -272,7 +272,7 @@ impl Mirror {
         lane: &mut Lane,
         answer: &Answer,
     ) -> Result<(), String> {
-        self.idle_checks.charge(now, answer.frame.len() as u64);
+        self.checks.idle.charge(now, answer.frame.len() as u64);
         let Some(mut check) = lane.receipt_state.check.take() else {
             return Ok(());
         };
@@ -293,12 +293,12 @@ impl Mirror {
         if is_scan && result.is_ok() && check.survivor == survivor_before {
             let target = check.target.fingerprint();
             let bytes = answer.frame.len() as u64;
-            self.scan_budget.handle_fetched(target, bytes);
+            self.checks.charge_scan(target, bytes);
         }
         if result.is_ok() {
-            self.progressed_at = now.monotonic;
-            if self.idle_checks.is_open() {
-                self.idle_checks.open(now);
+            self.watchdog.restart(now);
+            if self.checks.idle.is_open() {
+                self.checks.idle.open(now);
             }
         }
         let outcome = result.unwrap_or_else(|code| {
@@ -359,11 +359,11 @@ impl Mirror {
             return;
         };
         lane.receipt_state.confirmed_on = Some(check.connection);
-        self.targets.add(&lane.target_topic);
+        self.checks.targets.add(&lane.target_topic);
         if !lane.is_lagging() {
             lane.last_fault = None;
         }
-        self.due.insert(lane.key);
+        self.queues.wake(lane.key);
         match outcome {
             Outcome::Intact => {}
             Outcome::Expired => lane.expire_receipts(),

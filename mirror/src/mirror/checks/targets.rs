@@ -56,7 +56,7 @@ pub enum TargetProblem {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::mirror) struct TargetSettings {
     pub(in crate::mirror) cleanup: CleanupPolicy,
-    pub(in crate::mirror) retention: Retention,
+    pub(super) retention: Retention,
     /// The site lacks the right to describe it.
     is_denied: bool,
 }
@@ -73,7 +73,7 @@ struct Entry {
 
 /// The targets in use, by name.
 #[derive(Debug)]
-pub(in crate::mirror) struct Targets {
+pub(super) struct Targets {
     entries: BTreeMap<String, Entry>,
     /// By source topic. All others have the policy `delete`.
     compacted_sources: BTreeMap<String, CleanupPolicy>,
@@ -85,14 +85,14 @@ pub(in crate::mirror) struct Targets {
     requested: Vec<String>,
     is_request_charged: bool,
     /// A connection that has just responded, or on which a check waits.
-    pub(in crate::mirror) connection: Option<ConnectionId>,
+    pub(super) connection: Option<ConnectionId>,
     time_per_byte: Duration,
     /// When the bytes so far are paid for. Those of one day may be spent in advance.
     paid_at: Duration,
 }
 
 impl Targets {
-    pub(in crate::mirror) fn new(now: &Now, options: &Options) -> Self {
+    pub(super) fn new(now: &Now, options: &Options) -> Self {
         let cap = options.month_bytes_max.unwrap_or(u64::MAX);
         let month_bytes =
             (options.target_check_bytes).min(cap.div_euclid(TARGET_CHECK_SHARE.into()));
@@ -111,31 +111,27 @@ impl Targets {
     }
 
     /// The settings of a target, if they were read at `since` or later.
-    pub(in crate::mirror) fn settings(
-        &self,
-        target: &str,
-        since: Duration,
-    ) -> Option<TargetSettings> {
+    pub(super) fn settings(&self, target: &str, since: Duration) -> Option<TargetSettings> {
         let entry = self.entries.get(target)?;
         (entry.read_at? >= since).then_some(entry.settings)
     }
 
     /// The centre has records of an earlier run in this target.
-    pub(in crate::mirror) fn add(&mut self, target: &str) {
+    pub(super) fn add(&mut self, target: &str) {
         if !self.entries.contains_key(target) {
             self.schedule(target, Duration::ZERO);
         }
     }
 
     /// A lane has ended. The other lanes of its target add it again.
-    pub(in crate::mirror) fn remove(&mut self, target: &str) {
+    pub(super) fn remove(&mut self, target: &str) {
         if let Some(entry) = self.entries.remove(target) {
             self.due.remove(&(entry.due_at, target.to_owned()));
         }
     }
 
     /// The connection of the request is gone. The request may have been the cause.
-    pub(in crate::mirror) fn handle_lost(&mut self, now: &Now) {
+    pub(super) fn handle_lost(&mut self, now: &Now) {
         self.charge(now, HANDSHAKE_BYTES);
         for target in std::mem::take(&mut self.requested) {
             self.schedule(&target, now.monotonic + SHORT_INTERVAL);
@@ -182,13 +178,13 @@ impl Mirror {
             .creation
             .set(&target, settings, is_merged);
         let policy = Some(settings.cleanup_policy()).filter(|policy| policy.is_compact());
-        let sources = &mut self.targets.compacted_sources;
+        let sources = &mut self.checks.targets.compacted_sources;
         let before = match policy {
             Some(policy) => sources.insert(topic.to_owned(), policy),
             None => sources.remove(topic),
         };
-        if before != policy && self.targets.entries.contains_key(&target) {
-            self.targets.urgent.insert(target);
+        if before != policy && self.checks.targets.entries.contains_key(&target) {
+            self.checks.targets.urgent.insert(target);
         }
     }
 
@@ -197,7 +193,7 @@ impl Mirror {
     pub fn target_problems(&self) -> BTreeSet<(String, TargetProblem)> {
         let mut problems = BTreeSet::new();
         for lane in self.lanes.values() {
-            let entry = self.targets.entries.get(&lane.target_topic);
+            let entry = self.checks.targets.entries.get(&lane.target_topic);
             let Some(entry) = entry.filter(|_| !lane.key.source.is_retry()) else {
                 continue;
             };
@@ -217,14 +213,20 @@ impl Mirror {
     /// The policy of a target's source. A target that merges topics must not be compacted.
     fn wanted_policy(&self, target: &str) -> CleanupPolicy {
         let source = self.source_of(target);
-        let policy = source.and_then(|source| self.targets.compacted_sources.get(source));
+        let policy = source.and_then(|source| self.checks.targets.compacted_sources.get(source));
         policy.copied().unwrap_or(CleanupPolicy::Delete)
     }
 
     /// Whether the source or the target of a lane is compacted, or the centre has refused to say.
     pub(in crate::mirror) fn may_be_compacted(&self, lane: &Lane) -> bool {
-        let target = self.targets.settings(&lane.target_topic, Duration::ZERO);
-        self.targets.compacted_sources.contains_key(&lane.topic)
+        let target = self
+            .checks
+            .targets
+            .settings(&lane.target_topic, Duration::ZERO);
+        self.checks
+            .targets
+            .compacted_sources
+            .contains_key(&lane.topic)
             || target.is_some_and(|settings| settings.cleanup.may_compact())
     }
 
@@ -234,7 +236,11 @@ impl Mirror {
     pub fn target_of_lost_records(&self, key: SourceKey) -> Option<String> {
         let mut lanes = self.lanes.range(lanes_of(key));
         let (_, lane) = lanes.find(|(_, lane)| lane.centre_lost().is_some())?;
-        let is_compacted = self.targets.compacted_sources.contains_key(&lane.topic);
+        let is_compacted = self
+            .checks
+            .targets
+            .compacted_sources
+            .contains_key(&lane.topic);
         (!is_compacted).then(|| lane.target_topic.clone())
     }
 
@@ -242,7 +248,7 @@ impl Mirror {
     /// `since` or later.
     #[must_use]
     pub fn is_description_denied(&self, target: &str, since: Duration) -> Option<bool> {
-        Some(self.targets.settings(target, since)?.is_denied)
+        Some(self.checks.targets.settings(target, since)?.is_denied)
     }
 
     /// Asks for the settings of a target, unless they were read at `since` or later. Returns false
@@ -260,21 +266,26 @@ impl Mirror {
     /// lane is driven again after the response.
     pub(in crate::mirror) fn require_settings(&mut self, now: &Now, lane: &Lane) -> bool {
         let target = lane.target_topic.as_str();
-        if self.targets.settings(target, Duration::ZERO).is_some() {
+        if self
+            .checks
+            .targets
+            .settings(target, Duration::ZERO)
+            .is_some()
+        {
             return true;
         }
-        self.targets.waiting_lanes.insert(lane.key);
+        self.checks.targets.waiting_lanes.insert(lane.key);
         if let Some(connection) = self.link.any_connection(now) {
             self.current_settings(now, (connection, target), Duration::ZERO);
         } else {
-            self.targets.urgent.insert(target.to_owned());
+            self.checks.targets.urgent.insert(target.to_owned());
         }
         false
     }
 
     /// A target has acknowledged a batch of so many bytes.
     pub(in crate::mirror) fn handle_target_used(&mut self, target: String, bytes: u64) {
-        let targets = &mut self.targets;
+        let targets = &mut self.checks.targets;
         let earned = targets.price(bytes) / TARGET_CHECK_SHARE;
         targets.paid_at = targets.paid_at.saturating_sub(earned);
         let topic_id = self.link.metadata.topic(&target).map(|info| info.topic_id);
@@ -297,24 +308,29 @@ impl Mirror {
         (connection, target): (ConnectionId, &str),
         since: Duration,
     ) -> Option<TargetSettings> {
-        let is_requested = self.targets.requested.iter().any(|name| name == target);
-        if !is_requested && self.targets.settings(target, since).is_none() {
-            self.targets.urgent.insert(target.to_owned());
-            self.targets.connection = Some(connection);
+        let is_requested = self
+            .checks
+            .targets
+            .requested
+            .iter()
+            .any(|name| name == target);
+        if !is_requested && self.checks.targets.settings(target, since).is_none() {
+            self.checks.targets.urgent.insert(target.to_owned());
+            self.checks.targets.connection = Some(connection);
             self.pump_target_settings(now);
         }
-        self.targets.settings(target, since)
+        self.checks.targets.settings(target, since)
     }
 
     /// Sends the next request, if one is due.
     pub(in crate::mirror) fn pump_target_settings(&mut self, now: &Now) {
-        if !self.targets.requested.is_empty() || self.gate(now) != Gate::Open {
+        if !self.checks.targets.requested.is_empty() || self.gate(now) != Gate::Open {
             return;
         }
-        let Some(connection) = self.targets.connection.take() else {
+        let Some(connection) = self.checks.targets.connection.take() else {
             return;
         };
-        let topics = self.targets.next_topics(now);
+        let topics = self.checks.targets.next_topics(now);
         if topics.is_empty() {
             return;
         }
@@ -324,14 +340,17 @@ impl Mirror {
         if sent == Err(SendFault::Busy) {
             return;
         }
-        self.targets.is_request_charged = self.targets.urgent.is_empty();
+        self.checks.targets.is_request_charged = self.checks.targets.urgent.is_empty();
         self.count_settings_bytes(now, self.link.sent_bytes - before);
         for target in &topics {
-            self.targets.urgent.remove(target);
-            let entry = self.targets.schedule(target, now.monotonic + INTERVAL);
+            self.checks.targets.urgent.remove(target);
+            let entry = self
+                .checks
+                .targets
+                .schedule(target, now.monotonic + INTERVAL);
             entry.requested_id = self.link.metadata.topic(target).map(|info| info.topic_id);
         }
-        self.targets.requested = topics;
+        self.checks.targets.requested = topics;
         if sent.is_err() {
             self.take_settings(now, &DescribeConfigsResponse::default());
         }
@@ -343,14 +362,15 @@ impl Mirror {
     }
 
     fn count_settings_bytes(&mut self, now: &Now, bytes: u64) {
-        if self.targets.is_request_charged {
-            self.targets.charge(now, bytes);
+        if self.checks.targets.is_request_charged {
+            self.checks.targets.charge(now, bytes);
         }
     }
 
     fn take_settings(&mut self, now: &Now, response: &DescribeConfigsResponse<'_>) {
-        self.due.append(&mut self.targets.waiting_lanes);
-        for target in std::mem::take(&mut self.targets.requested) {
+        self.queues
+            .wake_each(std::mem::take(&mut self.checks.targets.waiting_lanes));
+        for target in std::mem::take(&mut self.checks.targets.requested) {
             let mut results = response.results.iter();
             let result = results.find(|result| result.resource_name == target);
             let settings = result.map_or_else(TargetSettings::default, |result| TargetSettings {
@@ -365,7 +385,10 @@ impl Mirror {
             } else {
                 DAY
             };
-            let entry = self.targets.schedule(&target, now.monotonic + interval);
+            let entry = self
+                .checks
+                .targets
+                .schedule(&target, now.monotonic + interval);
             (entry.settings, entry.read_at) = (settings, Some(now.monotonic));
         }
     }

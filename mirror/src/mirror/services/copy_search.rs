@@ -36,7 +36,7 @@ struct LaneSearch {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct CopySearch {
+pub(super) struct CopySearch {
     has_begun: bool,
     /// The last one is being searched.
     lanes: Vec<LaneSearch>,
@@ -45,12 +45,12 @@ pub(in crate::mirror) struct CopySearch {
 }
 
 impl CopySearch {
-    pub(in crate::mirror) fn wants_link(&self) -> bool {
+    pub(super) fn wants_link(&self) -> bool {
         !self.lanes.is_empty()
     }
 
     /// A lost request counts as a fetch, so that a centre which closes the connection ends it.
-    pub(in crate::mirror) fn handle_lost(&mut self) {
+    pub(super) fn handle_lost(&mut self) {
         self.is_sent = false;
         if let Some(search) = self.lanes.last_mut() {
             search.fetch_count += 1;
@@ -61,15 +61,15 @@ impl CopySearch {
 impl Mirror {
     /// Starts the search, unless it has run.
     pub fn search_for_copy(&mut self, now: &Now) {
-        if self.copy_search.has_begun {
+        if self.services.copy_search.has_begun {
             return;
         }
         let mut lanes = Vec::from_iter(self.lanes.values());
         lanes.retain(|lane| !lane.key.source.is_retry());
         lanes.stable_sort_by_key(|lane| lane.progress.mirrored_records);
         for lane in lanes.iter().skip(lanes.len().saturating_sub(LANES_MAX)) {
-            self.copy_search.has_begun = true;
-            self.copy_search.lanes.push(LaneSearch {
+            self.services.copy_search.has_begun = true;
+            self.services.copy_search.lanes.push(LaneSearch {
                 key: lane.key,
                 offset: None,
                 fetch_count: 0,
@@ -83,25 +83,25 @@ impl Mirror {
     /// Whether the search has yet to end.
     #[must_use]
     pub fn is_searching_for_copy(&self) -> bool {
-        self.copy_search.wants_link()
+        self.services.copy_search.wants_link()
     }
 
     /// The latest timestamp among the records of another copy that the search has found.
     #[must_use]
     pub fn found_copy_ms(&self) -> Option<i64> {
-        self.copy_search.found_ms
+        self.services.copy_search.found_ms
     }
 
     pub(in crate::mirror) fn pump_copy_search(&mut self, now: &Now) {
-        while self.copy_search.wants_link()
-            && !self.copy_search.is_sent
+        while self.services.copy_search.wants_link()
+            && !self.services.copy_search.is_sent
             && self.gate(now) == Gate::Open
         {
             match self.send_copy_request(now) {
-                Some(Ok(())) => self.copy_search.is_sent = true,
+                Some(Ok(())) => self.services.copy_search.is_sent = true,
                 Some(Err(SendFault::Busy)) => return,
                 Some(Err(SendFault::Unsupported)) | None => {
-                    self.copy_search.lanes.pop();
+                    self.services.copy_search.lanes.pop();
                 }
             }
         }
@@ -109,7 +109,7 @@ impl Mirror {
 
     /// `None` if the lane cannot be searched any further.
     fn send_copy_request(&mut self, now: &Now) -> Option<Result<(), SendFault>> {
-        let search = self.copy_search.lanes.last();
+        let search = self.services.copy_search.lanes.last();
         let search = search.filter(|search| search.fetch_count < FETCHES_MAX)?;
         let offset = search.offset;
         let lane = self.lanes.get(&search.key)?;
@@ -132,14 +132,14 @@ impl Mirror {
     }
 
     pub(in crate::mirror) fn handle_copy_response(&mut self, now: &Now, answer: &Answer) {
-        self.schedule.spend(now, answer.frame.len() as u64);
-        self.copy_search.is_sent = false;
-        if let Some(mut search) = self.copy_search.lanes.pop()
+        self.traffic.spend(now, answer.frame.len() as u64);
+        self.services.copy_search.is_sent = false;
+        if let Some(mut search) = self.services.copy_search.lanes.pop()
             && let Some(next_offset) = self.read_copy_response(&search, answer)
         {
             search.fetch_count += u32::from(search.offset.is_some());
             search.offset = Some(next_offset);
-            self.copy_search.lanes.push(search);
+            self.services.copy_search.lanes.push(search);
         }
     }
 
@@ -151,7 +151,7 @@ impl Mirror {
             return Some(log_start.max(lane.inheritance.target_end));
         };
         let site = &self.options.site;
-        let found_ms = &mut self.copy_search.found_ms;
+        let found_ms = &mut self.services.copy_search.found_ms;
         let mut is_over = false;
         let next_offset = visit_records(&answer.read().ok()?, offset, |batch, record| {
             let source_offset = site.own_offset(&lane.key.source, record.headers);

@@ -51,7 +51,7 @@ enum Request {
 
 /// The group, as one shard uses it.
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct Group {
+pub(super) struct Group {
     coordinator: Option<Address>,
     positions: BTreeMap<PartitionKey, Position>,
     uncommitted: BTreeMap<PartitionKey, Position>,
@@ -67,23 +67,23 @@ pub(in crate::mirror) struct Group {
 }
 
 impl Group {
-    pub(in crate::mirror) fn wants_link(&self) -> bool {
+    pub(super) fn wants_link(&self) -> bool {
         let has_work = self.completed_read < self.requested_read || !self.uncommitted.is_empty();
         has_work && self.retry_at.is_none()
     }
 
-    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
         self.retry_at.or(self.refresh_at)
     }
 
-    pub(in crate::mirror) fn handle_time(&mut self, now: &Now) {
+    pub(super) fn handle_time(&mut self, now: &Now) {
         self.retry_at = self.retry_at.filter(|at| *at > now.monotonic);
         if self.refresh_at.take_if(|at| *at <= now.monotonic).is_some() {
             self.uncommitted.clone_from(&self.positions);
         }
     }
 
-    pub(in crate::mirror) fn end_pause(&mut self) {
+    pub(super) fn end_pause(&mut self) {
         self.retry_at = None;
     }
 }
@@ -99,20 +99,20 @@ impl Mirror {
     /// Why the centre keeps no positions, if it does not.
     #[must_use]
     pub fn group_fault(&self) -> Option<ErrorCode> {
-        self.group.fault
+        self.services.group.fault
     }
 
     /// Has the positions read again.
     pub fn read_positions(&mut self, now: &Now) -> ReadId {
-        self.group.requested_read.0 += 1;
+        self.services.group.requested_read.0 += 1;
         self.drive(now);
-        self.group.requested_read
+        self.services.group.requested_read
     }
 
     /// Whether a read may still succeed soon.
     #[must_use]
     pub fn is_reading_positions(&self, read: ReadId) -> bool {
-        self.group.completed_read < read && self.group.fault.is_none()
+        self.services.group.completed_read < read && self.services.group.fault.is_none()
     }
 
     /// The downlink has reached the centre, so the requests need not wait for the next attempt.
@@ -124,7 +124,7 @@ impl Mirror {
     /// What the last read has found for a partition.
     #[must_use]
     pub fn stored_position(&self, key: &(String, i32), topic_id: Uuid) -> Option<StoredPosition> {
-        let mut offsets = self.group.stored.iter();
+        let mut offsets = self.services.group.stored.iter();
         let offset = offsets.find(|offset| offset.is_of(key, topic_id))?;
         Some(StoredPosition {
             next_offset: offset.next_offset,
@@ -134,34 +134,37 @@ impl Mirror {
 
     /// Commits the position of a partition as soon as the link may be used.
     pub fn commit_position(&mut self, now: &Now, key: &(String, i32), position: Position) {
-        self.group.positions.insert(key.clone(), position);
-        self.group.uncommitted.insert(key.clone(), position);
+        self.services.group.positions.insert(key.clone(), position);
+        self.services
+            .group
+            .uncommitted
+            .insert(key.clone(), position);
         self.drive(now);
     }
 
     /// This shard no longer fills a partition.
     pub fn forget_position(&mut self, key: &(String, i32)) {
-        self.group.positions.remove(key);
-        self.group.uncommitted.remove(key);
+        self.services.group.positions.remove(key);
+        self.services.group.uncommitted.remove(key);
     }
 
     pub(in crate::mirror) fn pump_group(&mut self, now: &Now) {
-        let is_due = self.group.wants_link() && self.group.in_flight.is_none();
+        let is_due = self.services.group.wants_link() && self.services.group.in_flight.is_none();
         if !is_due || self.gate(now) != Gate::Open {
             return;
         }
         let sent_bytes = self.link.sent_bytes;
         match self.send_group_request(now) {
-            Ok(request) => self.group.in_flight = Some(request),
+            Ok(request) => self.services.group.in_flight = Some(request),
             Err(SendFault::Busy) => {}
             Err(SendFault::Unsupported) => self.fail_group(now, ErrorCode::UnsupportedVersion),
         }
-        self.schedule.spend(now, self.link.sent_bytes - sent_bytes);
+        self.traffic.spend(now, self.link.sent_bytes - sent_bytes);
     }
 
     fn send_group_request(&mut self, now: &Now) -> Result<Request, SendFault> {
         let group_id = self.group_id();
-        let Some(coordinator) = self.group.coordinator.clone() else {
+        let Some(coordinator) = self.services.group.coordinator.clone() else {
             let connection = self.link.any_connection(now).ok_or(SendFault::Busy)?;
             let request = requests::find_coordinator(&group_id);
             self.link.send(now, connection, &request, Purpose::Group)?;
@@ -173,19 +176,19 @@ impl Mirror {
             }
             return Err(SendFault::Busy);
         };
-        if self.group.completed_read < self.group.requested_read {
+        if self.services.group.completed_read < self.services.group.requested_read {
             let request = requests::fetch(&group_id);
             self.link.send(now, connection, &request, Purpose::Group)?;
-            return Ok(Request::Read(self.group.requested_read));
+            return Ok(Request::Read(self.services.group.requested_read));
         }
-        let positions = self.group.uncommitted.clone();
+        let positions = self.services.group.uncommitted.clone();
         let request = requests::commit(&group_id, &self.options.cluster_id, &positions);
         self.link.send(now, connection, &request, Purpose::Group)?;
         Ok(Request::Commit(positions))
     }
 
     pub(in crate::mirror) fn handle_group_response(&mut self, now: &Now, answer: &Answer) {
-        if let Some(request) = self.group.in_flight.take()
+        if let Some(request) = self.services.group.in_flight.take()
             && let Err(code) = self.complete_group_request(now, request, answer)
         {
             self.fail_group(now, code);
@@ -198,7 +201,7 @@ impl Mirror {
         request: Request,
         answer: &Answer,
     ) -> Result<(), ErrorCode> {
-        let group = &mut self.group;
+        let group = &mut self.services.group;
         match request {
             Request::FindCoordinator => group.coordinator = Some(requests::coordinator(answer)?),
             Request::Read(read) => {
@@ -222,13 +225,13 @@ impl Mirror {
 
     /// The connection of the request in flight has ended.
     pub(in crate::mirror) fn handle_group_lost(&mut self) {
-        let now = self.last_now;
-        self.group.in_flight = None;
+        let now = *self.time.last_input();
+        self.services.group.in_flight = None;
         self.fail_group(&now, ErrorCode::NetworkException);
     }
 
     fn fail_group(&mut self, now: &Now, code: ErrorCode) {
-        let group = &mut self.group;
+        let group = &mut self.services.group;
         let (first, longest) = RETRY_PAUSE;
         let backoff = group.retry.fail(&mut self.random, first, longest);
         let is_final = matches!(

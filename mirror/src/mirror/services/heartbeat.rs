@@ -59,12 +59,12 @@ pub struct StatusProgress {
 
 /// The records that the centre has not acknowledged.
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct Heartbeat {
+pub(super) struct Heartbeat {
     waiting: Option<StatusRecord>,
     sent: Option<StatusRecord>,
     sent_at: Duration,
     /// After a failure: when the waiting record is tried again.
-    pub(in crate::mirror) retry_at: Option<Duration>,
+    pub(super) retry_at: Option<Duration>,
     retry: Backoff,
     /// Why the last record was not stored.
     fault: Option<Fault>,
@@ -76,16 +76,16 @@ pub(in crate::mirror) struct Heartbeat {
 }
 
 impl Heartbeat {
-    pub(in crate::mirror) fn is_pending(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         self.waiting.is_some() || self.sent.is_some()
     }
 
-    pub(in crate::mirror) fn wants_link(&self) -> bool {
+    pub(super) fn wants_link(&self) -> bool {
         self.waiting.is_some() && self.retry_at.is_none()
     }
 
     /// The record that was sent did not arrive, or may not have.
-    pub(in crate::mirror) fn handle_lost(&mut self) {
+    pub(super) fn handle_lost(&mut self) {
         let sent = self.sent.take();
         self.waiting = self.waiting.take().or(sent);
     }
@@ -95,26 +95,26 @@ impl Mirror {
     /// Sends a status record as soon as the link may be used.
     pub fn send_status(&mut self, now: &Now, record: StatusRecord) {
         self.link.metadata.creation.set_status_topic(&record.topic);
-        self.heartbeat.waiting = Some(record);
-        self.heartbeat.retry_at = None;
-        self.heartbeat.is_outdated = false;
+        self.services.heartbeat.waiting = Some(record);
+        self.services.heartbeat.retry_at = None;
+        self.services.heartbeat.is_outdated = false;
         self.drive(now);
     }
 
     /// Whether the link is back, and [`Mirror::send_status`] should replace the waiting record.
     pub fn poll_outdated_status(&mut self) -> bool {
-        std::mem::take(&mut self.heartbeat.needs_update)
+        std::mem::take(&mut self.services.heartbeat.needs_update)
     }
 
     /// Why the centre does not take the status records.
     pub fn status_fault(&self) -> Option<String> {
-        self.heartbeat.fault.as_ref().map(Fault::to_string)
+        self.services.heartbeat.fault.as_ref().map(Fault::to_string)
     }
 
     /// What has become of the status records.
     #[must_use]
     pub fn status_progress(&self) -> StatusProgress {
-        let heartbeat = &self.heartbeat;
+        let heartbeat = &self.services.heartbeat;
         let is_standing = |fault: &Fault| {
             fault.missing_right.is_some() || heartbeat.retry.failures() >= STANDING_FAILURES_MIN
         };
@@ -128,11 +128,11 @@ impl Mirror {
 
     /// Ends a pause that is over, and has the topic looked up.
     pub(in crate::mirror) fn prepare_status(&mut self, now: &Now) {
-        if self.heartbeat.waiting.is_some() {
+        if self.services.heartbeat.waiting.is_some() {
             let unusable = [LinkState::Down, LinkState::Paused, LinkState::Waiting];
-            self.heartbeat.is_outdated |= unusable.contains(&self.link_state());
+            self.services.heartbeat.is_outdated |= unusable.contains(&self.link_state());
         }
-        let heartbeat = &mut self.heartbeat;
+        let heartbeat = &mut self.services.heartbeat;
         heartbeat.retry_at = heartbeat.retry_at.filter(|at| *at > now.monotonic);
         if let (Some(record), None) = (&heartbeat.waiting, heartbeat.retry_at) {
             self.link.metadata.want(&record.topic, STATUS_PARTITIONS);
@@ -142,17 +142,18 @@ impl Mirror {
 
     /// Sends the waiting record if the leader of its partition is known and connected.
     pub(in crate::mirror) fn pump_status(&mut self, now: &Now) {
-        let is_free = self.heartbeat.wants_link() && self.heartbeat.sent.is_none();
+        let is_free =
+            self.services.heartbeat.wants_link() && self.services.heartbeat.sent.is_none();
         if !is_free || self.gate(now) != Gate::Open {
             return;
         }
-        let Some(record) = self.heartbeat.waiting.clone() else {
+        let Some(record) = self.services.heartbeat.waiting.clone() else {
             return;
         };
         match self.try_send_status(now, &record) {
             Ok(true) => {
-                self.heartbeat.sent = self.heartbeat.waiting.take();
-                self.heartbeat.sent_at = now.monotonic;
+                self.services.heartbeat.sent = self.services.heartbeat.waiting.take();
+                self.services.heartbeat.sent_at = now.monotonic;
             }
             Ok(false) => {}
             Err(fault) => self.fail_status(now, &record.topic, fault),
@@ -177,9 +178,9 @@ impl Mirror {
         let Some(connection) = self.link.connection_to(now, &leader) else {
             return Ok(false);
         };
-        if std::mem::take(&mut self.heartbeat.is_outdated) {
-            self.heartbeat.needs_update = true;
-            self.heartbeat.retry_at = Some(now.monotonic + STATUS_UPDATE_WAIT);
+        if std::mem::take(&mut self.services.heartbeat.is_outdated) {
+            self.services.heartbeat.needs_update = true;
+            self.services.heartbeat.retry_at = Some(now.monotonic + STATUS_UPDATE_WAIT);
             return Ok(false);
         }
         let batch = build_batch(now, record)?;
@@ -197,7 +198,7 @@ impl Mirror {
         let sent = self
             .link
             .send_as(now, connection, &request, Purpose::Status, kind);
-        self.schedule.spend(now, self.link.sent_bytes - before);
+        self.traffic.spend(now, self.link.sent_bytes - before);
         Ok(sent.is_ok())
     }
 
@@ -211,22 +212,26 @@ impl Mirror {
         let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
         let partition = partitions.next();
         let centre_ms = partition.and_then(|partition| partition.log_append_time_ms);
-        self.clocks.is_status_untimed = centre_ms.is_none();
-        if let Some(centre_ms) = centre_ms {
-            (self.clocks).handle_centre_time(now, self.heartbeat.sent_at, centre_ms);
-        }
+        let sent_at = self.services.heartbeat.sent_at;
+        self.time.handle_status_response(now, sent_at, centre_ms);
         let fault = match partition.map(|partition| partition.error_code) {
             Some(code) if code.is_none() => {
-                self.heartbeat.sent = None;
-                self.heartbeat.fault = None;
-                self.heartbeat.stored_count += 1;
-                return self.heartbeat.retry.reset();
+                self.services.heartbeat.sent = None;
+                self.services.heartbeat.fault = None;
+                self.services.heartbeat.stored_count += 1;
+                return self.services.heartbeat.retry.reset();
             }
             Some(code) => Fault::of_response(code.name().to_owned(), code, Right::Write),
             None => "the response omits the partition".into(),
         };
-        if let Some(topic) = self.heartbeat.sent.as_ref().map(|one| one.topic.clone()) {
-            self.heartbeat.handle_lost();
+        if let Some(topic) = self
+            .services
+            .heartbeat
+            .sent
+            .as_ref()
+            .map(|one| one.topic.clone())
+        {
+            self.services.heartbeat.handle_lost();
             self.review_leader(now, connection, &topic, partition);
             self.fail_status(now, &topic, fault);
         }
@@ -236,15 +241,19 @@ impl Mirror {
     fn fail_status(&mut self, now: &Now, topic: &str, fault: Fault) {
         let text = format!("failed to send the status record to topic {topic}: {fault}");
         self.link.warnings.warn(now, Kind::Status, &text);
-        self.heartbeat.fault = Some(fault);
-        self.clocks.is_status_untimed = true;
+        self.services.heartbeat.fault = Some(fault);
+        self.time.handle_status_failed();
         let (first, longest) = STATUS_RETRY_PAUSE;
-        let pause = self.heartbeat.retry.fail(&mut self.random, first, longest);
-        self.heartbeat.retry_at = Some(now.monotonic + pause);
+        let pause = self
+            .services
+            .heartbeat
+            .retry
+            .fail(&mut self.random, first, longest);
+        self.services.heartbeat.retry_at = Some(now.monotonic + pause);
         // A hub may also forward the status records of its own gateways.
-        let mut unplaced = self.unplaced.values();
+        let mut unplaced = self.unplaced.topics();
         let is_target = self.lanes.values().any(|lane| lane.target_topic == topic)
-            || unplaced.any(|one| self.options.target_of(&one.start.topic) == topic);
+            || unplaced.any(|source| self.options.target_of(source) == topic);
         match is_target {
             true => self.link.metadata.mark_stale_later(now, topic),
             false => self.link.metadata.forget(topic),

@@ -113,7 +113,7 @@ impl Download {
 
 /// The queries whose results have not been collected.
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct Queries {
+pub(super) struct Queries {
     /// The latest runs that have begun.
     runs: VecDeque<u64>,
     entries: BTreeMap<u64, Entry>,
@@ -123,21 +123,21 @@ pub(in crate::mirror) struct Queries {
 }
 
 impl Queries {
-    pub(in crate::mirror) fn wants_link(&self) -> bool {
+    pub(super) fn wants_link(&self) -> bool {
         self.entries.values().any(|one| one.response.is_none())
     }
 
-    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let entries = self.entries.values().chain(&self.rest);
         entries.map(|entry| entry.expires_at).min()
     }
 
-    pub(in crate::mirror) fn expire(&mut self, now: &Now) {
+    pub(super) fn expire(&mut self, now: &Now) {
         self.entries.retain(|_, one| one.expires_at > now.monotonic);
         self.rest.take_if(|rest| rest.expires_at <= now.monotonic);
     }
 
-    pub(in crate::mirror) fn handle_lost(&mut self, ids: &[u64]) {
+    pub(super) fn handle_lost(&mut self, ids: &[u64]) {
         for id in ids {
             let reason = "the connection to the centre was lost".to_owned();
             self.complete(*id, Response::Unavailable(reason));
@@ -189,24 +189,24 @@ impl Queries {
 impl Mirror {
     /// Allows the queries of a run, and has every lane check its receipts.
     pub fn begin_verification(&mut self, now: &Now, run: u64) {
-        if self.queries.runs.contains(&run) {
+        if self.services.queries.runs.contains(&run) {
             return;
         }
-        self.queries.runs.push_front(run);
-        self.queries.runs.truncate(VERIFY_QUERIES_MAX);
+        self.services.queries.runs.push_front(run);
+        self.services.queries.runs.truncate(VERIFY_QUERIES_MAX);
         for (key, lane) in self.lanes.iter_mut() {
             lane.receipt_state.confirmed_on = None;
-            self.due.insert(*key);
+            self.queues.wake(*key);
         }
         self.link.metadata.mark_all_stale();
-        self.idle_checks.open(now);
+        self.checks.begin_round(now);
         self.retry_now(now);
     }
 
     /// Whether a run has begun on this leader.
     #[must_use]
     pub fn has_begun_verification(&self, run: u64) -> bool {
-        self.queries.runs.contains(&run)
+        self.services.queries.runs.contains(&run)
     }
 
     /// Queues queries about the target of a local topic. They leave with the next input at the
@@ -216,11 +216,13 @@ impl Mirror {
         for query in queries {
             if self.has_begun_verification(query.run)
                 && self.may_connect(now)
-                && self.queries.entries.len() < VERIFY_ANNOUNCED_MAX
-                && self.queries.find(&topic, &query).is_none()
+                && self.services.queries.entries.len() < VERIFY_ANNOUNCED_MAX
+                && self.services.queries.find(&topic, &query).is_none()
             {
                 self.link.metadata.want(&topic, 1);
-                self.queries.insert(Entry::new(now, topic.clone(), query));
+                self.services
+                    .queries
+                    .insert(Entry::new(now, topic.clone(), query));
             }
         }
     }
@@ -232,10 +234,10 @@ impl Mirror {
             true => entry.query == *query && entry.topic == target,
             false => entry.query.run == query.run,
         };
-        for entry in self.queries.entries.values_mut().filter(is_wanted) {
+        for entry in self.services.queries.entries.values_mut().filter(is_wanted) {
             entry.expires_at = now.monotonic + VERIFY_QUERY_TIMEOUT;
         }
-        match self.queries.take_download(&target, query) {
+        match self.services.queries.take_download(&target, query) {
             Some(download) => Polled::Download(download),
             None => Polled::Response(self.poll_response(now, topic, query)),
         }
@@ -243,29 +245,29 @@ impl Mirror {
 
     /// Keeps the rest of a download for the next query, so that no batch is fetched twice.
     pub fn keep_download(&mut self, now: &Now, topic: &str, query: &Query, rest: Download) {
-        self.queries.rest = Some(Entry {
+        self.services.queries.rest = Some(Entry {
             download: Some(rest),
             ..Entry::new(now, self.target_of(topic), query.clone())
         });
     }
 
     fn poll_response(&mut self, now: &Now, topic: &str, query: &Query) -> Response {
-        if !self.queries.runs.contains(&query.run) {
+        if !self.services.queries.runs.contains(&query.run) {
             return Response::NotBegun;
         }
         if !self.may_connect(now) {
-            let reason = match self.is_paused {
+            let reason = match self.traffic.is_paused() {
                 true => "the mirror is paused",
                 false => "mirror.windows or mirror.month.bytes.max forbids traffic now",
             };
             return Response::Refused(reason.to_owned());
         }
         let topic = self.target_of(topic);
-        let known = self.queries.find(&topic, query);
-        if let Some(response) = known.and_then(|id| self.queries.take_response(id)) {
+        let known = self.services.queries.find(&topic, query);
+        if let Some(response) = known.and_then(|id| self.services.queries.take_response(id)) {
             return response;
         }
-        let entries = &self.queries.entries;
+        let entries = &self.services.queries.entries;
         if let Some(entry) = known.and_then(|id| entries.get(&id))
             && entry.is_awaited
         {
@@ -279,12 +281,18 @@ impl Mirror {
             return Response::Pending;
         }
         self.link.metadata.want(&topic, 1);
-        let id =
-            known.unwrap_or_else(|| self.queries.insert(Entry::new(now, topic, query.clone())));
-        if let Some(entry) = self.queries.entries.get_mut(&id) {
+        let id = known.unwrap_or_else(|| {
+            self.services
+                .queries
+                .insert(Entry::new(now, topic, query.clone()))
+        });
+        if let Some(entry) = self.services.queries.entries.get_mut(&id) {
             entry.is_awaited = true;
         }
         self.drive(now);
-        self.queries.take_response(id).unwrap_or(Response::Pending)
+        self.services
+            .queries
+            .take_response(id)
+            .unwrap_or(Response::Pending)
     }
 }

@@ -56,17 +56,17 @@ struct Reconnects {
 
 /// What a mirror knows about the clocks.
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct Clocks {
-    pub(in crate::mirror) own: Arc<ClockStatus>,
+pub(super) struct Clocks {
+    pub(super) own: Arc<ClockStatus>,
     sends_status: bool,
     /// The clock is read even if no lane has anything to send.
     is_always_read: bool,
     /// The last status record has failed, or its response had no time.
-    pub(in crate::mirror) is_status_untimed: bool,
+    pub(super) is_status_untimed: bool,
     /// A topic whose timestamps the centre has refused, until the caller takes it.
-    pub(in crate::mirror) untimed_topic: Option<String>,
+    pub(super) untimed_topic: Option<String>,
     /// The same for a topic whose timestamps the centre has replaced.
-    pub(in crate::mirror) restamped_topic: Option<String>,
+    pub(super) restamped_topic: Option<String>,
     next_read_at: Duration,
     reconnects: Reconnects,
     /// When the request was sent whose response is outstanding.
@@ -81,7 +81,7 @@ pub(in crate::mirror) struct Clocks {
 
 impl Clocks {
     /// `now` with the known error of the wall clock removed.
-    pub(in crate::mirror) fn corrected(&self, now: &Now) -> Now {
+    pub(super) fn corrected(&self, now: &Now) -> Now {
         Now {
             wall_ms: now.wall_ms.saturating_add(self.own.shift_ms),
             is_disputed: now.is_disputed && self.own.ahead_of_centre_ms.is_none(),
@@ -99,19 +99,19 @@ impl Clocks {
     }
 
     /// Whether a status record or an outstanding request will show the centre's clock.
-    pub(in crate::mirror) const fn expects_reading(&self) -> bool {
+    pub(super) const fn expects_reading(&self) -> bool {
         self.is_timed_by_status() || self.sent_at.is_some()
     }
 
-    pub(in crate::mirror) fn wants_link(&self, now: &Now) -> bool {
+    pub(super) fn wants_link(&self, now: &Now) -> bool {
         self.is_always_read && !self.is_timed_by_status() && self.is_read_due(now)
     }
 
-    pub(in crate::mirror) fn handle_disconnected(&mut self) {
+    pub(super) fn handle_disconnected(&mut self) {
         self.reconnects.has_lost_connection = true;
     }
 
-    pub(in crate::mirror) fn handle_lost(&mut self, now: &Now) {
+    pub(super) fn handle_lost(&mut self, now: &Now) {
         self.sent_at = None;
         self.lost_count += 1;
         if self.lost_count >= LOST_REQUESTS_MAX {
@@ -120,12 +120,7 @@ impl Clocks {
     }
 
     /// The response to a request that left at `sent_at` shows the centre's clock.
-    pub(in crate::mirror) fn handle_centre_time(
-        &mut self,
-        now: &Now,
-        sent_at: Duration,
-        centre_ms: i64,
-    ) {
+    pub(super) fn handle_centre_time(&mut self, now: &Now, sent_at: Duration, centre_ms: i64) {
         let round_trip = now.monotonic.saturating_sub(sent_at);
         if round_trip > Duration::from_millis(CLOCK_TOLERANCE_MS) {
             self.next_read_at = now.monotonic + RETRY_INTERVAL;
@@ -151,29 +146,30 @@ impl Mirror {
     /// Takes what the node knows about its clock; to be called before an input whenever it changes.
     /// `sends_status` says that some shard of the node sends this mirror's status records.
     pub fn set_clock_status(&mut self, status: Arc<ClockStatus>, sends_status: bool) {
-        self.clocks.sends_status = sends_status;
-        if Arc::ptr_eq(&status, &self.clocks.own) {
+        self.time.clocks.sends_status = sends_status;
+        if Arc::ptr_eq(&status, &self.time.clocks.own) {
             return;
         }
-        self.timing.wait.handle_status(&status);
-        self.due.append(&mut self.timing.held);
-        if status.tag != self.clocks.own.tag {
-            self.clocks.next_read_at = Duration::ZERO;
+        self.time.timing.wait.handle_status(&status);
+        self.queues
+            .wake_each(std::mem::take(&mut self.time.timing.held));
+        if status.tag != self.time.clocks.own.tag {
+            self.time.clocks.next_read_at = Duration::ZERO;
         }
-        if status.corrections != self.clocks.own.corrections {
+        if status.corrections != self.time.clocks.own.corrections {
             self.mark_batches_outdated();
             for lane in self.lanes.values_mut() {
                 lane.adaptations.refused_times.handle_corrected();
             }
         }
-        self.clocks.own = status;
+        self.time.clocks.own = status;
     }
 
     fn mark_batches_outdated(&mut self) {
-        self.draft_generation += 1;
+        self.reads.invalidate_drafts();
         for lane in self.lanes.values().filter(|lane| !lane.batches.is_empty()) {
-            self.clocks.outdated.insert(lane.key);
-            self.due.insert(lane.key);
+            self.time.clocks.outdated.insert(lane.key);
+            self.queues.wake(lane.key);
         }
     }
 
@@ -181,61 +177,61 @@ impl Mirror {
     /// that only the centre has confirmed needs a new reading. That includes the batches that were
     /// sent on the lost connection.
     pub(in crate::mirror) fn review_clock_on_connect(&mut self) {
-        if !std::mem::take(&mut self.clocks.reconnects.has_lost_connection) {
+        if !std::mem::take(&mut self.time.clocks.reconnects.has_lost_connection) {
             return;
         }
-        if std::mem::take(&mut self.clocks.reconnects.has_reading) {
-            self.clocks.next_read_at = Duration::ZERO;
+        if std::mem::take(&mut self.time.clocks.reconnects.has_reading) {
+            self.time.clocks.next_read_at = Duration::ZERO;
         }
-        if self.clocks.own.is_in_doubt && self.clocks.own.is_confirmed {
-            self.clocks.reconnects.is_reading_stale = true;
+        if self.time.clocks.own.is_in_doubt && self.time.clocks.own.is_confirmed {
+            self.time.clocks.reconnects.is_reading_stale = true;
             self.mark_batches_outdated();
         }
     }
 
     /// Whether the last input has made the node's reading of the centre's clock stale.
     pub fn poll_stale_reading(&mut self) -> bool {
-        std::mem::take(&mut self.clocks.reconnects.is_reading_stale)
+        std::mem::take(&mut self.time.clocks.reconnects.is_reading_stale)
     }
 
     /// The time that the centre's clock showed at the last input, if that input revealed it.
     pub fn poll_centre_time(&mut self) -> Option<i64> {
-        self.clocks.centre_ms.take()
+        self.time.clocks.centre_ms.take()
     }
 
     /// Whether status records show the centre's clock, as far as this shard knows.
     #[must_use]
     pub const fn is_timed_by_status(&self) -> bool {
-        self.clocks.is_timed_by_status()
+        self.time.clocks.is_timed_by_status()
     }
 
     /// From now on, reads the centre's clock without a time service even if no record waits.
     pub fn keep_reading_centre_time(&mut self, now: &Now) {
-        self.clocks.is_always_read = true;
+        self.time.clocks.is_always_read = true;
         self.drive(now);
     }
 
     /// Whether such a reading is due or in flight.
     #[must_use]
     pub fn is_reading_centre_time(&self, now: &Now) -> bool {
-        self.clocks.sent_at.is_some() || self.clocks.wants_link(now)
+        self.time.clocks.sent_at.is_some() || self.time.clocks.wants_link(now)
     }
 
     /// The topic of which the centre has refused a timestamp since the last call, if there is one.
     pub fn poll_untimed_topic(&mut self) -> Option<String> {
-        self.clocks.untimed_topic.take()
+        self.time.clocks.untimed_topic.take()
     }
 
     /// The topic of which delayed records have got the time of their arrival since the last call.
     pub fn poll_restamped_topic(&mut self) -> Option<String> {
-        self.clocks.restamped_topic.take()
+        self.time.clocks.restamped_topic.take()
     }
 
     /// Discards batches with outdated timestamps, so that they are rebuilt from their intents.
     pub(in crate::mirror) fn discard_outdated(&mut self, lane: &mut Lane) {
         let is_waiting = |state: &BatchState| *state == BatchState::Waiting;
         if lane.batches.iter().all(|batch| is_waiting(&batch.state))
-            && self.clocks.outdated.remove(&lane.key)
+            && self.time.clocks.outdated.remove(&lane.key)
         {
             lane.batches.iter_mut().for_each(|batch| batch.bytes = None);
         }
@@ -248,22 +244,24 @@ impl Mirror {
         key: LaneKey,
         id: ConnectionId,
     ) -> bool {
-        if !self.clocks.is_timed_by_status() && self.clocks.is_read_due(now) {
+        if !self.time.clocks.is_timed_by_status() && self.time.clocks.is_read_due(now) {
             let is_busy = self.request_centre_time(now, id) == Err(SendFault::Busy);
             if is_busy {
-                self.blocked.push(Some(id), key);
+                self.queues.block(Some(id), key);
                 return true;
             }
         }
-        self.clocks.sent_at.is_some()
+        self.time.clocks.sent_at.is_some()
     }
 
     /// Requests the centre's clock if that is due and the status records do not reveal it.
     pub(in crate::mirror) fn pump_clock_request(&mut self, now: &Now) {
-        let is_status_late =
-            self.awaits_evidence() && now.monotonic >= self.timing.held_since + STATUS_TIME_WAIT;
-        if (self.clocks.is_status_untimed || is_status_late || self.clocks.wants_link(now))
-            && self.clocks.is_read_due(now)
+        let is_status_late = self.awaits_evidence()
+            && now.monotonic >= self.time.timing.held_since + STATUS_TIME_WAIT;
+        if (self.time.clocks.is_status_untimed
+            || is_status_late
+            || self.time.clocks.wants_link(now))
+            && self.time.clocks.is_read_due(now)
             && self.gate(now) == Gate::Open
             && let Some(id) = self.link.any_ready()
         {
@@ -281,9 +279,11 @@ impl Mirror {
         };
         let sent = self.link.send(now, id, &request, Purpose::Clock);
         match sent {
-            Ok(()) => self.clocks.sent_at = Some(now.monotonic),
+            Ok(()) => self.time.clocks.sent_at = Some(now.monotonic),
             Err(SendFault::Busy) => {}
-            Err(SendFault::Unsupported) => self.clocks.next_read_at = now.monotonic + READ_INTERVAL,
+            Err(SendFault::Unsupported) => {
+                self.time.clocks.next_read_at = now.monotonic + READ_INTERVAL
+            }
         }
         sent
     }
@@ -294,7 +294,8 @@ impl Mirror {
         now: &Now,
         response: Option<DescribeQuorumResponse<'_>>,
     ) {
-        (self.clocks.lost_count, self.clocks.next_read_at) = (0, now.monotonic + READ_INTERVAL);
+        (self.time.clocks.lost_count, self.time.clocks.next_read_at) =
+            (0, now.monotonic + READ_INTERVAL);
         let topics = response.iter().flat_map(|response| &response.topics);
         let centre_ms = topics
             .flat_map(|topic| &topic.partitions)
@@ -305,8 +306,8 @@ impl Mirror {
                     .last_caught_up_timestamp
                     .or(leader.last_fetch_timestamp)
             });
-        if let Some((sent_at, centre_ms)) = self.clocks.sent_at.take().zip(centre_ms) {
-            self.clocks.handle_centre_time(now, sent_at, centre_ms);
+        if let Some((sent_at, centre_ms)) = self.time.clocks.sent_at.take().zip(centre_ms) {
+            self.time.clocks.handle_centre_time(now, sent_at, centre_ms);
         }
         self.wake_all();
     }

@@ -18,16 +18,16 @@ use crate::purpose::Purpose;
 
 /// What has been learned.
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct CentreLimits {
+pub(super) struct CentreLimits {
     /// By target topic, once it has refused a batch.
-    pub(in crate::mirror) sizes: BTreeMap<String, SizeLimit>,
+    pub(super) sizes: BTreeMap<String, SizeLimit>,
     /// By broker.
     quotas: BTreeMap<Address, Quota>,
 }
 
 impl CentreLimits {
     /// The most bytes that may be unanswered at a broker.
-    pub(in crate::mirror) fn unanswered_bytes_max(&self, broker: &Address) -> usize {
+    pub(super) fn unanswered_bytes_max(&self, broker: &Address) -> usize {
         let bytes = self.quotas.get(broker).map_or(u64::MAX, Quota::bytes_max);
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
@@ -36,7 +36,7 @@ impl CentreLimits {
 impl Mirror {
     /// The most bytes of a lane's batch, by the limits of its target and of that one's leader.
     pub(in crate::mirror) fn centre_bytes_max(&self, lane: &Lane) -> usize {
-        let limits = &self.centre_limits;
+        let limits = &self.traffic.centre_limits;
         let size = limits.sizes.get(&lane.target_topic);
         let leader = self.leader_of(lane);
         let by_quota = leader.map_or(usize::MAX, |leader| limits.unanswered_bytes_max(&leader));
@@ -66,7 +66,7 @@ impl Mirror {
     pub(in crate::mirror) fn handle_too_large(&mut self, lane: &mut Lane, reason: &str) {
         let bytes = lane.batches.front().and_then(|batch| batch.bytes.as_ref());
         if let Some((bytes, intent)) = bytes.zip(lane.progress.in_flight.front()) {
-            let sizes = &mut self.centre_limits.sizes;
+            let sizes = &mut self.traffic.centre_limits.sizes;
             if intent.records > 1 {
                 let size = sizes.entry(lane.target_topic.clone()).or_default();
                 size.handle_refused(bytes.len());
@@ -93,7 +93,7 @@ impl Mirror {
 
     /// Whether a request of this size may follow those that a broker has not answered.
     pub(in crate::mirror) fn fits_quota(&self, broker: &Address, bytes: usize) -> bool {
-        let bytes_max = self.centre_limits.unanswered_bytes_max(broker);
+        let bytes_max = self.traffic.centre_limits.unanswered_bytes_max(broker);
         let connection = self.link.ready_connection(broker);
         let throttled = connection.filter(|_| bytes_max < usize::MAX);
         let unanswered = throttled.map_or(0, |connection| self.unanswered_bytes(connection));
@@ -108,10 +108,10 @@ impl Mirror {
         load: Passage,
     ) {
         let broker = self.link.address(connection);
-        let quota = broker.and_then(|broker| self.centre_limits.quotas.get(broker));
+        let quota = broker.and_then(|broker| self.traffic.centre_limits.quotas.get(broker));
         match quota.is_some_and(|quota| quota.has_delayed(load.sent_at)) {
-            true => self.pace.handle_delayed(load),
-            false => self.pace.handle_answered(now, load),
+            true => self.traffic.pace.handle_delayed(load),
+            false => self.traffic.pace.handle_answered(now, load),
         }
     }
 
@@ -130,8 +130,13 @@ impl Mirror {
             throttle_time: throttle_time(throttle_time_ms),
         };
         if let Some(broker) = self.link.address(connection) {
-            let quota = self.centre_limits.quotas.entry(broker.clone()).or_default();
-            quota.handle_response(now.monotonic, exchange, self.pace.passing_time());
+            let quota = self
+                .traffic
+                .centre_limits
+                .quotas
+                .entry(broker.clone())
+                .or_default();
+            quota.handle_response(now.monotonic, exchange, self.traffic.pace.passing_time());
         }
         self.handle_throttle(now, connection, throttle_time_ms);
     }

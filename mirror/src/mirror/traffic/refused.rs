@@ -22,7 +22,7 @@ use crate::mirror::Mirror;
 
 /// The refused lanes of a mirror.
 #[derive(Debug, Default)]
-pub(in crate::mirror) struct Refusals {
+pub(super) struct Refusals {
     /// By target topic: the latest attempt that is scheduled.
     turns: BTreeMap<String, Duration>,
     resting: BTreeSet<LaneKey>,
@@ -36,7 +36,7 @@ impl Mirror {
     pub fn retry_now(&mut self, now: &Now) {
         self.link.end_backoff();
         self.link.metadata.end_rest();
-        self.group.end_pause();
+        self.services.end_pause();
         self.end_rests();
         self.wake_all();
         self.drive(now);
@@ -44,7 +44,7 @@ impl Mirror {
 
     /// Extends the pause of a lane whose attempt has just failed.
     pub(in crate::mirror) fn pace_refusals(&mut self, now: &Now, lane: &mut Lane) {
-        if lane.refused.streak.failures() == 0 && self.refusals.resting.remove(&lane.key) {
+        if lane.refused.streak.failures() == 0 && self.traffic.refusals.resting.remove(&lane.key) {
             self.end_rests();
         }
         if !std::mem::take(&mut lane.refused.has_failed) || lane.refused.spent_bytes == 0 {
@@ -54,30 +54,31 @@ impl Mirror {
         if !self.link.metadata.is_current(&lane.target_topic) {
             bytes += self.link.metadata.exchange_bytes(&lane.target_topic);
         }
-        if std::mem::replace(&mut self.refusals.connects, self.link.connects) != self.link.connects
+        if std::mem::replace(&mut self.traffic.refusals.connects, self.link.connects)
+            != self.link.connects
         {
             bytes += HANDSHAKE_BYTES;
         }
-        let at = self.refusals.take_turn(now.monotonic, lane, bytes);
+        let at = self.traffic.refusals.take_turn(now.monotonic, lane, bytes);
         lane.retry_at = lane.retry_at.max(Some(at));
         lane.refused.is_resting = at > now.monotonic + REFUSAL_REST_MIN;
         if lane.refused.is_resting {
-            self.refusals.resting.insert(lane.key);
+            self.traffic.refusals.resting.insert(lane.key);
         }
         if lane.refused.probe_misses >= PROBE_MISSES_MAX
             && at > now.monotonic + REPLICA_WATCH_INTERVAL
-            && self.refusals.watch.is_none()
+            && self.traffic.refusals.watch.is_none()
             && let Some(target) = lane.progress.target.clone()
         {
             let watch = ReplicaWatch::new(now.monotonic, lane.key, target, &self.link.metadata);
-            self.refusals.watch = Some(watch);
+            self.traffic.refusals.watch = Some(watch);
         }
         lane.prepare_probe();
     }
 
     /// Ends all pauses if the watched partition may take records again.
     pub(in crate::mirror) fn watch_replicas(&mut self, now: &Now) {
-        let watch = &mut self.refusals.watch;
+        let watch = &mut self.traffic.refusals.watch;
         watch.take_if(|watch| self.lanes.get(&watch.lane).is_none());
         if let Some(watch) = watch
             && watch.has_improved(now.monotonic, &mut self.link.metadata)
@@ -87,12 +88,12 @@ impl Mirror {
     }
 
     fn end_rests(&mut self) {
-        self.refusals.turns.clear();
-        self.refusals.watch = None;
-        for key in std::mem::take(&mut self.refusals.resting) {
+        self.traffic.refusals.turns.clear();
+        self.traffic.refusals.watch = None;
+        for key in std::mem::take(&mut self.traffic.refusals.resting) {
             if let Some(lane) = self.lanes.get_mut(&key) {
                 (lane.retry_at, lane.refused.is_resting) = (None, false);
-                self.due.insert(key);
+                self.queues.wake(key);
             }
         }
     }
@@ -126,11 +127,11 @@ impl Mirror {
 
 impl Refusals {
     /// When the metadata of the watched partition is requested next.
-    pub(in crate::mirror) fn poll_timeout(&self) -> Option<Duration> {
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
         Some(self.watch.as_ref()?.due_at)
     }
 
-    pub(in crate::mirror) fn wants_link(&self, now: &Now) -> bool {
+    pub(super) fn wants_link(&self, now: &Now) -> bool {
         self.poll_timeout().is_some_and(|at| at <= now.monotonic)
     }
 

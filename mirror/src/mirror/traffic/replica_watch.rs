@@ -19,12 +19,12 @@ struct Replicas {
 
 /// The target of a lane that pauses.
 #[derive(Debug)]
-pub(in crate::mirror) struct ReplicaWatch {
-    pub(in crate::mirror) lane: LaneKey,
+pub(super) struct ReplicaWatch {
+    pub(super) lane: LaneKey,
     target: Target,
     known: Replicas,
     /// When its metadata is requested next.
-    pub(in crate::mirror) due_at: Duration,
+    pub(super) due_at: Duration,
 }
 
 impl Replicas {
@@ -37,12 +37,7 @@ impl Replicas {
 }
 
 impl ReplicaWatch {
-    pub(in crate::mirror) fn new(
-        now: Duration,
-        lane: LaneKey,
-        target: Target,
-        metadata: &Metadata,
-    ) -> Self {
+    pub(super) fn new(now: Duration, lane: LaneKey, target: Target, metadata: &Metadata) -> Self {
         Self {
             lane,
             known: Replicas::of(metadata, &target),
@@ -52,11 +47,7 @@ impl ReplicaWatch {
     }
 
     /// Requests the metadata when that is due. Returns whether a response justifies a new attempt.
-    pub(in crate::mirror) fn has_improved(
-        &mut self,
-        now: Duration,
-        metadata: &mut Metadata,
-    ) -> bool {
+    pub(super) fn has_improved(&mut self, now: Duration, metadata: &mut Metadata) -> bool {
         if now < self.due_at {
             return false;
         }

@@ -11,7 +11,8 @@ use crate::schedule::Gate;
 impl Mirror {
     /// Bytes went over the link beyond those of frames: TLS's own.
     pub fn handle_overhead(&mut self, now: &Now, sent: u64, received: u64) {
-        self.idle_checks.charge(now, sent.saturating_add(received));
+        self.checks
+            .charge_overhead(now, sent.saturating_add(received));
         self.count_bytes(now, sent, received);
     }
 
@@ -23,14 +24,14 @@ impl Mirror {
 
     /// Bytes went over the connections of the downlink: they count for the month and the rate.
     pub fn handle_downlink(&mut self, now: &Now, sent: u64, received: u64) {
-        self.schedule.spend(now, sent.saturating_add(received));
+        self.traffic.spend(now, sent.saturating_add(received));
         self.count_bytes(now, sent, received);
     }
 
     /// Until when the link may not be used, if it may not: rate, month and windows.
     #[must_use]
     pub fn closed_until(&self, now: &Now) -> Option<Duration> {
-        match self.schedule.gate(now) {
+        match self.traffic.gate(now) {
             Gate::Open => None,
             Gate::ClosedUntil(until) => Some(until),
         }
@@ -39,16 +40,16 @@ impl Mirror {
     /// Shares the rate and the monthly cap with the other shards of a single node; call it before
     /// any input. This shard's part in the options then only sets the sizes of batches.
     pub fn join_pool(&mut self, pool: std::sync::Arc<crate::LinkPool>) {
-        self.schedule.join(pool, self.options.writer.shard);
+        self.traffic.schedule.join(pool, self.options.writer.shard);
     }
 
     /// News of the other shards of a cluster. `limits` are the rate and the monthly cap of the
     /// whole cluster; the options hold this shard's part until the first call.
     pub fn handle_share(&mut self, now: &Now, limits: (Option<u64>, Option<u64>), share: Share) {
-        let was_spent = self.schedule.is_month_spent(now);
-        self.schedule.share(now, limits, share);
-        if was_spent && !self.schedule.is_month_spent(now) {
-            self.progressed_at = now.monotonic;
+        let was_spent = self.traffic.schedule.is_month_spent(now);
+        self.traffic.schedule.share(now, limits, share);
+        if was_spent && !self.traffic.schedule.is_month_spent(now) {
+            self.watchdog.restart(now);
             self.wake_all();
         }
         self.drive(now);
@@ -56,16 +57,7 @@ impl Mirror {
 
     /// Counts what went over the link since the last call, and writes the count down when due.
     pub(in crate::mirror) fn settle_usage(&mut self, now: &Now) {
-        let bytes = self
-            .link
-            .sent_bytes
-            .saturating_add(self.link.received_bytes);
-        let new = bytes.saturating_sub(self.counted_bytes);
-        if new > 0 {
-            self.counted_bytes = bytes;
-            self.schedule.count(now, new);
-        }
-        if let Some(usage) = self.schedule.poll_write(now) {
+        if let Some(usage) = self.traffic.poll_usage(now, &self.link) {
             let key = StateKey::usage(&self.options.name, self.options.writer);
             self.write(None, &key, usage.encode(), Some(Duration::MAX));
         }

@@ -97,11 +97,11 @@ fn record_bytes(partition: &PartitionData<'_>) -> u64 {
 
 impl Mirror {
     pub(in crate::mirror) fn pump_verification(&mut self, now: &Now) {
-        if !self.queries.wants_link() || self.gate(now) != Gate::Open {
+        if !self.services.queries.wants_link() || self.gate(now) != Gate::Open {
             return;
         }
         let mut questions = VecDeque::new();
-        let mut entries = std::mem::take(&mut self.queries.entries);
+        let mut entries = std::mem::take(&mut self.services.queries.entries);
         for (id, entry) in &mut entries {
             let is_open = !entry.is_sent && entry.response.is_none();
             if is_open && self.link.metadata.is_current(&entry.topic) {
@@ -112,7 +112,7 @@ impl Mirror {
                 }
             }
         }
-        self.queries.entries = entries;
+        self.services.queries.entries = entries;
         while let Some(first) = questions.pop_front() {
             if !first.is_awaited && !self.may_ask_ahead() {
                 return;
@@ -125,7 +125,7 @@ impl Mirror {
     fn may_ask_ahead(&self) -> bool {
         let requests = self.link.unanswered();
         let requests = requests.filter(|(_, purpose)| matches!(purpose, Purpose::Verify(_)));
-        let entries = self.queries.entries.values();
+        let entries = self.services.queries.entries.values();
         let kept = entries.filter_map(|entry| Some(entry.download.as_ref()?.bytes));
         requests.count() < VERIFY_QUERIES_MAX && kept.sum::<u64>() < VERIFY_KEPT_BYTES_MAX
     }
@@ -196,7 +196,7 @@ impl Mirror {
             self.ask_offsets(now, first.connection, &targets, timestamp, purpose)
         };
         for question in questions {
-            if let Some(entry) = self.queries.entries.get_mut(&question.id) {
+            if let Some(entry) = self.services.queries.entries.get_mut(&question.id) {
                 entry.is_sent = sent.is_ok();
                 entry.response = (sent == Err(SendFault::Unsupported))
                     .then(|| Response::Refused("the centre does not support reading".to_owned()));
@@ -212,10 +212,13 @@ impl Mirror {
         ids: &[u64],
         answer: &Answer,
     ) -> Result<(), String> {
-        self.schedule.spend(now, answer.frame.len() as u64);
+        self.traffic.spend(now, answer.frame.len() as u64);
         // This stands if the response cannot be decoded.
-        self.queries.handle_lost(ids);
-        let Some(entry) = ids.iter().find_map(|id| self.queries.entries.get(id)) else {
+        self.services.queries.handle_lost(ids);
+        let Some(entry) = ids
+            .iter()
+            .find_map(|id| self.services.queries.entries.get(id))
+        else {
             return Ok(());
         };
         if matches!(entry.query.subject, Subject::Records(..)) {
@@ -228,7 +231,7 @@ impl Mirror {
         }
         let listed: ListOffsetsResponse<'_> = answer.read()?;
         for id in ids {
-            let Some(entry) = self.queries.entries.get(id) else {
+            let Some(entry) = self.services.queries.entries.get(id) else {
                 continue;
             };
             let topics = listed.topics.iter();
@@ -249,7 +252,7 @@ impl Mirror {
         answer: &Answer,
         fetched: &FetchResponse<'_>,
     ) {
-        let Some(entry) = self.queries.entries.get_mut(&id) else {
+        let Some(entry) = self.services.queries.entries.get_mut(&id) else {
             return;
         };
         let Subject::Records(offset, _) = entry.query.subject else {
@@ -295,7 +298,7 @@ impl Mirror {
     }
 
     fn complete_query(&mut self, id: u64, result: Result<Response, ErrorCode>) {
-        let Some(entry) = self.queries.entries.get_mut(&id) else {
+        let Some(entry) = self.services.queries.entries.get_mut(&id) else {
             return;
         };
         let topic = &entry.topic;
