@@ -441,15 +441,20 @@ impl Task {
     async fn accept(&self, ticket: Ticket) -> Result<(), String> {
         let accepted = (self.admin.control).run(0, move |shard| ledger::accept(shard, ticket));
         let accepted = accepted.await.map_err(|error| error.to_string())?;
-        accepted.map_err(|(Refusal::Invalid(reason) | Refusal::Unavailable(reason))| reason)
+        accepted.map_err(
+            |(Refusal::Invalid(reason)
+             | Refusal::Unavailable(reason)
+             | Refusal::ModuleMissing(reason))| reason,
+        )
     }
 
+    /// The status and the body of an order's route, and whether it lacks a module.
     async fn call(
         &self,
         order: &Order,
         caller: Caller,
         ticket: Ticket,
-    ) -> Result<(u16, String), String> {
+    ) -> Result<(u16, String, bool), String> {
         let request = Request::builder()
             .method(order.method.as_str())
             .uri(order.path.as_str())
@@ -460,9 +465,14 @@ impl Task {
         let mut router: axum::Router = crate::api_routes().with_state(Arc::clone(&self.admin));
         let Ok(response) = router.call(request).await;
         let status = response.status().as_u16();
+        let lacks_module = response
+            .extensions()
+            .get::<crate::site::ModuleMissing>()
+            .is_some();
         let body = to_bytes(response.into_body(), usize::MAX).await;
         let body = body.map_err(|error| error.to_string())?;
-        Ok((status, String::from_utf8_lossy(&body).into_owned()))
+        let body = String::from_utf8_lossy(&body).into_owned();
+        Ok((status, body, lacks_module))
     }
 }
 

@@ -226,10 +226,19 @@ fn add_backlogs(outcome: &mut Outcome, waiting: &Report) {
     }
 }
 
+/// Marks the response to settings that name a module which the site lacks. It is not sent.
+#[derive(Clone, Copy)]
+pub(super) struct ModuleMissing;
+
 fn refuse(refusal: Refusal) -> Response {
-    let (status, reason) = match refusal {
-        Refusal::Invalid(reason) => (StatusCode::BAD_REQUEST, reason),
-        Refusal::Unavailable(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+    let (status, mark, reason) = match refusal {
+        Refusal::Invalid(reason) => (StatusCode::BAD_REQUEST, None, reason),
+        Refusal::Unavailable(reason) => (StatusCode::SERVICE_UNAVAILABLE, None, reason),
+        Refusal::ModuleMissing(reason) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            Some(Extension(ModuleMissing)),
+            reason,
+        ),
     };
-    (status, reason + "\n").into_response()
+    (status, mark, reason + "\n").into_response()
 }

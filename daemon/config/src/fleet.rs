@@ -10,12 +10,9 @@ use transform::Definition;
 
 use crate::check::Fault;
 use crate::mirror::MirrorConfig;
+use crate::remote_cause::NO_COPY;
 use crate::value::{clean, expected, list};
 use crate::{Config, bundle, new_mirror};
-
-/// The end of the warning about a redaction that exists only in the data directory.
-pub const NO_COPY: &str = "only a gateway with a bundle keeps a copy of its settings at the \
-                           centre, so put the transform into the configuration files too";
 
 /// The keys `fleet.*`. Once there is a key, `site` and `mirror` are set on every data node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -46,6 +46,7 @@ pub mod profile;
 pub mod proxy;
 pub mod redactor;
 pub mod registry;
+pub mod remote_cause;
 pub mod route;
 mod secret_mount;
 pub mod security;

@@ -12,6 +12,7 @@ use transform::{
 };
 
 use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
+use super::remote_cause::MODULE_NOT_STORED;
 use super::tables::Table;
 use super::value::{clean, list, milliseconds, path, size};
 use super::{Config, text_file};
@@ -77,9 +78,6 @@ const FOREIGN_KEYS: [(&str, &str); 5] = [
 /// What modules and their instances may take together, in per cent of `memory`. Ten stock Rust
 /// modules need about half of it at 130 MB.
 const POOL_PERCENT: u64 = 25;
-
-/// A part of each line about a module that the site lacks. The format between nodes has only text.
-pub const MODULE_NOT_STORED: &str = "the site does not have its module";
 
 /// A transform that the configuration declares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

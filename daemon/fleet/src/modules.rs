@@ -2,10 +2,11 @@
 //! [`fleet::modules`].
 
 use daemon_config::fleet::order_topic;
+use daemon_config::remote_cause::RemoteCause;
 use daemon_config::site::ordered_file::{LocalModules, SiteFile};
 use daemon_console::terminal::complain;
 use fleet::Slot;
-use fleet::modules::{Compressed, Fault, Index, PARTITION, piece_key};
+use fleet::modules::{Compressed, Index, PARTITION, piece_key};
 use fleet::rollout::Site;
 
 use super::centre::Centre;
@@ -26,7 +27,7 @@ fn needs_repair(site: &Site) -> bool {
     result
         .into_iter()
         .chain(site.awaited_module())
-        .any(Fault::is_reported_in)
+        .any(|text| RemoteCause::of(text) == RemoteCause::DownloadFailed)
 }
 
 impl Centre {

@@ -9,9 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use admin_api::site::{ChangeReport, Outcome};
-use daemon_config::fleet::NO_COPY;
+use daemon_config::remote_cause::RemoteCause;
 use daemon_config::site::history::{FILES_KEY, History, Step};
-use daemon_config::transform::MODULE_NOT_STORED;
 use daemon_node::shard::{Process, Shard};
 use daemon_node::site::{Refusal, members};
 use daemon_node::{controller, peers};
@@ -21,7 +20,7 @@ use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::CollectByInsert;
 
 use super::ledger::{Entry, Ticket, serial_in_force};
-use super::requests::{Proposal, Request, Response, ask, is_temporary};
+use super::requests::{Proposal, Request, Response, ask};
 
 /// The time for a node to try its changed uplinks.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -67,9 +66,11 @@ async fn ask_data_nodes(
         let response = result.map_err(|error| {
             Refusal::Unavailable(format!("node {node}: {error}; nothing was changed"))
         })?;
-        let response = response.map_err(|reason| match is_temporary(&reason) {
-            true => Refusal::Unavailable(on_node(shard, node, &reason)),
-            false => Refusal::Invalid(on_node(shard, node, &reason)),
+        let response = response.map_err(|reason| {
+            match RemoteCause::of(&reason) == RemoteCause::NodeUnavailable {
+                true => Refusal::Unavailable(on_node(shard, node, &reason)),
+                false => Refusal::Invalid(on_node(shard, node, &reason)),
+            }
         })?;
         if !shard.catalog().is_witness(node) {
             responses.push((node, response));
@@ -130,8 +131,8 @@ pub fn follow(shard: Rc<Shard>) -> impl Future<Output = ()> {
 
 fn check_modules_stored(outcome: &Outcome) -> Result<(), Refusal> {
     let mut warnings = outcome.warnings.iter();
-    let missing = warnings.find(|line| line.contains(MODULE_NOT_STORED));
-    missing.map_or(Ok(()), |line| Err(Refusal::Unavailable(line.clone())))
+    let missing = warnings.find(|line| RemoteCause::of(line) == RemoteCause::ModuleMissing);
+    missing.map_or(Ok(()), |line| Err(Refusal::ModuleMissing(line.clone())))
 }
 
 /// Checks a change on all nodes and, unless it is a dry run, commits it and waits for them. The
@@ -266,7 +267,7 @@ fn merge(shard: &Shard, responses: Vec<(i32, Response)>, is_order: bool) -> (Out
         changes.append(&mut response.changes);
         response.warnings.retain(|line| {
             // A new card gets ordered settings from the centre.
-            let is_needless = is_order && line.ends_with(NO_COPY);
+            let is_needless = is_order && RemoteCause::of(line) == RemoteCause::NoSettingsCopy;
             !is_needless && !outcome.warnings.contains(line)
         });
         outcome.warnings.append(&mut response.warnings);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use admin_api::site::Change;
 use bytes::Bytes;
+use daemon_config::remote_cause::{BUSY, NO_MAJORITY, STARTING, STOPPING};
 use daemon_node::controller;
 use daemon_node::peers::{self, Call, CallError};
 use daemon_node::shard::Shard;
@@ -18,14 +19,6 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Requests that wait for the control thread.
 const QUEUED_MAX: usize = 16;
-
-const NO_MAJORITY: &str = "it cannot reach a majority of the cluster";
-const STARTING: &str = "it is still starting; try again";
-const BUSY: &str = "it is busy with other changes, or stopping; try again";
-const STOPPING: &str = "it is stopping";
-
-/// The end of the refusal of a node that needs the replicas of nodes that are down.
-pub const REPLICAS_DOWN: &str = "; start its nodes, or add --force";
 
 static QUEUE: OnceLock<mpsc::Sender<Queued>> = OnceLock::new();
 
@@ -121,12 +114,6 @@ async fn respond(shard: &Rc<Shard>, request: Request) -> Result<Response, String
             Err(TryRecvError::Empty) => {}
         }
     }
-}
-
-/// Whether a node's refusal says nothing about the settings, and may pass. The format between the
-/// nodes has only its text.
-pub(super) fn is_temporary(refusal: &str) -> bool {
-    [NO_MAJORITY, STARTING, BUSY, STOPPING].contains(&refusal) || refusal.ends_with(REPLICAS_DOWN)
 }
 
 /// Asks these nodes at once. The outer error means that a node gave no response.

@@ -63,13 +63,22 @@ pub(super) fn read_file(
     Ok(proposed)
 }
 
-/// The configuration that the node would run with, and what the change does. With `needs_files`,
-/// the passwords and certificates of changed uplinks must be usable.
+/// Settings that the node can take.
+pub(super) struct Checked {
+    /// The configuration that it would run with.
+    pub(super) next: Arc<Config>,
+    /// What the change does.
+    pub(super) review: Review,
+    /// The first of its warnings that is about a module which the site lacks.
+    pub(super) missing_module: Option<String>,
+}
+
+/// With `needs_files`, the passwords and certificates of changed uplinks must be usable.
 pub(super) async fn check(
     admin: &Admin,
     proposed: Arc<Config>,
     needs_files: bool,
-) -> Result<(Arc<Config>, Review), String> {
+) -> Result<Checked, String> {
     let process = Arc::clone(&admin.process);
     let checked = blocking(move || check_on_disk(&process, &proposed, needs_files));
     let (next, warnings) = checked.await?;
@@ -84,9 +93,21 @@ pub(super) async fn check(
     let (of_transforms, check_routes, bypasses) =
         on_shard.await.map_err(|error| error.to_string())??;
     let mut review = blocking(check_routes).await?;
-    review.warnings = [warnings, of_transforms, review.warnings, bypasses].concat();
+    let missing_module = of_transforms.missing_modules.first().cloned();
+    review.warnings = [
+        warnings,
+        of_transforms.missing_modules,
+        of_transforms.others,
+        review.warnings,
+        bypasses,
+    ]
+    .concat();
     review.warnings.extend(given_up_records(admin, &next).await);
-    Ok((next, review))
+    Ok(Checked {
+        next,
+        review,
+        missing_module,
+    })
 }
 
 /// A line for each topic whose waiting records on this node `local.topics` would give up.

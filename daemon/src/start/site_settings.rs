@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon_admin::{Admin, process_info};
+use daemon_config::remote_cause::REPLICAS_DOWN;
 use daemon_config::site::hidden::TagKey;
 use daemon_config::site::history::History;
 use daemon_config::site::{changes, mirror_keys};
-use daemon_config::transform::MODULE_NOT_STORED;
 use daemon_config::{Config, ineffective};
 use daemon_node::shard::control::NoAnswer;
 use daemon_node::shard::{Process, Shard};
@@ -26,7 +26,7 @@ use tracing::{error, info, warn};
 use super::file_watch::FileWatch;
 use super::reload::ConfigFiles;
 use super::rollback_guard::RollbackGuard;
-use super::site_checks::{self, blocking};
+use super::site_checks::{self, Checked, blocking};
 
 /// Requests that are handled at once. Each may hold connections to uplinks.
 const REQUESTS_MAX: usize = 4;
@@ -150,12 +150,11 @@ impl SiteSettings {
         let checked = async {
             let (proposed, ignored) = edited.await?;
             source.ignored_edits = ignored;
-            let (next, review) = site_checks::check(&self.admin, Arc::new(proposed), true).await?;
-            let is_changed = next.transforms != process.settings().transforms;
-            let mut warnings = review.warnings.iter();
-            match warnings.find(|line| is_changed && line.contains(MODULE_NOT_STORED)) {
-                Some(line) => Err(line.clone()),
-                None => Ok((next, review)),
+            let checked = site_checks::check(&self.admin, Arc::new(proposed), true).await?;
+            let is_changed = checked.next.transforms != process.settings().transforms;
+            match checked.missing_module.filter(|_| is_changed) {
+                Some(line) => Err(line),
+                None => Ok((checked.next, checked.review)),
             }
         };
         let checked = checked.await;
@@ -366,10 +365,8 @@ impl SiteSettings {
         };
         let on_disk = self.own_settings(&state);
         let own = Arc::clone(on_disk.as_ref().unwrap_or(&state.own));
-        let (catalog, is_apply) = (
-            self.catalog().await?,
-            matches!(proposal, Proposal::File { .. }),
-        );
+        let catalog = self.catalog().await?;
+        let is_apply = matches!(proposal, Proposal::File { .. });
         let written = match proposal {
             Proposal::File { name, text } => {
                 let order = self.unchanged_order().await?;
@@ -385,7 +382,8 @@ impl SiteSettings {
             )?),
         };
         let proposed = Arc::new(process.with_mirror_keys(written, &catalog, &own));
-        let (next, review) = site_checks::check(&self.admin, proposed, tries_uplinks).await?;
+        let Checked { next, review, .. } =
+            site_checks::check(&self.admin, proposed, tries_uplinks).await?;
         if is_apply {
             mirror_keys::check_change(&current, &next)?;
         }
@@ -402,7 +400,7 @@ impl SiteSettings {
         drop(state);
         match site_checks::check_replicas(&self.admin, Arc::clone(&next)).await {
             Err(reason) if tries_uplinks => {
-                return Err(reason + requests::REPLICAS_DOWN);
+                return Err(reason + REPLICAS_DOWN);
             }
             checked => warnings.extend(checked.err()),
         }

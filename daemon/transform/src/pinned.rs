@@ -8,9 +8,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use daemon_config::Config;
+use daemon_config::remote_cause::{MODULE_NOT_STORED, RemoteCause};
 use daemon_config::site::history::{History, Step};
 use daemon_config::site::parse_stored;
-use daemon_config::transform::{MODULE_NOT_STORED, TransformConfig, read_module, try_module};
+use daemon_config::transform::{TransformConfig, read_module, try_module};
 use daemon_node::shard::Shard;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
 use transform::ModuleHash;
@@ -38,7 +39,7 @@ pub async fn read_chunk(
     }
     let key = StateKey::Chunk { module, index };
     let read = async || match store::read_chunk(shard, key).await {
-        Err(reason) if reason.ends_with(store::NOT_STORED) => Ok(None),
+        Err(reason) if RemoteCause::of(&reason) == RemoteCause::ChunkMissing => Ok(None),
         result => result.map(Some),
     };
     patiently(shard, read).await
@@ -125,12 +126,21 @@ async fn store_from_file(
     Ok(bytes.len())
 }
 
+/// The warnings about the transforms of new settings.
+#[derive(Debug)]
+pub struct Warnings {
+    /// One for each module that the site lacks.
+    pub missing_modules: Vec<String>,
+    /// All others.
+    pub others: Vec<String>,
+}
+
 /// On the home shard: [`manage::check_settings`] with the sizes of the stored modules, and a trial
-/// of each changed one. A module that the site lacks gives a warning with [`MODULE_NOT_STORED`].
+/// of each changed one.
 ///
 /// # Errors
 /// As that function, or a module does not start.
-pub async fn check_settings(shard: &Rc<Shard>, next: &Config) -> Result<Vec<String>, String> {
+pub async fn check_settings(shard: &Rc<Shard>, next: &Config) -> Result<Warnings, String> {
     let current = shard.settings();
     let (mut sized, mut missing, mut changed) = (Box::new(next.clone()), Vec::new(), Vec::new());
     for table in &mut sized.transforms {
@@ -156,7 +166,10 @@ pub async fn check_settings(shard: &Rc<Shard>, next: &Config) -> Result<Vec<Stri
         let tried = compiler(shard)?.run_engine(trial).await;
         tried.map_err(|reason| format!("transform {name}: {reason}"))?;
     }
-    Ok([missing, warnings].concat())
+    Ok(Warnings {
+        missing_modules: missing,
+        others: warnings,
+    })
 }
 
 /// Keeps the chunks of these modules while their download lasts, in place of the previous ones.

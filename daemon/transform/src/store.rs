@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::{Leadership, OnCorruption, StateLog, StateRecord};
+use daemon_config::remote_cause::CHUNK_NOT_STORED;
 use daemon_node::controller;
 use daemon_node::partition::{Isolation, Partition};
 use daemon_node::shard::Shard;
@@ -28,9 +29,6 @@ use transform::state::{Checkpoint, STATE_HEADER, State, StateKey};
 use super::calls::{self, Request};
 use super::limits::UNUSED_RECORD_AGE;
 use super::{pinned, registry};
-
-/// The end of the error for a chunk that does not exist.
-pub(super) const NOT_STORED: &str = "the module is not stored; deploy it again";
 
 enum Value {
     /// The offset of the chunk.
@@ -148,7 +146,7 @@ impl Store {
     pub(super) async fn read(&self, key: &[u8]) -> Result<Bytes, String> {
         let key = self.key_when_loaded(key).await?;
         self.log.confirm().await.map_err(text)?;
-        let missing = || NOT_STORED.to_owned();
+        let missing = || CHUNK_NOT_STORED.to_owned();
         let offset = match self.entries.borrow().get(&key).map(|entry| &entry.value) {
             Some(Value::Chunk(offset)) => *offset,
             Some(Value::Checkpoint(_)) | None => return Err(missing()),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use admin_api::site::ApplyRequest;
 use daemon_config::site::parse_ordered;
-use daemon_config::transform::{MODULE_NOT_STORED, TransformConfig};
+use daemon_config::transform::TransformConfig;
 use daemon_runtime::lock::lock;
 use daemon_site::ledger::Ticket;
 use fleet::{Order, Slot};
@@ -92,7 +92,7 @@ impl Task {
         }
         let is_restore = ticket.is_restore;
         let called = self.call(order, caller, ticket).await;
-        let (status, body) = called.unwrap_or_else(|reason| (400, reason));
+        let (status, body, lacks_module) = called.unwrap_or_else(|reason| (400, reason, false));
         if order.slot == Slot::Request {
             return Some((status, body));
         }
@@ -107,7 +107,6 @@ impl Task {
             job.serials.push(order.serial);
             return None;
         }
-        let lacks_module = status == 503 && body.contains(MODULE_NOT_STORED);
         // If a module is missing even after its download, the usual pause follows.
         let modules = (lacks_module && state.is_none()).then(|| modules_of(order));
         let Some(modules) = modules else {

@@ -78,6 +78,8 @@ pub enum Refusal {
     Invalid(String),
     /// It may succeed later.
     Unavailable(String),
+    /// It may succeed once the site has a module that the settings name.
+    ModuleMissing(String),
 }
 
 /// What the threads of a process share.

@@ -7,7 +7,8 @@ use thiserror::Error;
 use super::{Index, piece_key};
 use crate::limits::{MODULE_CHUNK_BYTES, MODULE_PIECE_BYTES};
 
-/// Why a module cannot be downloaded until it is sent again.
+/// Why a module cannot be downloaded until it is sent again. The centre recognises these texts in
+/// the results of its sites, so they are part of that format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Fault {
     /// Its index or one of its pieces is gone.
@@ -16,14 +17,6 @@ pub enum Fault {
     /// The pieces do not give the module that the order names.
     #[error("the centre's copy is corrupt")]
     Corrupt,
-}
-
-impl Fault {
-    /// Whether a site's finding or result reports either fault.
-    pub fn is_reported_in(text: &str) -> bool {
-        let faults = [Self::Missing, Self::Corrupt];
-        faults.iter().any(|fault| text.contains(&fault.to_string()))
-    }
 }
 
 /// How far a download is. The site stores whole chunks, so a restart costs at most one.

@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use daemon_config::bundle;
-use daemon_config::transform::MODULE_NOT_STORED;
 use daemon_node::site::Refusal;
 use daemon_outbound::kafka::Problem;
 use daemon_runtime::lock::lock;
@@ -203,7 +202,7 @@ impl Copier {
             }
             match self.commit(change).await {
                 Ok(()) => {}
-                Err(Refusal::Unavailable(_)) => refusal = None,
+                Err(Refusal::Unavailable(_) | Refusal::ModuleMissing(_)) => refusal = None,
                 Err(Refusal::Invalid(reason)) => return Err(local_problem(reason)),
             }
         }
@@ -232,7 +231,7 @@ impl Copier {
             match checked.map_err(local_problem)? {
                 Ok(()) => info!(revision, "restoring the settings of the copy at the centre"),
                 Err(Refusal::Invalid(reason)) => return Ok(Some(reason)),
-                Err(Refusal::Unavailable(reason)) if reason.contains(MODULE_NOT_STORED) => {
+                Err(Refusal::ModuleMissing(reason)) => {
                     self.needs_modules = task.download_for_copy(&self.site, &text);
                     return Ok(Some(reason));
                 }
