@@ -357,9 +357,8 @@ fn decompress_zstd(
             }
             Ok(_) => return Ok(()),
             Err(code) => {
-                let reason = zstd::zstd_safe::get_error_name(code);
-                if reason != ZSTD_OUTPUT_TOO_SMALL {
-                    return Err(damaged(codec, reason));
+                if code.wrapping_neg() != ZSTD_OUTPUT_TOO_SMALL {
+                    return Err(damaged(codec, zstd::zstd_safe::get_error_name(code)));
                 }
                 if capacity >= output_bytes_max {
                     return Err(too_large(codec, input.len(), output_bytes_max));
@@ -370,8 +369,9 @@ fn decompress_zstd(
     }
 }
 
-/// zstd's name of `ZSTD_error_dstSize_tooSmall`; a test pins it.
-const ZSTD_OUTPUT_TOO_SMALL: &str = "Destination buffer is too small";
+/// zstd returns the negative of this code; a test pins that.
+const ZSTD_OUTPUT_TOO_SMALL: usize =
+    zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize;
 
 /// The content size where the frame has an honest-looking one, else a small multiple of the input.
 fn first_zstd_capacity(input: &[u8]) -> usize {

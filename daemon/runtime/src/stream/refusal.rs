@@ -88,7 +88,10 @@ pub fn certificate_problem(cause: &CertificateError, extension: &str, authoritie
          `{extension}`"
     );
     // rustls passes some errors of webpki on as opaque values.
-    let opaque = format!("{cause:?}");
+    let opaque = match cause {
+        CertificateError::Other(other) => other.0.downcast_ref::<webpki::Error>(),
+        _ => None,
+    };
     match cause {
         CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
             format!("has no subjectAltName, and its common name is not checked: {reissue}")
@@ -116,18 +119,19 @@ pub fn certificate_problem(cause: &CertificateError, extension: &str, authoritie
             "has a signature that cannot be verified: it is from another authority of the same \
              name than that in {authorities}, or an RSA key has fewer than 2048 bits"
         ),
-        _ if opaque.contains("UnsupportedCertVersion") => {
+        _ if matches!(opaque, Some(webpki::Error::UnsupportedCertVersion)) => {
             format!("is X.509 version 1, and version 3 is required: {reissue}")
         }
-        _ if opaque.contains("CaUsedAsEndEntity") => format!(
+        _ if matches!(opaque, Some(webpki::Error::CaUsedAsEndEntity)) => format!(
             "is that of an authority (CA:TRUE). A server's self-signed certificate needs a \
              subjectAltName, and must itself be in the client's CA file ({authorities}). Otherwise \
              reverse the chain, or create a certificate for its owner and {reissue}"
         ),
-        _ if opaque.contains("InvalidPurpose") => {
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             format!("is for another purpose ({cause}): {reissue}")
         }
-        _ if opaque.contains("UnsupportedSignatureAlgorithm") => format!(
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
             "or its authority has an unsupported key or hash, such as P-521, RSA-PSS, SHA-1 or \
              ECDSA with SHA-512: use SHA-256 and keys with {SUPPORTED_KEYS}"
         ),
