@@ -1,6 +1,7 @@
 """The examples and the projects of `transform init`, built with the published SDKs."""
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -66,21 +67,28 @@ def test_the_go_example_runs_in_the_broker(broker, tmp_path):
     assert broker.metrics().total("sluice_transform_failures_total") == 0
 
 
+def new_project(directory, language):
+    command = [binary(), "transform", "init", "my-filter", "--lang", language]
+    subprocess.run(command, cwd=directory, check=True)
+    assert subprocess.run(command, cwd=directory, check=False).returncode == 2
+    return directory / "my-filter"
+
+
+def build(project):
+    """The module of a project, and the flags that it needs."""
+    if (project / "Cargo.toml").exists():
+        cargo(project, "build", "--release", "--target", TARGET)
+        return BUILDS / TARGET / "release/my-filter.wasm", ["--memory", "512Ki"]
+    go(project, "mod", "tidy")
+    go(project, "build", "-o", "my-filter.wasm", GOOS="wasip1", GOARCH="wasm")
+    return project / "my-filter.wasm", ["--memory", "16Mi"]
+
+
 @pytest.mark.parametrize("language", ["rust", "go"])
 def test_a_new_project_passes_its_test_builds_and_runs(broker, tmp_path, language):
-    command = [binary(), "transform", "init", "my-filter", "--lang", language]
-    subprocess.run(command, cwd=tmp_path, check=True)
-    assert subprocess.run(command, cwd=tmp_path, check=False).returncode == 2
-    project = tmp_path / "my-filter"
-    if language == "rust":
-        cargo(project, "test")
-        cargo(project, "build", "--release", "--target", TARGET)
-        file, flags = BUILDS / TARGET / "release/my-filter.wasm", ["--memory", "512Ki"]
-    else:
-        file, flags = project / "my-filter.wasm", ["--memory", "16Mi"]
-        go(project, "mod", "tidy")
-        go(project, "test")
-        go(project, "build", "-o", file, GOOS="wasip1", GOARCH="wasm")
+    project = new_project(tmp_path, language)
+    file, flags = build(project)
+    {"rust": cargo, "go": go}[language](project, "test")
     samples = (project / "samples.jsonl").read_text().splitlines()
     secrets = {"ssn", "email"}
     assert secrets < json.loads(samples[0]).keys()
@@ -97,3 +105,42 @@ def test_a_new_project_passes_its_test_builds_and_runs(broker, tmp_path, languag
     deploy(broker, "project", file, " ".join([*flags, "-i raw -o clean"]))
     produce(broker, "raw", [*samples, "[]"])
     assert list(map(json.loads, read_until(broker, "clean", "[]"))) == [*expected, []]
+
+
+@pytest.mark.parametrize("language", ["rust", "go"])
+def test_a_new_project_copies_all_else_and_rejects_what_is_not_json(tmp_path, language):
+    file, flags = build(new_project(tmp_path, language))
+    # An unoptimised broker interprets a hundred times more slowly.
+    flags += ["--timeout-ms", "30000"]
+    exact = r'{"z":1.50,"ssn":1,"a":123456789012345678901234567890,"é\"":"{\"ssn\":\u0031}"}'
+    cases = {
+        exact: exact.replace('"ssn":1,', ""),
+        '{"ssn":1,"email":2,"a":[[],{},{"ssn":{}}],"ssn":3}': '{"a":[[],{},{}]}',
+        ' { "ssn" : 1 ,\t"a" : [ 1 , { "b" : 2 , "email" : [ ] } ] } ': '{"a":[1,{"b":2}]}',
+        '[{"a":' * 60 + '{"ssn":1}' + "}]" * 60: '[{"a":' * 60 + "{}" + "}]" * 60,
+        '{"ssn":' + "[" * 3000 + "]" * 3000 + "}": "{}",
+    }
+    written = trial(file, flags, cases).stdout.splitlines()
+    assert ["".join(line.split()) for line in written] == list(cases.values())
+
+    refused = ['"ssn"', '{"a":1', '{"ssn":tru}', '{} {"ssn":1}', "[" * 10_001 + "]" * 10_001]
+    result = trial(file, flags, refused, check=False)
+    assert result.stdout == "" and f"0 written, {len(refused)} rejected" in result.stderr
+    # Each is an error of the module, which a trap would hide.
+    reasons = [line for line in result.stderr.splitlines() if "input record" in line]
+    assert len(reasons) == len(refused)
+    assert all("transforming record failed" in reason for reason in reasons), reasons
+
+
+@pytest.mark.parametrize(
+    ("language", "source", "removal"),
+    [("rust", "src/main.rs", "Ok(None)"), ("go", "main.go", "nil, nil")],
+)
+def test_a_new_project_masks_members_as_its_comment_says(tmp_path, language, source, removal):
+    project = new_project(tmp_path, language)
+    text = (project / source).read_text()
+    [advice] = re.findall(r"To mask it, return `?(.*?\))`?\. ", text)
+    masking = advice if language == "rust" else f"{advice}, nil"
+    (project / source).write_text(text.replace(removal, masking))
+    masked = trial(*build(project), ['{"ssn":{"a":1},"b":[{"c":2,"email":"x"}]}']).stdout
+    assert masked == '{"ssn":"***","b":[{"c":2,"email":"***"}]}\n'

@@ -19,7 +19,7 @@ const SAMPLES: (&str, &str) = (
     include_str!("../../../templates/samples.jsonl"),
 );
 
-const RUST_FILES: [(&str, &str); 5] = [
+const RUST_FILES: [(&str, &str); 6] = [
     (
         "Cargo.toml",
         include_str!("../../../templates/Cargo.toml.txt"),
@@ -32,6 +32,10 @@ const RUST_FILES: [(&str, &str); 5] = [
         "src/main.rs",
         include_str!("../../../templates/main.rs.txt"),
     ),
+    (
+        "src/members.rs",
+        include_str!("../../../templates/members.rs.txt"),
+    ),
     (".gitignore", "/target\n"),
     SAMPLES,
 ];
@@ -43,12 +47,16 @@ const RUST_STEPS: &str = "\
   sluice transform test --file target/wasm32-wasip1/release/PROJECT.wasm < samples.jsonl
 ";
 
-const GO_FILES: [(&str, &str); 5] = [
+const GO_FILES: [(&str, &str); 6] = [
     ("go.mod", include_str!("../../../templates/go.mod.txt")),
     ("main.go", include_str!("../../../templates/main.go.txt")),
     (
         "main_test.go",
         include_str!("../../../templates/main_test.go.txt"),
+    ),
+    (
+        "members.go",
+        include_str!("../../../templates/members.go.txt"),
     ),
     (".gitignore", "/PROJECT.wasm\n"),
     SAMPLES,
