@@ -20,6 +20,10 @@ pub enum Bug {
     OnlyLastRingFileFlushed,
     /// A start that continues in a damaged ring does not flush the commits of a killed process.
     DamagedRingNotFlushed,
+    /// A start believes the header of an unused ring file although the journal may have reached it.
+    UnusedRingFilesNeverSearched,
+    /// A ring file that has got commits while it was zeroed gets the header of an unused one.
+    UsedRingFileGetsHeader,
     /// The pause after a failed write of the journal head goes on although a log is created.
     HeadPausesDespiteNewLog,
     /// A walk over the batches of a segment also reads the blocks that follow them in the file.

@@ -23,6 +23,7 @@ mod stepping_over;
 mod terms;
 mod timestamps;
 mod transactions;
+mod unused_files;
 mod upkeep;
 mod walking;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::journal::format::{JournalEntry, decode_commit, decode_entry};
+use crate::journal::unused;
 
 /// The batches of every commit in all files of one shard's ring, with the topic of their log. Also
 /// those that recovery would skip. The files may lack zeros at their end.
@@ -11,7 +12,7 @@ use crate::journal::format::{JournalEntry, decode_commit, decode_entry};
 /// says which log a batch belongs to.
 pub fn appends_in(files: &[Vec<u8>]) -> Option<Vec<(String, Vec<u8>)>> {
     let (mut topics, mut appends) = (BTreeMap::new(), Vec::new());
-    for file in files {
+    for file in files.iter().filter(|file| !unused::has_only_header(file)) {
         let mut rest = file.as_slice();
         while let Ok(commit) = decode_commit(rest, u64::MAX) {
             let entries = commit.entries();

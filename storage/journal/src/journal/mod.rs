@@ -27,6 +27,7 @@ mod salvage_reader;
 pub mod scan;
 mod scheduler;
 pub mod survivors;
+mod unused;
 mod writer;
 
 use std::cell::{Cell, RefCell};

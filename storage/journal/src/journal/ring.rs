@@ -218,6 +218,16 @@ impl<F: Clone> Ring<F> {
         }
     }
 
+    /// Keeps commits out of file `index` until the next [`Ring::set_zeroed`], if it has none yet.
+    /// Returns whether it did.
+    pub(crate) fn withhold_if_unused(&mut self, index: u32) -> bool {
+        let is_unused = |file: &&mut RingFile<F>| {
+            file.index == index && (file.last_commit == 0 || planted!(UsedRingFileGetsHeader))
+        };
+        let file = self.files.iter_mut().find(is_unused);
+        file.map(|file| file.zeroed_end = 0).is_some()
+    }
+
     /// The commit number up to which (inclusive) logs must be written back so that the oldest used
     /// file becomes free; `None` when only the current file is in use.
     pub fn oldest_used_last_commit(&self) -> Option<u64> {
@@ -314,6 +324,18 @@ mod tests {
         ring.set_zeroed(0, 2048);
         assert!(ring.place((1, 0), 2048).is_some());
         assert_eq!(ring.free_bytes(), 2048);
+    }
+
+    #[test]
+    fn only_a_file_without_commits_is_withheld_and_then_takes_none() {
+        let mut ring = Ring::new(vec![file(0), file(1)], (0, 0), 1, shape(2));
+        assert!(ring.place((1, 0), 2048).is_some());
+        assert!(!ring.withhold_if_unused(0));
+        assert!(ring.withhold_if_unused(1));
+        assert!(ring.place((2, 0), 2048).is_some());
+        assert!(ring.place((3, 0), 2048).is_none());
+        ring.set_zeroed(1, 4096);
+        assert_eq!(ring.place((3, 0), 2048).map(|place| place.file), Some(1));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use storage_segments::limits;
 
 use super::release::CommitSink;
 use super::ring::{Ring, RingFile};
-use super::{Journal, JournalShape};
+use super::{Journal, JournalShape, unused};
 
 impl<D: Disk, C: Clock> Journal<D, C> {
     /// Notes whether the disk has room for another file of the ring.
@@ -64,6 +64,9 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             };
             self.state.borrow_mut().ring.set_zeroed(index, to);
             self.ring_changed.notify();
+            if to == end && unused::takes_header(end) {
+                self.write_header_if_unused(&file, index, end).await?;
+            }
             return Ok(true);
         }
         if let Some(index) = self.with_ring(Ring::wants_file) {
@@ -73,6 +76,25 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             return Ok(true);
         }
         Ok(false)
+    }
+
+    /// Tells later starts that a file, whose zeros are durable, holds nothing else.
+    async fn write_header_if_unused(
+        &self,
+        file: &D::File,
+        index: u32,
+        file_bytes: u64,
+    ) -> Result<(), DiskError> {
+        let _turn = self.pacer.turn().await;
+        // The header could otherwise land on top of the file's first commit.
+        if !self.state.borrow_mut().ring.withhold_if_unused(index) {
+            return Ok(());
+        }
+        let block = unused::header_block(file_bytes, self.shape.block_bytes);
+        let (written, _block) = self.disk.write(file, 0, block).await;
+        self.state.borrow_mut().ring.set_zeroed(index, file_bytes);
+        self.ring_changed.notify();
+        written
     }
 
     /// A handle without a flush per write, since each flush of new zeros costs a transaction of the

@@ -5,7 +5,10 @@
 //!                   commit or the checkpoint says that it had been acknowledged).
 //! What it is not    it does not interpret entries; it never writes.
 //! Invariants        1. entries are handed out only from commits whose CRC and chain fit.
+//!                   2. an unused file is left unread only if the chain cannot have reached it.
 //! Source            decision 2026-11-23 "one gateway"; docs/formats/journal.md "Recovery".
+
+use std::collections::BTreeMap;
 
 use storage_segments::aligned_buffer::AlignedBuffer;
 use storage_segments::disk::{Disk, DiskError, OpenMode};
@@ -13,10 +16,10 @@ use storage_segments::error::Corrupt;
 use storage_segments::limits;
 
 use crate::journal::format::{
-    FoundCommit, NotCommit, decode_commit, is_remnant_of, is_unfinished_commit,
+    CommitHeader, FoundCommit, NotCommit, decode_commit, is_remnant_of, is_unfinished_commit,
 };
 use crate::journal::ring::RingFile;
-use crate::journal::{RING_MODE, ring_path};
+use crate::journal::{RING_MODE, ring_path, unused};
 
 /// Where replay begins, from the checkpoint; `Default` is a shard without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +50,8 @@ impl Default for ReplayStart {
 #[derive(Debug)]
 pub struct ScannedRing<F> {
     pub files: Vec<RingFile<F>>,
+    /// The numbers of the files that need no zeros: they have all of them, and no commit.
+    pub unused_files: Vec<u32>,
     /// Place in `files` and position where writing goes on.
     pub end: (usize, u64),
     pub next_number: u64,
@@ -87,6 +92,21 @@ struct Cursor {
     incarnation: u64,
 }
 
+impl Cursor {
+    fn is_continued_by(&self, header: &CommitHeader) -> bool {
+        header.number == self.number
+            && header.previous_crc == self.previous_crc
+            && header.incarnation >= self.incarnation
+    }
+}
+
+/// What a file begins with, if that is valid.
+#[derive(Clone, Copy)]
+enum FileStart {
+    Commit(CommitHeader),
+    Unused,
+}
+
 /// Opens the files of the ring and hands every commit from `start` on to `apply`.
 pub async fn scan_ring<D: Disk>(
     disk: &D,
@@ -113,7 +133,10 @@ pub async fn scan_ring<D: Disk>(
         }
     }
     scan.examine_end(&cursor).await?;
-    if start.acknowledged >= cursor.number || scan.is_acknowledged(&cursor).await? {
+    if start.acknowledged >= cursor.number
+        || scan.is_acknowledged(&cursor).await?
+        || scan.is_acknowledged_in_unused_file(&cursor).await?
+    {
         let expected = format!("acknowledged commit {}", cursor.number);
         return Err(scan.damaged(&cursor, &expected));
     }
@@ -133,6 +156,7 @@ pub async fn scan_ring<D: Disk>(
         }
     }
     Ok(ScannedRing {
+        unused_files: scan.unused_files(&cursor),
         files: scan.files,
         end: (cursor.place, cursor.position),
         next_number: cursor.number,
@@ -187,6 +211,8 @@ struct Scanner<'a, D: Disk> {
     disk: &'a D,
     directory: &'a str,
     files: Vec<RingFile<D::File>>,
+    /// By place, so that each is read only once. Files too small for a header are not listed.
+    starts: BTreeMap<usize, FileStart>,
     window: AlignedBuffer,
     window_place: usize,
     window_start: u64,
@@ -206,6 +232,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
             disk,
             directory,
             files,
+            starts: BTreeMap::new(),
             window: AlignedBuffer::with_capacity(capacity),
             window_place: usize::MAX,
             window_start: 0,
@@ -215,11 +242,25 @@ impl<'a, D: Disk> Scanner<'a, D> {
         }
     }
 
+    fn file_bytes(&self, place: usize) -> u64 {
+        self.files.get(place).map_or(0, |file| file.bytes)
+    }
+
+    fn is_loaded(&self, place: usize, position: u64, need: u64) -> bool {
+        let window_end = self.window_start + self.window.len() as u64;
+        self.window_place == place && position >= self.window_start && position + need <= window_end
+    }
+
+    /// Loads a whole chunk at `position`, or the rest of the file.
+    async fn load_chunk(&mut self, place: usize, position: u64) -> Result<(), DiskError> {
+        let rest = self.file_bytes(place).saturating_sub(position);
+        let need = rest.min(limits::SCAN_CHUNK_BYTES.into());
+        self.load(place, position, need).await
+    }
+
     /// Makes at least `need` bytes at `position` available, fewer only at the end of the file.
     async fn load(&mut self, place: usize, position: u64, need: u64) -> Result<(), DiskError> {
-        let window_end = self.window_start + self.window.len() as u64;
-        let loaded = self.window_place == place && position >= self.window_start;
-        if loaded && position + need <= window_end {
+        if self.is_loaded(place, position, need) {
             return Ok(());
         }
         let Some(file) = self.files.get(place) else {
@@ -228,7 +269,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
         };
         let alignment = u64::from(self.disk.alignment_bytes());
         // Not more than asked for and a bit: most looks are at a file's head only.
-        let wanted = if need <= alignment {
+        let wanted = if need <= alignment || position == 0 {
             u64::from(limits::SCAN_CHUNK_BYTES).min(64 * 1024)
         } else {
             u64::from(limits::SCAN_CHUNK_BYTES)
@@ -261,7 +302,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
         position: u64,
     ) -> Result<Result<FoundCommit<'_>, NotCommit>, DiskError> {
         let alignment = u64::from(self.disk.alignment_bytes());
-        let end = self.files.get(place).map_or(0, |file| file.bytes);
+        let end = self.file_bytes(place);
         // A commit may have been written with smaller blocks than the disk has now.
         if position >= end {
             return Ok(Err(NotCommit::Absent));
@@ -312,6 +353,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
         for place in 0..self.files.len() {
             let head = self.commit_at(place, 0).await?.ok();
             let found = head.map(|commit| commit.header);
+            self.remember_start(place, found);
             if let (Some(header), Some(file)) = (found, self.files.get_mut(place)) {
                 file.first_commit = (header.number, header.previous_crc);
                 if header.number < replay_from {
@@ -323,6 +365,28 @@ impl<'a, D: Disk> Scanner<'a, D> {
         Ok(())
     }
 
+    /// The start of the file must be loaded.
+    fn remember_start(&mut self, place: usize, commit: Option<CommitHeader>) {
+        let file_bytes = self.file_bytes(place);
+        if !unused::takes_header(file_bytes) {
+            return;
+        }
+        if let Some(header) = commit {
+            self.starts.insert(place, FileStart::Commit(header));
+        } else if unused::has_header(self.bytes_at(0), file_bytes) {
+            self.starts.insert(place, FileStart::Unused);
+        }
+    }
+
+    /// The header of the file's first commit, if that is valid.
+    async fn first_commit(&mut self, place: usize) -> Result<Option<CommitHeader>, DiskError> {
+        Ok(match self.starts.get(&place).copied() {
+            Some(FileStart::Commit(header)) => Some(header),
+            Some(FileStart::Unused) => None,
+            None => self.commit_at(place, 0).await?.ok().map(|one| one.header),
+        })
+    }
+
     async fn read_commit(
         &mut self,
         cursor: &mut Cursor,
@@ -332,10 +396,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
         let Ok(commit) = found else {
             return Ok(Found::Nothing);
         };
-        let fits = commit.header.number == cursor.number
-            && commit.header.previous_crc == cursor.previous_crc
-            && commit.header.incarnation >= cursor.incarnation;
-        if !fits {
+        if !cursor.is_continued_by(&commit.header) {
             return Ok(Found::Nothing);
         }
         if !apply(&commit) {
@@ -361,13 +422,10 @@ impl<'a, D: Disk> Scanner<'a, D> {
             if place == cursor.place && cursor.position == 0 {
                 continue;
             }
-            let Ok(commit) = self.commit_at(place, 0).await? else {
-                continue;
-            };
-            let fits = commit.header.number == cursor.number
-                && commit.header.previous_crc == cursor.previous_crc
-                && commit.header.incarnation >= cursor.incarnation;
-            if fits {
+            let first = self.first_commit(place).await?;
+            if first.is_some_and(|header| cursor.is_continued_by(&header)) {
+                // The scrub scans a ring in use, so the file may have changed since.
+                self.starts.remove(&place);
                 cursor.place = place;
                 cursor.position = 0;
                 // The replay may have begun at the end of this file, before it was reused.
@@ -383,8 +441,10 @@ impl<'a, D: Disk> Scanner<'a, D> {
 
     /// Checks the places where the next commit would be for its remnants, and for a later format.
     async fn examine_end(&mut self, cursor: &Cursor) -> Result<(), ScanError> {
-        let starts = (0..self.files.len()).map(|place| (place, 0));
-        for (place, position) in starts.chain([(cursor.place, cursor.position)]) {
+        let places = (0..self.files.len()).filter(|place| !self.starts.contains_key(place));
+        let mut locations: Vec<_> = places.map(|place| (place, 0)).collect();
+        locations.push((cursor.place, cursor.position));
+        for (place, position) in locations {
             match self.commit_at(place, position).await?.err() {
                 Some(NotCommit::Newer(version)) => {
                     return Err(self.newer(place, &format!("a commit of version {version}")));
@@ -392,10 +452,11 @@ impl<'a, D: Disk> Scanner<'a, D> {
                 Some(NotCommit::Absent | NotCommit::Short(_) | NotCommit::Damaged) => {}
                 None => continue,
             }
-            let length = self.files.get(place).map_or(0, |file| file.bytes);
-            let bytes = self.bytes_at(position);
+            let (length, bytes) = (self.file_bytes(place), self.bytes_at(position));
             if position < length && is_remnant_of(bytes, cursor.number, cursor.previous_crc) {
-                self.may_be_corrupt |= !is_unfinished_commit(bytes);
+                // The commit may be longer than its damaged header says.
+                self.load_chunk(place, position).await?;
+                self.may_be_corrupt |= !is_unfinished_commit(self.bytes_at(position));
                 self.has_remnants = true;
             }
         }
@@ -409,17 +470,54 @@ impl<'a, D: Disk> Scanner<'a, D> {
             let from = if place == cursor.place {
                 cursor.position
             } else {
+                // A file that begins with an older commit was not reused since: all in it is older.
+                let first = self.first_commit(place).await?;
+                let is_stale = first.is_some_and(|header| header.number < cursor.number);
+                if is_stale || self.is_unused(place, cursor) {
+                    continue;
+                }
                 0
             };
-            let head = self.commit_at(place, from).await?.ok();
-            let head = head.map(|commit| commit.header.number);
-            // A file that begins with an older commit was not reused since: all in it is older.
-            let stale = place != cursor.place && head.is_some_and(|head| head < cursor.number);
-            if !stale && self.has_proof(place, from, cursor).await? {
+            if self.has_proof(place, from, cursor).await? {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// The same for the unused files, after all others. If the first write to one is lost, its
+    /// header remains, so they are searched whenever the journal may have reached them.
+    async fn is_acknowledged_in_unused_file(&mut self, cursor: &Cursor) -> Result<bool, DiskError> {
+        if self.is_end_certain(cursor) || planted!(UnusedRingFilesNeverSearched) {
+            return Ok(false);
+        }
+        for place in 0..self.files.len() {
+            if self.is_unused(place, cursor) && self.has_proof(place, 0, cursor).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the next commit would be right at the cursor, and nothing shows that one was begun.
+    fn is_end_certain(&self, cursor: &Cursor) -> bool {
+        // The cursor is also at position 0 if the checkpoint's file is missing.
+        let is_in_file = cursor.position > 0;
+        // A journal leaves a file whose last commit ends inside a block.
+        let is_aligned = (cursor.position).is_multiple_of(self.disk.alignment_bytes().into());
+        let has_space = unused::fits_any_commit(cursor.position, self.file_bytes(cursor.place));
+        is_in_file && is_aligned && has_space && !self.has_remnants
+    }
+
+    fn is_unused(&self, place: usize, cursor: &Cursor) -> bool {
+        place != cursor.place && matches!(self.starts.get(&place), Some(FileStart::Unused))
+    }
+
+    /// None after remnants, which may be in one of them.
+    fn unused_files(&self, cursor: &Cursor) -> Vec<u32> {
+        let files = self.files.iter().enumerate();
+        let unused = files.filter(|(place, _)| self.is_unused(*place, cursor) && !self.has_remnants);
+        unused.map(|(_, file)| file.index).collect()
     }
 
     async fn has_proof(
@@ -429,9 +527,12 @@ impl<'a, D: Disk> Scanner<'a, D> {
         cursor: &Cursor,
     ) -> Result<bool, DiskError> {
         let step = u64::from(self.disk.alignment_bytes());
-        let end = self.files.get(place).map_or(0, |file| file.bytes);
+        let end = self.file_bytes(place);
         let mut position = from;
         while position < end {
+            if !self.is_loaded(place, position, step) {
+                self.load_chunk(place, position).await?;
+            }
             let mut next = position + step;
             if let Ok(commit) = self.commit_at(place, position).await? {
                 let header = commit.header;

@@ -243,6 +243,7 @@ impl<D: Disk> DamagedRing<D> {
         (file.first_commit, file.first_position) = (next, position);
         Some(ScannedRing {
             files,
+            unused_files: Vec::new(),
             end: (place, position),
             next_number: next.0,
             previous_crc: next.1,

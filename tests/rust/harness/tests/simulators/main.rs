@@ -10,3 +10,4 @@ mod planners;
 mod segments;
 mod storage_crash;
 mod storage_damage;
+mod unused_ring_files;
