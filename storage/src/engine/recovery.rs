@@ -437,8 +437,8 @@ async fn open_journal<D: Disk, C: Clock>(
             let is_short = file.bytes < ring_shape.commit_bytes;
             let is_free = place != end.0 && file.last_commit < free_below;
             if file.first_commit.0 == 0 || is_short && is_free {
-                let has_zeros =
-                    scanned.unused_files.contains(&file.index) && file.bytes == shape.ring_file_bytes;
+                let has_zeros = scanned.unused_files.contains(&file.index)
+                    && file.bytes == shape.ring_file_bytes;
                 // Also with its zeros: a copy of the directory may have left holes in their place.
                 match renew_ring_file(disk, &shape, file).await {
                     Ok(()) if has_zeros => file.zeroed_end = file.bytes,

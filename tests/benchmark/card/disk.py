@@ -79,6 +79,9 @@ class Card:
     def flushes(self) -> int:
         return int(self._statistics.read_text().split()[15])
 
+    def read_bytes(self) -> int:
+        return int(self._statistics.read_text().split()[2]) * SECTOR_BYTES
+
     def written_bytes(self) -> int:
         return int(self._statistics.read_text().split()[6]) * SECTOR_BYTES
 

@@ -516,7 +516,8 @@ impl<'a, D: Disk> Scanner<'a, D> {
     /// None after remnants, which may be in one of them.
     fn unused_files(&self, cursor: &Cursor) -> Vec<u32> {
         let files = self.files.iter().enumerate();
-        let unused = files.filter(|(place, _)| self.is_unused(*place, cursor) && !self.has_remnants);
+        let unused =
+            files.filter(|(place, _)| self.is_unused(*place, cursor) && !self.has_remnants);
         unused.map(|(_, file)| file.index).collect()
     }
 
