@@ -105,12 +105,11 @@ fn dead_letters_name_their_largest_topic() {
         mirrors: vec![hq()],
         topic: topic.to_owned(),
         records,
+        cause: None,
     };
     assert_adds(
         |facts| facts.dead_letters = vec![letters("b.dead", 7), letters("a.dead", 2)],
-        &[
-            "warning dead letters: *7 records*: b.dead (and 1 more topics) -> *`sluice mirror retry hq`*",
-        ],
+        &["warning dead letters: *7 records*: b.dead (and 1 more topics) -> *mirror retry hq`*"],
     );
 }
 

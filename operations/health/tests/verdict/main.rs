@@ -20,6 +20,7 @@ mod routes;
 mod tier;
 
 use health::certificates::Files;
+use health::links::Mqtt;
 use health::memory::{Pool, User};
 use health::{Facts, Finding, ShardFacts, SiteFacts, Status, examine};
 use serde_json::{from_value, json};
