@@ -11,6 +11,8 @@ use std::process::Command;
 mod arrows;
 #[path = "tidy/crate_names.rs"]
 mod crate_names;
+#[path = "tidy/string_errors.rs"]
+mod string_errors;
 
 use arrows::ARROWS;
 
