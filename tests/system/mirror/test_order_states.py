@@ -13,7 +13,7 @@ from support.orders import Operator
 from support.producers import produce
 from support.scripted_broker import ScriptedBroker
 from support.site_settings import apply
-from support.transforms import read
+from support.transforms import read, texts
 
 SITE = "plant-7"
 CHECK = "ordered settings"
@@ -88,10 +88,11 @@ def test_requests_and_dry_runs_neither_raise_nor_end_it_and_a_local_apply_ends_i
 
 
 def test_a_rollout_does_not_take_an_earlier_refusal_for_the_normal_state(operator):
+    operator.centre.cli("topic", "create", TOPIC)
     with operator.gateway(SITE) as gateway:
         gateway.cli("topic", "create", "raw")
         refuse(operator)
-        wait_until(lambda: b"refusal" in read(operator.centre, TOPIC)[-1].value, "its report")
+        wait_until(lambda: CHECK in str(texts(read(operator.centre, TOPIC))), "its report")
         file = operator.write(SITE, operator.mirror(SITE, linger_ms=20))
         operator.run("apply", file, "--first=1", "--watch=1s")
         order = [record for record in operator.records(SITE) if record.key == b"settings"][-1]
