@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use daemon_cli::command::tools::finding_lines;
 use daemon_console::terminal::stdout;
 use fleet_status::{Gateway, Invocation, Observation};
+use health::Finding;
 use web::fleet_site::{figures, headline, last_report, old_note, order_line, title};
 
 /// Prints the gateways of one site.
@@ -24,12 +25,11 @@ pub(super) fn print(
         let report = last_report(gateway, now_ms);
         writeln!(out, "\n{}: {state}, {report}", title(gateway))?;
         if let Some(silence) = gateway.silence(observation, invocation) {
-            writeln!(out, "\n{}", finding_lines(&[silence]))?;
+            print_finding(&mut out, silence)?;
             writeln!(out, "\n{}", old_note(gateway, now_ms))?;
         }
-        if !gateway.findings.is_empty() {
-            let findings = gateway.advised_findings(invocation);
-            writeln!(out, "\n{}", finding_lines(&findings))?;
+        for finding in gateway.advised_findings(invocation) {
+            print_finding(&mut out, finding)?;
         }
         for note in gateway.notes(invocation) {
             writeln!(out, "{note}")?;
@@ -44,4 +44,11 @@ pub(super) fn print(
         }
     }
     out.flush()
+}
+
+/// The advice is not wrapped, so that its commands can be pasted.
+fn print_finding(out: &mut impl Write, mut finding: Finding) -> io::Result<()> {
+    let advice = finding.advice.take();
+    writeln!(out, "\n{}", finding_lines(&[finding]))?;
+    advice.map_or(Ok(()), |advice| writeln!(out, "-> {advice}"))
 }

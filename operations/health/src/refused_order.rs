@@ -7,10 +7,10 @@ pub const CHECK: &str = "ordered settings";
 
 /// The warning for a refusal with this reason. The centre shows the same for any release.
 pub fn finding(reason: &str) -> Finding {
-    let detail = format!("the newest order was refused, so none of it is in force: {reason}");
+    let detail = format!("the newest order was refused: {reason}");
     Finding::warning(CHECK, detail).advise(
-        "correct the cause, and send the site its file again with `sluice fleet apply`; any \
-         later settings end this warning",
+        "none of it is in force; correct the cause, and send the site its file again with `sluice \
+         fleet apply`",
     )
 }
 

@@ -75,7 +75,7 @@ pub fn order_line(
     let state = order.state.name();
     Some(match gateway.reword(&order.reason, invocation).as_str() {
         "" => format!("Newest order{date}: {state}."),
-        reason => format!("Newest order{date}: {state} ({reason})."),
+        reason => format!("Newest order{date}: {state}; {reason}."),
     })
 }
 

@@ -126,8 +126,7 @@ def test_the_advice_names_the_cause_of_a_dead_letter(operator):
         cause = dict(letter.headers)["_error"].decode()
 
         def advice():
-            printed = run_sluice("fleet", "status", SITE, *operator.flags(), check=False).stdout
-            return " ".join(printed.split())
+            return run_sluice("fleet", "status", SITE, *operator.flags(), check=False).stdout
 
         wait_until(lambda: cause in advice(), "the cause")
         assert f"sluice fleet retry {SITE} hq --key {operator.key} --brokers" in advice()

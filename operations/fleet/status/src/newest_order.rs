@@ -16,7 +16,7 @@ use crate::{Gateway, Observation};
 /// The findings with which a gateway says why it does not take an order.
 const OBSTACLES: [&str; 2] = [orders::MODULES_CHECK, orders::CHECK];
 
-const NO_RESPONSE: &str = "the site has not responded yet; it fetches orders while it is online";
+const NO_RESPONSE: &str = "the site has not responded to it yet";
 const NO_KEYS: &str = "the site takes no orders, because it has no fleet.keys";
 const LOST: &str = "a new or restored gateway cannot take the settings that were in force";
 const CHANGED: &str = "it was applied, and the settings were changed at the site since";
