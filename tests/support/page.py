@@ -1,5 +1,6 @@
 """The web page without a browser: its responses, and the text and tables in them."""
 
+import base64
 import html
 import http.client
 import re
@@ -96,3 +97,8 @@ def commit(bootstrap: str, group: str, topic: str, offset: int) -> None:
             return bool(response.topics[0].partitions[0].error_code == 0)
 
         wait_until(attempt, f"a commit of {group}")
+
+
+def basic_login(user: str, password: str) -> dict[str, str]:
+    """The header with which a browser logs in."""
+    return {"Authorization": "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()}
