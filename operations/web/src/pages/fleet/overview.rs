@@ -180,7 +180,8 @@ fn states(query: &Query, selection: &Selection<'_>, observation: &Observation) -
         nav.chips aria-label="States" {
             a href=(choose("state", "")) aria-current=[current("")] { (number(gateways.len())) " in all" }
             @for state in State::ALL {
-                @let in_state = gateways.iter().filter(|gateway| gateway.state(observation) == state);
+                @let in_state = gateways.iter()
+                    .filter(|gateway| gateway.state(observation) == state);
                 @let count = in_state.count();
                 @if state != State::Unknown || count > 0 || current(state.name()).is_some() {
                     a href=(choose("state", state.name())) aria-current=[current(state.name())] {
