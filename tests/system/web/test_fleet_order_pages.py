@@ -101,7 +101,9 @@ def test_the_page_at_apache_kafka_with_logins(tmp_path, page):
         allow("read", TOPIC)
         expect(group(page, "Newest order")).to_have_text(["unknown 2", "in force 1"])
 
-        assert operator.apply("plant-3", operator.mirror("plant-3") + MISSING_MODULE)[0] == "refused"
+        assert (
+            operator.apply("plant-3", operator.mirror("plant-3") + MISSING_MODULE)[0] == "refused"
+        )
         expect(group(page, "Newest order")).to_have_text(["refused 1", "unknown 1", "in force 1"])
         allow("read", "plant-2.sluice-orders")
 
@@ -109,7 +111,9 @@ def test_the_page_at_apache_kafka_with_logins(tmp_path, page):
         page.goto(f"http://127.0.0.1:{port}/site?name=plant-1")
         expect(page.locator("main")).to_contain_text("an order has paused its mirror hq")
         command = page.locator(".findings code").first.inner_text()
-        assert command == f"sluice fleet resume plant-1 hq --key {operator.key} --profile '{profile}'"
+        assert (
+            command == f"sluice fleet resume plant-1 hq --key {operator.key} --profile '{profile}'"
+        )
         paste(command)
         expect(page.locator("h1")).to_have_text("All is well at plant-1.")
         page.goto(f"http://127.0.0.1:{port}/")
