@@ -6,7 +6,6 @@ Prints a Markdown table with the median of each figure over the rounds.
 import argparse
 import itertools
 import json
-import os
 import statistics
 import subprocess
 import tempfile
@@ -16,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from support import Broker, binary, wait_until
+from support import Broker, wait_until
 from support.kafka import LATEST, Connection, Record, batch
 from support.producers import produce, records_of
-from support.transforms import BUILDS, ROOT, TARGET, cargo, deploy, deploy_builtin, go
+from support.transforms import BUILDS, ROOT, cargo, deploy, deploy_builtin
 
 RECORD_BYTES = 200
 BATCH_RECORDS = 2000
@@ -56,10 +55,10 @@ def deploy_guest(broker: Broker, name: str, guest: str | Path, flags: str) -> No
         deploy(broker, name, guest, flags)
 
 
-def records_per_second(
+def drain_seconds(
     broker: Broker, guest: str | Path, records: int, backlog: str = "backlog", flags: str = ""
-) -> float:
-    """From `resume` until the last output of a backlog is committed."""
+) -> tuple[float, float]:
+    """The time and the broker's CPU time from `resume` until a backlog's last output commits."""
     name = f"{Path(guest).stem}-{time.monotonic_ns()}"
     broker.cli("topic", "create", f"{name}-gate")
     # Deployed on an empty topic first, so that it can be paused before it gets the backlog.
@@ -67,14 +66,19 @@ def records_per_second(
     broker.cli("transform", "pause", name)
     deploy_guest(broker, name, guest, f"{flags} -i {backlog} -o {name} --from-offset start")
     with Connection(broker.bootstrap) as connection:
-        started = time.perf_counter()
+        started, cpu_before = time.perf_counter(), cpu_seconds(broker)
         broker.admin("POST", f"/transforms/{name}/resume")
         while connection.offset(name, 0, LATEST) < records:
             time.sleep(0.005)
-        seconds = time.perf_counter() - started
+        seconds = time.perf_counter() - started, cpu_seconds(broker) - cpu_before
     broker.cli("transform", "delete", name)
     broker.cli("topic", "delete", name, f"{name}-gate")
-    return records / seconds
+    return seconds
+
+
+def records_per_second(broker: Broker, guest: str, records: int) -> float:
+    """The rate at which a transform drains the topic `backlog`."""
+    return records / drain_seconds(broker, guest, records)[0]
 
 
 def ingest_per_second(broker: Broker, batches: int) -> float:
@@ -148,10 +152,10 @@ def builtin_cells(broker: Broker, batches: int) -> dict[str, Callable[[], float]
 
 
 def cpu_seconds(broker: Broker) -> float:
-    """The user and system time of the broker so far."""
+    """The CPU time of the broker so far."""
     assert broker.process is not None
-    stat = Path(f"/proc/{broker.process.pid}/stat").read_text(encoding="ascii")
-    return sum(map(int, stat.rsplit(")", 1)[1].split()[11:13])) / os.sysconf("SC_CLK_TCK")
+    # The id of a process's CPU clock, as clock_getcpuclockid(3) computes it on Linux.
+    return time.clock_gettime(~broker.process.pid << 3 | 2)
 
 
 def store_readings(broker: Broker, topic: str, value: str, key_count: int, intervals: int) -> int:
@@ -226,29 +230,6 @@ def module_cells(broker: Broker, records: int, requests: int) -> dict[str, Calla
     }
 
 
-def template_cells(broker: Broker, work: Path, batches: int) -> dict[str, Callable[[], float]]:
-    """Builds the projects of `sluice transform init`, and stores a backlog of events."""
-    for language in ("rust", "go"):
-        command = [binary(), "transform", "init", f"{language}-template", "--lang", language]
-        subprocess.run(command, cwd=work, check=True, capture_output=True)
-    rust_file, go_file = BUILDS / TARGET / "release/rust-template.wasm", work / "go-template.wasm"
-    cargo(work / "rust-template", "build", "--quiet", "--release", "--target", TARGET)
-    go(work / "go-template", "mod", "tidy")
-    go(work / "go-template", "build", "-o", go_file, GOOS="wasip1", GOARCH="wasm")
-    broker.cli("topic", "create", "events")
-    for _ in range(batches):
-        produce(broker, "events", [EVENT] * EVENT_BATCH_RECORDS)
-
-    def measure(file: Path) -> float:
-        records = batches * EVENT_BATCH_RECORDS
-        return records_per_second(broker, file, records, "events", "--memory 16Mi")
-
-    return {
-        f"Rust template on JSON of {len(EVENT):,} B, records/s": lambda: measure(rust_file),
-        f"Go template on JSON of {len(EVENT):,} B, records/s": lambda: measure(go_file),
-    }
-
-
 def main() -> None:
     """Runs all cells."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -257,26 +238,20 @@ def main() -> None:
     parser.add_argument("--requests", type=int, default=3000, help="for each latency")
     parser.add_argument("--work", type=Path, help="directory for the broker's data")
     parser.add_argument("--builtin-only", action="store_true", help="build and run no module")
-    parser.add_argument("--event-batches", type=int, default=40, help="of 500, for the templates")
-    parser.add_argument("--templates-only", action="store_true", help="run only the templates")
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory(dir=options.work) as work,
         Broker(Path(work)) as broker,
         Broker(Path(work) / "summaries") as second,
     ):
-        cells: dict[str, Callable[[], float]] = {}
-        if not options.templates_only:
-            broker.cli("topic", "create", "backlog")
-            for _ in range(options.batches):
-                produce(broker, "backlog", [VALUE] * BATCH_RECORDS)
-            cells |= builtin_cells(broker, options.batches)
-            # Beside the modules, the memory for transforms would not hold 24 MiB.
-            cells |= summary_cells(second, options.batches * BATCH_RECORDS // 2)
-        if not options.builtin_only and not options.templates_only:
-            cells |= module_cells(broker, options.batches * BATCH_RECORDS, options.requests)
+        broker.cli("topic", "create", "backlog")
+        for _ in range(options.batches):
+            produce(broker, "backlog", [VALUE] * BATCH_RECORDS)
+        cells = builtin_cells(broker, options.batches)
+        # Beside the modules, the memory for transforms would not hold 24 MiB.
+        cells |= summary_cells(second, options.batches * BATCH_RECORDS // 2)
         if not options.builtin_only:
-            cells |= template_cells(broker, Path(work), options.event_batches)
+            cells |= module_cells(broker, options.batches * BATCH_RECORDS, options.requests)
         print("| Figure | Median | Least | Most |\n|---|---|---|---|")
         for title, measure in cells.items():
             values = [measure() for _ in range(options.rounds)]
