@@ -77,7 +77,7 @@ fn messages_name_only_keys_that_exist() {
             || FOREIGN.split(' ').any(|one| one == word)
     };
     let mut unknown = BTreeSet::new();
-    let crates = "daemon kafka-lite mirror operations/web protocols replication storage";
+    let crates = "daemon kafka-lite mirror operations processing protocols replication storage";
     let paths = crates.split(' ').flat_map(|name| files(name, ".rs"));
     for path in paths.filter(|path| !path.contains("test")) {
         for word in literals(&path)
