@@ -240,9 +240,12 @@ impl Table for BridgeConfig {
         if self.name.is_empty() {
             return Err("mqtt.bridge.name is missing".to_owned());
         }
-        let missing = |key: &str| Err(format!("{key} is missing"));
-        let of_no_use = |key: &str| Err(format!("{key} is of no use without mqtts:// or wss://"));
-        let checked = if self.address.host.is_empty() {
+        let name = &self.name;
+        let fault =
+            |key: &str, reason: &str| Err(format!("mqtt.bridge.{key} of bridge {name} {reason}"));
+        let missing = |key: &str| fault(key, "is missing");
+        let of_no_use = |key: &str| fault(key, "is of no use without mqtts:// or wss://");
+        if self.address.host.is_empty() {
             missing("address")
         } else if !self.forward.is_enabled() && self.forward != ForwardConfig::default() {
             missing("forward")
@@ -254,7 +257,7 @@ impl Table for BridgeConfig {
                 .iter()
                 .any(|one| one.filter.starts_with(&self.topic_strip))
         {
-            Err("topic.strip is not the beginning of any of its filters".to_owned())
+            fault("topic.strip", "is not the beginning of any of its filters")
         } else if self.password_file.is_some() && self.username.is_none() {
             missing("username")
         } else if self.tls_files.authorities.is_some() && !self.has_tls {
@@ -266,21 +269,18 @@ impl Table for BridgeConfig {
         } else if self.forward.selection.time_property.is_some()
             && self.protocol == Some(Protocol::V3)
         {
-            Err("forward.time.property needs MQTT 5, but protocol.version is 3.1.1".to_owned())
+            fault("forward.time.property", "needs MQTT 5, but protocol.version is 3.1.1")
         } else if !self.retains_will && self.will_topic.is_none() {
             missing("will.topic")
+        } else if let Some(key) = self.tls_files.missing_key() {
+            missing(key)
+        } else if let Some(key) = self.proxy.missing_key() {
+            missing(key)
+        } else if self.tls_files.certificate.is_some() && !self.has_tls {
+            of_no_use("ssl.certificate.location")
         } else {
-            let is_idle = self.tls_files.certificate.is_some() && !self.has_tls;
-            let checked = self.tls_files.check().and_then(|()| self.proxy.check());
-            checked.and_then(|()| match is_idle {
-                true => of_no_use("ssl.certificate.location"),
-                false => Ok(()),
-            })
-        };
-        checked.map_err(|reason| match reason.split_once(' ') {
-            Some((key, rest)) => format!("mqtt.bridge.{key} of bridge {} {rest}", self.name),
-            None => reason,
-        })
+            Ok(())
+        }
     }
 
     fn name(&self) -> &str {
@@ -574,6 +574,15 @@ mod tests {
         assert_eq!(
             check(&[("address", "mqtts://b"), ("ssl.key.location", "f")]),
             "mqtt.bridge.ssl.certificate.location of bridge p is missing"
+        );
+        assert_eq!(
+            check(&[("proxy.username", "u")]),
+            "mqtt.bridge.proxy.url of bridge p is missing"
+        );
+        assert_eq!(
+            check(&[("ssl.certificate.location", "f"), ("ssl.key.location", "g")]),
+            "mqtt.bridge.ssl.certificate.location of bridge p is of no use without mqtts:// or \
+             wss://"
         );
         assert!(
             with(&[("password", "secret")])

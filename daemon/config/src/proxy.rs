@@ -34,11 +34,17 @@ impl fmt::Debug for Proxy {
 
 impl ProxyConfig {
     pub(crate) fn check(&self) -> Result<(), String> {
+        self.missing_key()
+            .map_or(Ok(()), |key| Err(format!("{key} is missing")))
+    }
+
+    /// The configuration key that the others need.
+    pub(crate) fn missing_key(&self) -> Option<&'static str> {
         match (&self.address, &self.username, &self.password_file) {
-            (None, Some(_), _) => Err("proxy.url is missing".to_owned()),
-            (_, None, Some(_)) => Err("proxy.username is missing".to_owned()),
-            (_, Some(_), None) => Err("proxy.password.file is missing".to_owned()),
-            (_, None, None) | (Some(_), Some(_), Some(_)) => Ok(()),
+            (None, Some(_), _) => Some("proxy.url"),
+            (_, None, Some(_)) => Some("proxy.username"),
+            (_, Some(_), None) => Some("proxy.password.file"),
+            (_, None, None) | (Some(_), Some(_), Some(_)) => None,
         }
     }
 

@@ -23,10 +23,16 @@ impl TlsFiles {
     /// # Errors
     /// The key that is missing.
     pub fn check(&self) -> Result<(), String> {
+        self.missing_key()
+            .map_or(Ok(()), |key| Err(format!("{key} is missing")))
+    }
+
+    /// The configuration key that the others need.
+    pub(crate) fn missing_key(&self) -> Option<&'static str> {
         match (&self.certificate, &self.key) {
-            (Some(_), None) => Err("ssl.key.location is missing".to_owned()),
-            (None, Some(_)) => Err("ssl.certificate.location is missing".to_owned()),
-            (Some(_), Some(_)) | (None, None) => Ok(()),
+            (Some(_), None) => Some("ssl.key.location"),
+            (None, Some(_)) => Some("ssl.certificate.location"),
+            (Some(_), Some(_)) | (None, None) => None,
         }
     }
 }
