@@ -279,6 +279,10 @@ pub enum WebSocketOrigins {
 }
 
 /// A configuration that cannot be used: one line for the operator.
+///
+/// Three functions read its form. An apply finds the line of a table by a name such as `mirror hq`.
+/// [`redactor::cut_after_position`] cuts after the line number, and the check of the next start at
+/// the first colon or semicolon. So a value that may be a password must come after both.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);

@@ -269,7 +269,10 @@ impl Table for BridgeConfig {
         } else if self.forward.selection.time_property.is_some()
             && self.protocol == Some(Protocol::V3)
         {
-            fault("forward.time.property", "needs MQTT 5, but protocol.version is 3.1.1")
+            fault(
+                "forward.time.property",
+                "needs MQTT 5, but protocol.version is 3.1.1",
+            )
         } else if !self.retains_will && self.will_topic.is_none() {
             missing("will.topic")
         } else if let Some(key) = self.tls_files.missing_key() {
