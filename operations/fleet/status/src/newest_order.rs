@@ -22,6 +22,8 @@ const LOST: &str = "a new or restored gateway cannot take the settings that were
 const CHANGED: &str = "it was applied, and the settings were changed at the site since";
 const SUPERSEDED: &str = "it was not applied, and other settings were applied at the site since";
 const UNREADABLE: &str = "the site's topic of orders cannot be read, so a newer order may wait";
+const OTHER_TOPIC: &str =
+    "its topic of orders lacks its order, and its release does not report another fleet.site";
 const OUTAGE: &str = "the centre cannot be read";
 
 /// What became of an order, the worst first.
@@ -97,6 +99,10 @@ impl NewestOrder {
         let serial = serial.filter(|serial| *serial > 0)?;
         if let Some(refusal) = refusal.filter(|refusal| refusal.serial == serial) {
             return Some(Self::refused(refusal));
+        }
+        // A release that does not name its mirror may take its orders from another topic.
+        if gateway.mirror.is_none() && log.serial == 0 && responded.is_none() {
+            return Some(Self::unknown(OTHER_TOPIC));
         }
         let response = log.response.as_ref().filter(|_| responded == Some(serial));
         Some(match response.map(|(_, response)| response) {

@@ -57,7 +57,7 @@ fn refusing() -> Value {
 fn the_topic_tells_what_became_of_the_newest_order() {
     let first = json!({"serial": 1});
     for (orders, expected) in [
-        (&[][..], InForce),
+        (&[][..], Unknown),
         (&[(1, Some(200))], InForce),
         (&[(1, Some(200)), (2, None)], Waiting),
         (&[(2, Some(503))], Waiting),
@@ -71,6 +71,8 @@ fn the_topic_tells_what_became_of_the_newest_order() {
         assert_eq!(found, Some(expected), "{orders:?}");
     }
     assert_eq!(state(&json!({}), Some(&topic(&[]))), None);
+    let names_its_topic = json!({"serial": 1, "mirror": "hq"});
+    assert_eq!(state(&names_its_topic, Some(&topic(&[]))), Some(InForce));
     let ahead = judged(&first, Some(&topic(&[(3, Some(200))])));
     assert_eq!(ahead.settings(), Some(Settings::Order(3)));
 }
@@ -114,7 +116,7 @@ fn without_the_topic_only_a_reported_refusal_is_known() {
     assert_eq!(state(&no_keys, None), None);
     let mut outage = Observation::at(NOW_MS);
     outage.handle_failure(NOW_MS);
-    let in_force = judged(&json!({"serial": 1}), Some(&topic(&[])));
+    let in_force = judged(&json!({"serial": 1}), Some(&topic(&[(1, Some(200))])));
     assert_eq!(in_force.order_state(&outage), Some(Unknown));
 }
 
@@ -123,7 +125,8 @@ fn the_latest_record_of_a_site_speaks_for_all_its_gateways() {
     let mut stale = gateway("a", &refusing());
     stale.seen_ms -= 1;
     let mut stale = Arc::new(stale);
-    let mut latest = Arc::new(gateway("a", &json!({"serial": 3, "fleet_site": "b"})));
+    let fields = json!({"serial": 3, "fleet_site": "b", "mirror": "hq"});
+    let mut latest = Arc::new(gateway("a", &fields));
     let log = topic(&[]);
     judge_orders(&mut [&mut stale, &mut latest], |site| {
         (site == "b").then_some(&log)
