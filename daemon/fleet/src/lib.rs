@@ -7,6 +7,7 @@ mod join;
 mod key;
 mod metrics;
 mod modules;
+mod order_follower;
 mod order_topics;
 mod page;
 mod reader;

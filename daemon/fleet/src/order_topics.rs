@@ -22,10 +22,10 @@ const REQUEST_TOPICS_MAX: usize = 500;
 const DENIAL_PAUSE: Duration = Duration::from_secs(30);
 
 /// What has been read of each topic, by its name.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct OrderTopics(BTreeMap<String, Followed>);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Followed {
     log: OrderLog,
     topic_id: Uuid,

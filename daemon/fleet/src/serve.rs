@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use web::pages::fleet::Listing;
 
-use super::order_topics::OrderTopics;
+use super::order_follower::{self, OrderFollower};
 use super::page::{self, Guard, PLAIN_TEXT};
 use super::reader::Fleet;
 use super::{StatusArguments, metrics};
@@ -67,11 +67,10 @@ struct Latest {
 }
 
 /// The connection to the centre, and what has been read there.
-#[derive(Default)]
 struct Reader {
     cluster: Option<Cluster>,
     fleet: Fleet,
-    orders: OrderTopics,
+    orders: OrderFollower,
 }
 
 pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(), CommandError> {
@@ -86,7 +85,12 @@ pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(),
     complain(format_args!(
         "serving http://{bound}/ and http://{bound}/metrics"
     ));
-    let (mut reader, mut logged) = (Reader::default(), None);
+    let mut reader = Reader {
+        cluster: None,
+        fleet: Fleet::default(),
+        orders: OrderFollower::start(arguments.options.clone()).map_err(failed)?,
+    };
+    let mut logged = None;
     while !interrupt.is_raised() {
         let read = reader.read(arguments);
         let read_at = Instant::now();
@@ -130,12 +134,12 @@ impl Reader {
     fn read_at(&mut self, mut cluster: Cluster, topic: &str) -> Result<bool, ClientError> {
         let mut exists = self.fleet.read(&mut cluster, topic)?;
         let started = Instant::now();
-        self.orders.read(&mut cluster, self.fleet.fleet_sites())?;
-        // The first read of all orders can take long, which must make no gateway silent.
-        if started.elapsed() > READ_INTERVAL {
+        let orders = self.orders.read(self.fleet.fleet_sites());
+        // The wait for a slow read of the orders must make no gateway silent.
+        if started.elapsed() >= order_follower::WAIT_MAX {
             exists = self.fleet.read(&mut cluster, topic)?;
         }
-        self.fleet.judge_orders(&self.orders);
+        self.fleet.judge_orders(orders);
         self.cluster = Some(cluster);
         Ok(exists)
     }

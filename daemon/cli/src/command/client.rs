@@ -15,7 +15,7 @@ use thiserror::Error;
 use super::output::{Format, Output, Table};
 
 /// Where the brokers are.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct BrokerOptions {
     /// Bootstrap addresses, comma separated; one reachable broker is enough
     #[arg(
@@ -43,7 +43,7 @@ impl BrokerList {
 }
 
 /// Where the brokers are, and how a table is shown.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct TableOptions {
     #[command(flatten)]
     pub(super) brokers: BrokerOptions,
