@@ -2,14 +2,16 @@
 
 import json
 import subprocess
+import threading
 
 import pytest
 
-from support import Broker, run_sluice, wait_until
+from support import Broker, free_port, run_sluice, wait_until
 from support.fleet_status import TOPIC, exporter, simulate
 from support.old_releases import old_binary
 from support.ordered_modules import MISSING_MODULE, leave_order
 from support.orders import Operator
+from support.page import request
 from support.producers import produce
 from support.scripted_broker import ScriptedBroker
 from support.site_settings import apply
@@ -117,6 +119,17 @@ def test_sites_and_readers_of_the_last_release_work_with_this_one(operator):
         wait_until(lambda: b"was refused" in subprocess.check_output(command), "the old reader")
 
 
+def test_a_site_of_the_last_release_with_another_name_in_orders_is_unknown(operator, tmp_path):
+    settings = operator.node_settings() | {"fleet.site": "other"}
+    gateway = Broker(tmp_path / SITE, settings, operator.mirror(SITE))
+    gateway.program = old_binary()
+    with gateway:
+        assert operator.apply("other", operator.mirror(SITE))[0] == "applied"
+        assert operator.apply("other", operator.mirror(SITE) + MISSING_MODULE)[0] == "refused"
+        [row] = wait_until(lambda: [row for row in operator.status() if row["order_serial"]], "it")
+        assert row["newest_order_state"] == "unknown"
+
+
 def test_the_advice_names_the_cause_of_a_dead_letter(operator):
     operator.centre.cli("topic", "create", f"{SITE}.raw", "-c", "max.message.bytes=200")
     with operator.gateway(SITE, compression="none") as gateway:
@@ -158,3 +171,31 @@ def test_the_server_fetches_each_order_once(tmp_path):
             simulate(centre, [("other", {})])
             wait_until(lambda: scrape().total("sluice_fleet_gateways") == 2, "a further read")
             assert (count(b"/site/apply"), count(b"a later record")) == (1, 1)
+
+
+def test_a_read_of_orders_that_hangs_hides_no_gateway_that_falls_silent(tmp_path):
+    released, port = threading.Event(), free_port()
+
+    def hold_orders(call, forward):
+        if any(topic.name != TOPIC for topic in call.topics):
+            released.wait()
+        return forward()
+
+    def shows(text):
+        return text in request(port, f"/site?name={SITE}").text
+
+    with ScriptedBroker() as proxy, Broker(tmp_path, {"kafka.advertise": proxy.address}) as centre:
+        proxy.broker_port = centre.kafka_port
+        operator = Operator(tmp_path, centre)
+        centre.cli("topic", "create", TOPIC)
+        leave_order(operator, SITE, operator.mirror(SITE))
+        simulate(centre, [(SITE, {"ttl": 25})])
+        proxy.handlers["ListOffsets"] = hold_orders
+        with exporter(centre, port) as scrape:
+            try:
+                wait_until(lambda: shows("All is well"), "the first read")
+                wait_until(lambda: shows("has been silent"), "the silence")
+                assert scrape().total("sluice_fleet_centre_up") == 1
+            finally:
+                released.set()
+            wait_until(lambda: shows("waiting"), "the order")
