@@ -92,6 +92,12 @@ pub const INPUT_CHUNK_RECORDS: usize = 1024;
 /// other is sent.
 pub const INPUT_QUEUE_BYTES_MAX: usize = 2 * ROUND_BYTES_MAX;
 
+/// Bytes of a key or value that is copied into its chunk's buffer. A larger one keeps its own.
+pub const INPUT_COPIED_BYTES_MAX: usize = 16 * 1024;
+
+/// Bytes of freed buffers that a producer keeps for its next round; further ones are released.
+pub const ROUND_CACHE_BYTES_MAX: usize = 2 * ROUND_BYTES_MAX;
+
 /// Time that a round waits for more input after its first record.
 pub const LINGER: Duration = Duration::from_millis(5);
 

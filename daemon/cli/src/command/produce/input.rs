@@ -257,7 +257,6 @@ impl<'f, R: BufRead> InputReader<'f, R> {
     /// Parses the line in the buffer. An object that is pretty-printed, as by rpk and jq, continues
     /// up to a line that begins with its closing bracket.
     fn read_json(&mut self) -> Result<InputRecord, String> {
-        let mut parsed = serde_json::from_slice(&self.buffer);
         if matches!(self.buffer.trim_ascii(), b"{" | b"[") {
             loop {
                 self.buffer.push(b'\n');
@@ -268,9 +267,8 @@ impl<'f, R: BufRead> InputReader<'f, R> {
                     break;
                 }
             }
-            parsed = serde_json::from_slice(&self.buffer);
         }
-        json::record_of(&parsed.map_err(|error| format!("invalid JSON: {error}"))?)
+        json::record_of(&self.buffer)
     }
 }
 

@@ -3,11 +3,16 @@
 //!
 //! An unknown field is an error. Otherwise `{"temperature": 21}` would become an empty record.
 
+use std::borrow::Cow;
+use std::fmt;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use daemon_config::value::number;
 use health::text::printable;
-use serde_json::{Map, Value};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 
 use super::input::{Header, InputRecord};
 use crate::command::time::{now_ms, parse_time};
@@ -31,31 +36,84 @@ const FIELDS: [&str; 13] = [
 
 const AS_VALUES: &str = "to send each line as a value, leave out -f json";
 
-/// The record of one JSON value.
-pub(super) fn record_of(value: &Value) -> Result<InputRecord, String> {
-    let Value::Object(object) = value else {
+/// The members of a record's object. A map would allocate for each name.
+#[derive(Default)]
+struct Fields {
+    /// In the order of [`FIELDS`].
+    known: [Option<Value>; FIELDS.len()],
+    /// The first other name in alphabetical order.
+    unknown: Option<String>,
+}
+
+/// A member's name, which is borrowed unless it has escapes.
+#[derive(Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl Fields {
+    fn slot(&mut self, name: &str) -> Option<&mut Option<Value>> {
+        self.known
+            .get_mut(FIELDS.iter().position(|known| *known == name)?)
+    }
+
+    fn take(&mut self, name: &str) -> Option<Value> {
+        self.slot(name)?.take()
+    }
+}
+
+impl<'de> Visitor<'de> for Fields {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some((Name(name), value)) = map.next_entry::<Name<'de>, Value>()? {
+            if let Some(slot) = self.slot(&name) {
+                *slot = Some(value);
+            } else if self.unknown.as_deref().is_none_or(|first| *name < *first) {
+                self.unknown = Some(name.into_owned());
+            }
+        }
+        Ok(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Fields {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+/// The record of one JSON text.
+pub(super) fn record_of(json: &[u8]) -> Result<InputRecord, String> {
+    let invalid = |error: serde_json::Error| format!("invalid JSON: {error}");
+    if !json.trim_ascii_start().starts_with(b"{") {
+        serde_json::from_slice::<Value>(json).map_err(invalid)?;
         return Err(format!(
             "expected a JSON object for each record (`jq -c '.[]'` splits an array); {AS_VALUES}"
         ));
-    };
-    if let Some(name) = object.keys().find(|name| !FIELDS.contains(&name.as_str())) {
+    }
+    let mut fields: Fields = serde_json::from_slice(json).map_err(invalid)?;
+    if let Some(name) = &fields.unknown {
         return Err(format!(
             "unknown field `{}`; expected key, value, headers, timestamp or partition; {AS_VALUES}",
             printable(name)
         ));
     }
-    let name = if object.contains_key("payload") {
-        "payload"
-    } else {
-        "value"
+    let (name, value, encoded) = match (fields.take("payload"), fields.take("value_base64")) {
+        (None, encoded) => ("value", fields.take("value"), encoded),
+        (payload, _) => ("payload", payload, None),
     };
-    if !object.contains_key(name) && !object.contains_key("value_base64") {
+    if value.is_none() && encoded.is_none() {
         return Err("`value` is missing; a tombstone has \"value\": null".to_owned());
     }
-    let field = |name: &str| object.get(name).filter(|value| !value.is_null());
+    let mut field = |name: &str| fields.take(name).filter(|value| !value.is_null());
     // Tools that pass JSON through a table write 0 as 0.0 or "0".
     let partition = field("partition").map(|value| {
-        number(&value.to_string(), 0, i32::MAX).map_err(|reason| format!("`partition`: {reason}"))
+        let whole = value.as_u64().and_then(|whole| i32::try_from(whole).ok());
+        let parsed = whole.map_or_else(|| number(&value.to_string(), 0, i32::MAX), Ok);
+        parsed.map_err(|reason| format!("`partition`: {reason}"))
     });
     let timestamp = field("timestamp").or_else(|| field("ts")).map(|value| {
         match (value.as_i64(), value.as_str()) {
@@ -67,9 +125,11 @@ pub(super) fn record_of(value: &Value) -> Result<InputRecord, String> {
         }
     });
     Ok(InputRecord {
-        key: bytes(object, "key")?,
-        value: bytes(object, name)?,
-        headers: field("headers").map_or_else(|| Ok(Vec::new()), headers)?,
+        key: bytes(field("key"), field("key_base64"), "key")?,
+        value: bytes(value, encoded, name)?,
+        headers: field("headers")
+            .as_ref()
+            .map_or_else(|| Ok(Vec::new()), headers)?,
         partition: partition.transpose()?,
         // Kafka writes -1 for a record without a timestamp.
         timestamp: timestamp.transpose()?.filter(|ms| *ms >= 0),
@@ -77,25 +137,32 @@ pub(super) fn record_of(value: &Value) -> Result<InputRecord, String> {
 }
 
 /// The field `NAME` or `NAME_base64`; `None` for null.
-fn bytes(object: &Map<String, Value>, name: &str) -> Result<Option<Vec<u8>>, String> {
-    let encoded = format!("{name}_base64");
-    match (
-        text(object.get(name), name)?,
-        text(object.get(&encoded), &encoded)?,
-    ) {
+fn bytes(
+    plain: Option<Value>,
+    encoded: Option<Value>,
+    name: &str,
+) -> Result<Option<Vec<u8>>, String> {
+    let plain = text(plain, name)?;
+    if encoded.is_none() {
+        return Ok(plain);
+    }
+    let encoded_name = format!("{name}_base64");
+    match (plain, text(encoded, &encoded_name)?) {
         (plain, None) => Ok(plain),
         (None, Some(text)) => match BASE64.decode(text) {
             Ok(decoded) => Ok(Some(decoded)),
-            Err(error) => Err(format!("`{encoded}` is not valid base64: {error}")),
+            Err(error) => Err(format!("`{encoded_name}` is not valid base64: {error}")),
         },
-        (Some(_), Some(_)) => Err(format!("only one of `{name}` and `{encoded}` is allowed")),
+        (Some(_), Some(_)) => Err(format!(
+            "only one of `{name}` and `{encoded_name}` is allowed"
+        )),
     }
 }
 
-fn text(value: Option<&Value>, name: &str) -> Result<Option<Vec<u8>>, String> {
+fn text(value: Option<Value>, name: &str) -> Result<Option<Vec<u8>>, String> {
     match value {
         None | Some(Value::Null) => Ok(None),
-        Some(Value::String(text)) => Ok(Some(text.clone().into_bytes())),
+        Some(Value::String(text)) => Ok(Some(text.into_bytes())),
         Some(_) => Err(format!(
             "`{name}` must be a string or null (`jq -c '.{name} |= tojson'` makes it one)"
         )),
@@ -105,7 +172,12 @@ fn text(value: Option<&Value>, name: &str) -> Result<Option<Vec<u8>>, String> {
 /// `[{"key": K, "value": V}]`, kcat's `[K, V, K, V]`, or `{K: V}`.
 fn headers(value: &Value) -> Result<Vec<Header>, String> {
     let invalid = || "`headers` must be an array of {\"key\": …, \"value\": …}".to_owned();
-    let pair = |name: &str, value| Ok((name.as_bytes().to_vec(), text(Some(value), "value")?));
+    let pair = |name: &str, value: &Value| {
+        Ok((
+            name.as_bytes().to_vec(),
+            text(Some(value.clone()), "value")?,
+        ))
+    };
     if let Some(object) = value.as_object() {
         return object
             .iter()
@@ -121,9 +193,10 @@ fn headers(value: &Value) -> Result<Vec<Header>, String> {
     }
     let header = |item: &Value| {
         let object = item.as_object().ok_or_else(invalid)?;
+        let field = |name: &str| object.get(name).cloned();
         Ok((
-            bytes(object, "key")?.ok_or_else(invalid)?,
-            bytes(object, "value")?,
+            bytes(field("key"), field("key_base64"), "key")?.ok_or_else(invalid)?,
+            bytes(field("value"), field("value_base64"), "value")?,
         ))
     };
     items.iter().map(header).collect()
@@ -133,7 +206,17 @@ fn headers(value: &Value) -> Result<Vec<Header>, String> {
 mod tests {
     use serde_json::json;
 
-    use super::{InputRecord, record_of};
+    use super::InputRecord;
+
+    fn record_of(value: &serde_json::Value) -> Result<InputRecord, String> {
+        super::record_of(value.to_string().as_bytes())
+    }
+
+    #[test]
+    fn names_may_be_escaped_and_the_last_duplicate_counts() {
+        let record = super::record_of(br#" {"value": "a", "\u0076alue": "b"}"#).unwrap();
+        assert_eq!(record.value, Some(b"b".to_vec()));
+    }
 
     #[test]
     fn the_output_of_consume_and_of_kcat_gives_the_same_record() {

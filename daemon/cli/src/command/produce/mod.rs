@@ -9,20 +9,21 @@ pub(super) mod input;
 mod json;
 
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use daemon_client::input_queue::{FlushingInput, Receiver, Sender, queue};
-use daemon_client::limits::{LINGER, REQUEST_TIMEOUT};
+use daemon_client::input_queue::{FlushingInput, Packed, Receiver, Sender, queue};
+use daemon_client::limits::{LINGER, REQUEST_TIMEOUT, ROUND_CACHE_BYTES_MAX};
 use daemon_client::produce::{ProduceOptions, Produced, Producer, Room, batch_bytes_max};
 use daemon_client::{ClientError, Cluster};
 use daemon_console::terminal;
 use daemon_console::terminal::complain;
+use daemon_runtime::sys::cached_system::review_cached_blocks;
 use kafka_lite::partitioner::{Sticky, partition_of};
 use kafka_lite::record_batch::{Compression, RecordHeader};
 use serde_json::json;
 
-use self::input::{InputFormat, InputReader, InputRecord};
+use self::input::{Header, InputFormat, InputReader, InputRecord};
 use super::client::{
     BrokerOptions, CommandError, key_value, no_partition, partition_number, topic_name,
 };
@@ -129,7 +130,8 @@ impl ProduceArguments {
             arguments: self,
             producer: Producer::new(&mut cluster, topic, options)?,
             sticky: Sticky::new(u32::try_from(now_ms() & 0xffff).unwrap_or(0)),
-            out: BufWriter::new(terminal::stdout()),
+            // The text format has only numbers, so there is nothing to escape.
+            out: BufWriter::new(terminal::stdout().unless(matches!(self.output, Format::Text))),
             is_quiet: self.quiet,
             // What is typed has its echo.
             progress: Progress::new(!self.quiet && !io::stdin().is_terminal()),
@@ -144,12 +146,27 @@ impl ProduceArguments {
                 read_input(&format, is_raw, &sender);
                 sender.flush();
             })?;
-        rounds.run(&mut receiver, &mut cluster)
+        // Each round needs the same large buffers as the one before it.
+        review_cached_blocks(Duration::ZERO, ROUND_CACHE_BYTES_MAX);
+        let outcome = rounds.run(&mut receiver, &mut cluster);
+        review_cached_blocks(Duration::ZERO, 0);
+        outcome
     }
 }
 
-/// A record with its number in the input, or why the input ends.
-type Input = Result<(u64, InputRecord), String>;
+/// A record, or why the input ends.
+type Input = Result<QueuedRecord, String>;
+
+/// An [`InputRecord`] in the queue.
+struct QueuedRecord {
+    /// In the input, from 1.
+    number: u64,
+    key: Option<Packed>,
+    value: Option<Packed>,
+    headers: Vec<Header>,
+    partition: Option<i32>,
+    timestamp: Option<i64>,
+}
 
 /// Sends records until the input ends; the receiver may go away first.
 fn read_input(format: &InputFormat, is_raw: bool, sender: &Sender<Input>) {
@@ -181,7 +198,15 @@ fn read_input(format: &InputFormat, is_raw: bool, sender: &Sender<Input>) {
         shown = reader.notices.len();
         let is_last = record.is_err();
         let bytes = record.as_ref().map_or(0, InputRecord::size_bytes);
-        if !sender.send(record.map(|record| (reader.number(), record)), bytes) || is_last {
+        let queued = record.map(|record| QueuedRecord {
+            number: reader.number(),
+            key: record.key.map(|key| sender.pack(key)),
+            value: record.value.map(|value| sender.pack(value)),
+            headers: record.headers,
+            partition: record.partition,
+            timestamp: record.timestamp,
+        });
+        if !sender.send(queued, bytes) || is_last {
             return;
         }
     }
@@ -214,10 +239,7 @@ impl Rounds<'_> {
             let mut failure = None;
             while let Some(record) = next.take() {
                 let record = record.map_err(|reason| ClientError::Other(reason).into());
-                match record.and_then(|(number, record)| {
-                    self.number = number;
-                    self.append(record, cluster)
-                }) {
+                match record.and_then(|record| self.append(&record, records, cluster)) {
                     Ok(Room::Taken) => next = records.receive_before(deadline),
                     Ok(Room::Full) => {}
                     Err(error) => failure = Some(error),
@@ -232,13 +254,23 @@ impl Rounds<'_> {
         Ok(())
     }
 
-    fn append(&mut self, record: InputRecord, cluster: &mut Cluster) -> Result<Room, CommandError> {
+    fn append(
+        &mut self,
+        record: &QueuedRecord,
+        records: &Receiver<Input>,
+        cluster: &mut Cluster,
+    ) -> Result<Room, CommandError> {
+        self.number = record.number;
         let arguments = self.arguments;
         let fallback = arguments.key.as_deref().map(str::as_bytes);
-        let key = record.key.as_deref().or(fallback);
-        let value = record.value.as_deref();
+        let key = record
+            .key
+            .as_ref()
+            .map(|key| records.unpack(key))
+            .or(fallback);
+        let value = record.value.as_ref().map(|value| records.unpack(value));
         let value = value.filter(|value| !(arguments.tombstone && value.is_empty()));
-        let own_partition = self.own_partition(&record);
+        let own_partition = self.own_partition(record);
         let partition = self.partition(own_partition, key)?;
         let own = record.headers.iter();
         let own = own.map(|(name, value)| (name.as_slice(), value.as_deref()));
@@ -264,7 +296,7 @@ impl Rounds<'_> {
 
     /// The partition that a record asks for. In JSON it is where the record came from, and the
     /// topic that it is copied to may have fewer.
-    fn own_partition(&mut self, record: &InputRecord) -> Option<i32> {
+    fn own_partition(&mut self, record: &QueuedRecord) -> Option<i32> {
         let partition = record.partition?;
         if !self.arguments.format.is_json() {
             return Some(partition);
