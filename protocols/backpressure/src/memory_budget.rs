@@ -25,6 +25,7 @@ pub struct MemoryBudget {
     limit_bytes: u64,
     used_bytes: Cell<u64>,
     is_tight: Cell<bool>,
+    is_critical: Cell<bool>,
     tight_floor_bytes: Cell<u64>,
     high_water_bytes: Cell<u64>,
     waits: Cell<u64>,
@@ -58,6 +59,7 @@ impl MemoryBudget {
             limit_bytes,
             used_bytes: Cell::new(0),
             is_tight: Cell::new(false),
+            is_critical: Cell::new(false),
             tight_floor_bytes: Cell::new(0),
             high_water_bytes: Cell::new(0),
             waits: Cell::new(0),
@@ -160,6 +162,12 @@ impl MemoryBudget {
         self.grant_waiting();
     }
 
+    /// While memory is critical, a tight budget admits only up to its floor.
+    pub fn set_critical(&self, is_critical: bool) {
+        self.is_critical.set(is_critical);
+        self.grant_waiting();
+    }
+
     /// Whether it is tight now.
     pub fn is_tight(&self) -> bool {
         self.is_tight.get()
@@ -168,6 +176,7 @@ impl MemoryBudget {
     /// Bytes that may be used when somebody is let in, inclusive.
     pub fn mark_bytes(&self) -> u64 {
         match self.is_tight() {
+            true if self.is_critical.get() => self.tight_floor_bytes.get().min(self.limit_bytes),
             true => (self.limit_bytes >> 2)
                 .max(self.tight_floor_bytes.get())
                 .min(self.limit_bytes),
@@ -377,6 +386,19 @@ mod tests {
         assert!(poll(&mut waiting[1]).is_pending());
         budget.set_tight(false, 1 << 20);
         assert!(poll(&mut waiting[1]).is_ready());
+    }
+
+    #[test]
+    fn a_critical_budget_admits_only_up_to_its_floor_and_then_any_size() {
+        let budget = MemoryBudget::new("test", 1000);
+        budget.set_tight(true, 50);
+        budget.set_critical(true);
+        drop(budget.try_reserve(800).unwrap());
+        let _above_the_floor = budget.try_reserve(51).unwrap();
+        let mut waiting = budget.reserve(1);
+        assert!(poll(&mut waiting).is_pending());
+        budget.set_critical(false);
+        assert!(poll(&mut waiting).is_ready());
     }
 
     #[test]

@@ -388,6 +388,12 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         self.shared.write_back.notify();
     }
 
+    /// While the memory of the process is critical, each call lowers the budget of the append
+    /// buffers towards a quarter, as far as write-back has emptied them.
+    pub fn set_memory_critical(&self, is_critical: bool) {
+        self.shared.set_memory_critical(is_critical);
+    }
+
     /// Forgets the idempotent producers that have not appended for the expiration time; returns how
     /// many.
     pub fn expire_producers(&self) -> usize {

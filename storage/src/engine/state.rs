@@ -55,6 +55,8 @@ pub(crate) struct EngineState<D: Disk, C: Clock> {
     pub(crate) dirty: RefCell<BTreeSet<(u64, u32)>>,
     buffered_bytes: Cell<usize>,
     buffered_bytes_maximum: Cell<usize>,
+    /// The size of the append buffers: that of the options, or less while memory is critical.
+    pub(crate) buffer_budget_bytes: Cell<usize>,
     pub(crate) closing: Cell<bool>,
     /// Bytes of large appends that wait or are in flight.
     bulk_bytes: Cell<usize>,
@@ -121,6 +123,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         let store = SegmentStore::with_pacer(disk.clone(), budget, options.store_options(), pacer);
         Self {
             cache: RefCell::new(BatchCache::new(options.cache_bytes)),
+            buffer_budget_bytes: Cell::new(options.append_buffer_bytes),
             read_points: RefCell::default(),
             disk,
             clock,
@@ -254,7 +257,26 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         match (uses_reserve, self.shortages.is_any()) {
             (true, _) => limit,
             (false, true) => limit >> 1,
-            (false, false) => limit - (limit >> 4),
+            (false, false) => {
+                let budget = self.buffer_budget_bytes.get();
+                budget - (budget >> 4)
+            }
+        }
+    }
+
+    /// The budget only follows the buffers down. If it fell below them, appends would wait for a
+    /// whole round of write-back, which takes long with many logs on a slow disk.
+    pub(crate) fn set_memory_critical(&self, is_critical: bool) {
+        let (full, present) = (self.options.append_buffer_bytes, self.buffer_budget_bytes.get());
+        let budget = match is_critical {
+            true => (self.buffered_bytes.get() + (full >> 3)).max(full >> 2).min(present),
+            false => full,
+        };
+        self.buffer_budget_bytes.set(budget);
+        if budget < present {
+            self.write_back.notify();
+        } else if budget > present {
+            self.journal.ring_changed.notify();
         }
     }
 

@@ -116,7 +116,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
 
     /// Tells the pacer how urgent write-back is.
     pub(crate) fn update_pacing(&self) {
-        let (buffered, budget) = (self.buffered().0, self.options.append_buffer_bytes);
+        let (buffered, budget) = (self.buffered().0, self.buffer_budget_bytes.get());
         let is_ring_short = self
             .journal
             .with_ring(|ring| ring.free_bytes() + ring.growth_bytes() < ring.total_bytes() >> 2);
@@ -135,7 +135,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
 
     /// Whether the append buffers have grown well beyond the size at which write-back starts.
     fn is_write_back_lagging(&self) -> bool {
-        let budget = self.options.append_buffer_bytes;
+        let budget = self.buffer_budget_bytes.get();
         let high_bytes = self.buffered_bytes_wanted() + (budget >> 2);
         self.buffered().0 > high_bytes.min(budget - (budget >> 3) - (budget >> 4))
     }
@@ -143,7 +143,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// Bytes in append buffers that write-back leaves alone: half of what there may be, and three
     /// quarters where they fill slowly, since each log then costs the same blocks less often.
     fn buffered_bytes_wanted(&self) -> usize {
-        let half = self.options.append_buffer_bytes >> 1;
+        let half = self.buffer_budget_bytes.get() >> 1;
         let age = self.clock.now().saturating_sub(self.written_back_at.get());
         if age < limits::SLOW_FILL_TIME {
             half
@@ -255,7 +255,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// Whether logs with `written_bytes` are synced before the others are written. Only a sync
     /// frees memory, and on a slow disk appends would otherwise stall until the round ends.
     fn is_early_sync_due(&self, written_bytes: usize) -> bool {
-        written_bytes >= self.options.append_buffer_bytes >> 4
+        written_bytes >= self.buffer_budget_bytes.get() >> 4
             && self.is_write_back_lagging()
             && self.journal.pacer.is_disk_contended()
             && !self.closing.get()

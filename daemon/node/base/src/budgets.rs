@@ -172,6 +172,12 @@ impl ShardBudgets {
         }
     }
 
+    /// Leaves only the floor of the tight budgets for what clients send, or a quarter again.
+    pub fn set_critical(&self, is_critical: bool) {
+        self.requests.set_critical(is_critical);
+        self.input.shared.set_critical(is_critical);
+    }
+
     /// The budgets of mirrors are in the metrics only while there are any.
     pub fn set_has_mirrors(&self, has_mirrors: bool) {
         self.has_mirrors.set(has_mirrors);

@@ -6,7 +6,8 @@ use std::time::Duration;
 /// tight. The rest is for what was let in already.
 pub const PRESSURE_PERCENT: u64 = 70;
 
-/// The same for resident memory and the kernel's memory for sockets together.
+/// The same for resident memory and the kernel's memory for sockets together. If they pass it even
+/// without the pages of the binary, memory is critical.
 pub const PRESSURE_WITH_SOCKETS_PERCENT: u64 = 85;
 
 /// Bytes below which a tight budget does not shrink, summed over all shards: a batch of the default

@@ -49,10 +49,13 @@ impl Shard {
         let beside_sockets =
             share(PRESSURE_WITH_SOCKETS_PERCENT).saturating_sub(self.socket_bytes());
         let mark_bytes = share(PRESSURE_PERCENT).min(beside_sockets);
-        let mark_bytes = mark_bytes.saturating_sub(daemon_runtime::sandbox::resident_bytes());
+        let children_bytes = daemon_runtime::sandbox::resident_bytes();
+        let mark_bytes = mark_bytes.saturating_sub(children_bytes);
         let resident_bytes = pressure.resident.bytes();
         let is_near = resident_bytes > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
+        let critical_bytes = beside_sockets.saturating_sub(children_bytes);
+        self.set_critical(is_near && pressure.resident.anonymous_bytes() > Some(critical_bytes));
         let cached_bytes = match is_near {
             true => 0,
             false => share(CACHED_BLOCKS_PERCENT).div_euclid(self.shard_count().into()),
@@ -73,6 +76,16 @@ impl Shard {
             pressure
                 .next_relief
                 .set(now + pause.max(PRESSURE_RELIEF_INTERVAL));
+        }
+    }
+
+    /// On a full site, even tight budgets and the append buffers exceed what is left.
+    fn set_critical(&self, is_critical: bool) {
+        self.budgets.set_critical(is_critical);
+        if let Some(state) = self.state.get()
+            && let Some(engine) = state.opened_engine()
+        {
+            engine.set_memory_critical(is_critical);
         }
     }
 

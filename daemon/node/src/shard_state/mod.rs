@@ -302,6 +302,11 @@ impl ShardState {
         self.engine.get().expect("the shard is open")
     }
 
+    /// `None` until the engine has recovered.
+    pub(crate) fn opened_engine(&self) -> Option<&LogEngine> {
+        self.engine.get()
+    }
+
     /// The partitions of this shard.
     pub fn partitions(&self) -> &PartitionSet {
         &self.partitions

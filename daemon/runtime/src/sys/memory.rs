@@ -24,11 +24,24 @@ impl Default for ResidentMemory {
 impl ResidentMemory {
     /// Bytes now; `None` without `/proc`.
     pub fn bytes(&self) -> Option<u64> {
+        self.measure().map(|(bytes, _)| bytes)
+    }
+
+    /// The same without the pages of files, such as the binary, which the kernel can reclaim.
+    pub fn anonymous_bytes(&self) -> Option<u64> {
+        let (bytes, file_bytes) = self.measure()?;
+        Some(bytes.saturating_sub(file_bytes))
+    }
+
+    /// All resident bytes, and those of files.
+    fn measure(&self) -> Option<(u64, u64)> {
         let mut text = [0; 64];
         let length = self.0.as_ref()?.read_at(&mut text, 0).ok()?;
         let mut figures = str::from_utf8(text.get(..length)?).ok()?.split(' ');
         let pages: u64 = figures.nth(1)?.parse().ok()?;
-        pages.checked_mul(u64::try_from(rustix::param::page_size()).ok()?)
+        let file_pages: u64 = figures.next()?.parse().ok()?;
+        let page_bytes = u64::try_from(rustix::param::page_size()).ok()?;
+        Some((pages.checked_mul(page_bytes)?, file_pages.checked_mul(page_bytes)?))
     }
 }
 

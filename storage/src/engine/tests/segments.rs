@@ -74,6 +74,32 @@ fn append_buffers_that_fill_slowly_are_written_back_later() {
 }
 
 #[test]
+fn append_buffers_shrink_while_memory_is_critical_and_refuse_nothing() {
+    let options = Options {
+        append_buffer_bytes: 400_000,
+        log_buffer_bytes: 1 << 20,
+        ..Options::gateway(0)
+    };
+    let mut harness = Harness::open(&MemoryDisk::new(), options);
+    let log = new_log(&harness, 1);
+    let mut peak_bytes = |is_critical: bool, count| {
+        let mut bytes = 0;
+        for seed in 0..count {
+            harness.engine.set_memory_critical(is_critical);
+            append(&log, batch(1, 3_900, seed));
+            harness.settle();
+            bytes = bytes.max(harness.engine.stats().append_buffer_bytes);
+        }
+        bytes
+    };
+    assert!(peak_bytes(false, 45) > 170_000);
+    // The buffers exceed a quarter of the budget now, and must still take the next append.
+    peak_bytes(true, 5);
+    assert!(peak_bytes(true, 100) <= 50_000);
+    assert!(peak_bytes(false, 100) > 170_000);
+}
+
+#[test]
 fn a_large_append_goes_to_the_segment_alone_and_comes_back() {
     let disk = MemoryDisk::new();
     let mut harness = Harness::open(&disk, Options::gateway(0));
