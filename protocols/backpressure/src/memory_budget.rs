@@ -268,6 +268,13 @@ impl Reservation {
         }
     }
 
+    /// Moves `bytes` into a reservation of their own; `None` if it has fewer.
+    pub fn split_off(&mut self, bytes: u64) -> Option<Self> {
+        self.bytes = self.bytes.checked_sub(bytes)?;
+        let budget = Rc::clone(&self.budget);
+        Some(Self { budget, bytes })
+    }
+
     /// Takes what is missing to `bytes` if it is there at once; whether nothing is missing now.
     pub fn try_grow_to(&mut self, bytes: u64) -> bool {
         if bytes > self.bytes
@@ -399,6 +406,19 @@ mod tests {
         assert!(poll(&mut waiting).is_pending());
         budget.set_critical(false);
         assert!(poll(&mut waiting).is_ready());
+    }
+
+    #[test]
+    fn the_parts_of_a_split_reservation_return_separately() {
+        let budget = MemoryBudget::new("test", 100);
+        let mut rest = budget.try_reserve(50).unwrap();
+        let part = rest.split_off(30).unwrap();
+        assert!(rest.split_off(21).is_none());
+        assert_eq!((rest.bytes(), budget.used_bytes()), (20, 50));
+        drop(rest);
+        assert_eq!(budget.used_bytes(), 30);
+        drop(part);
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[test]

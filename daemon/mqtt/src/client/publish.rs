@@ -340,7 +340,10 @@ impl<'a> Intake<'a> {
         }
         let length = message.topic.len() + message.payload.len();
         let bytes = u64::try_from(length).unwrap_or(u64::MAX) + MQTT_MESSAGE_OVERHEAD_BYTES;
-        let budget = Rc::clone(&shard.budgets().requests);
+        if let Some(memory) = connection.take_backlog_memory(bytes) {
+            return Some(memory);
+        }
+        let budget = &shard.budgets().requests;
         let memory = match may_wait {
             true => budget.try_reserve(bytes),
             false => budget.try_reserve_perishable(bytes),
@@ -351,8 +354,8 @@ impl<'a> Intake<'a> {
             (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_as_guest(bytes, is_quiet))?
         });
         if memory.is_none() && may_wait && !stall::is_stalled(shard) {
-            connection.wait_for(shard, Wait::Memory, async move |shard, _| {
-                let memory = stall::unless_stalled(&shard, budget.reserve(bytes)).await;
+            connection.wait_for(shard, Wait::Memory, async move |shard, this| {
+                let memory = this.reserve_publish(&shard, bytes).await;
                 memory.map_or(Obtained::Nothing, Obtained::Memory)
             });
         }

@@ -106,6 +106,8 @@ pub(crate) struct MqttConnection {
     /// Length of the packet that is being read, if it is not complete.
     needed_bytes: Cell<usize>,
     packet_memory: RefCell<Option<Box<PacketMemory>>>,
+    /// For the publishes in `pending`, from the end of a wait until they have been taken.
+    backlog_memory: RefCell<Option<Reservation>>,
     pub(crate) waiting: RefCell<WaitState>,
     /// It is listed in [`responses::Responses`].
     has_deferred_responses: Cell<bool>,
@@ -144,6 +146,7 @@ impl MqttConnection {
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),
+            backlog_memory: RefCell::default(),
             waiting: RefCell::default(),
             has_deferred_responses: Cell::new(false),
             is_busy: Cell::new(false),
@@ -303,6 +306,7 @@ impl MqttConnection {
             *self.pending.borrow_mut() = bytes;
         }
         self.is_busy.set(false);
+        self.backlog_memory.take();
         self.settle_input(shard);
         if let Some(fault) = self.core.borrow_mut().poll_fault() {
             refusals::report(self.peer(), &self.client_id.borrow(), &fault);

@@ -120,6 +120,23 @@ impl MqttConnection {
             && !self.socket.has_backlog()
     }
 
+    /// Waits for the `bytes` of the held publish, and for those that are read behind it. With a
+    /// wait for each, a backlog would also cost a task, a copy and a write for each.
+    pub(crate) async fn reserve_publish(&self, shard: &Rc<Shard>, bytes: u64) -> Option<Reservation> {
+        // Twice their length also covers the overhead of all but short messages.
+        let backlog_bytes = 2 * self.pending.borrow().len().min(MQTT_READ_AHEAD_BYTES) as u64;
+        let reserving = shard.budgets().requests.reserve(bytes + backlog_bytes);
+        let mut memory = stall::unless_stalled(shard, reserving).await?;
+        let surplus_bytes = memory.bytes().saturating_sub(bytes);
+        *self.backlog_memory.borrow_mut() = memory.split_off(surplus_bytes);
+        Some(memory)
+    }
+
+    /// A part of what [`MqttConnection::reserve_publish`] has obtained for later publishes.
+    pub(crate) fn take_backlog_memory(&self, bytes: u64) -> Option<Reservation> {
+        self.backlog_memory.borrow_mut().as_mut()?.split_off(bytes)
+    }
+
     /// What it has read and not passed on.
     pub(crate) fn buffered(&self, shard: &Shard) -> Buffered {
         let (core, waiting) = (self.core.borrow(), self.waiting.borrow());
