@@ -267,9 +267,14 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     /// The budget only follows the buffers down. If it fell below them, appends would wait for a
     /// whole round of write-back, which takes long with many logs on a slow disk.
     pub(crate) fn set_memory_critical(&self, is_critical: bool) {
-        let (full, present) = (self.options.append_buffer_bytes, self.buffer_budget_bytes.get());
+        let (full, present) = (
+            self.options.append_buffer_bytes,
+            self.buffer_budget_bytes.get(),
+        );
         let budget = match is_critical {
-            true => (self.buffered_bytes.get() + (full >> 3)).max(full >> 2).min(present),
+            true => (self.buffered_bytes.get() + (full >> 3))
+                .max(full >> 2)
+                .min(present),
             false => full,
         };
         self.buffer_budget_bytes.set(budget);

@@ -99,6 +99,17 @@ class Site:
         pool.close_all(pool.connect_devices(self.broker, ["panel"], ["setpoint/none"]).values())
         return not self.broker.metrics().total("sluice_limit_reached_total", limit="mqtt_desired")
 
+    @contextlib.contextmanager
+    def until_kafka_is_refused(self):
+        """Ends its block at a Kafka connection that the broker has closed for a counted limit."""
+        try:
+            yield
+        except AssertionError as error:
+            if "the connection was closed" not in str(error):
+                raise
+            metrics = self.broker.metrics()
+            assert metrics.total("sluice_limit_reached_total", limit="max_connections")
+
     def wait_for_connections(self):
         """Sessions grow while they have unacknowledged messages. Kafka's clients would retry."""
 
@@ -231,7 +242,7 @@ def test_a_site_that_was_accepted_is_never_killed(tmp_path, seeded, cgroup, mixt
         # Devices vary most under traffic, so the first site has little else.
         weights[kinds.index(site.add_devices)] += 100 * (mixture == 0)
         # A full pool also refuses the connection that was to add something.
-        with contextlib.suppress(Closed):
+        with contextlib.suppress(Closed), site.until_kafka_is_refused():
             while kinds:
                 [chosen] = seeded.choices(range(len(kinds)), weights)
                 # Some kinds are refused before the pool is full.

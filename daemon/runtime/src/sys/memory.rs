@@ -41,7 +41,10 @@ impl ResidentMemory {
         let pages: u64 = figures.nth(1)?.parse().ok()?;
         let file_pages: u64 = figures.next()?.parse().ok()?;
         let page_bytes = u64::try_from(rustix::param::page_size()).ok()?;
-        Some((pages.checked_mul(page_bytes)?, file_pages.checked_mul(page_bytes)?))
+        Some((
+            pages.checked_mul(page_bytes)?,
+            file_pages.checked_mul(page_bytes)?,
+        ))
     }
 }
 

@@ -122,7 +122,11 @@ impl MqttConnection {
 
     /// Waits for the `bytes` of the held publish, and for those that are read behind it. With a
     /// wait for each, a backlog would also cost a task, a copy and a write for each.
-    pub(crate) async fn reserve_publish(&self, shard: &Rc<Shard>, bytes: u64) -> Option<Reservation> {
+    pub(crate) async fn reserve_publish(
+        &self,
+        shard: &Rc<Shard>,
+        bytes: u64,
+    ) -> Option<Reservation> {
         // Twice their length also covers the overhead of all but short messages.
         let backlog_bytes = 2 * self.pending.borrow().len().min(MQTT_READ_AHEAD_BYTES) as u64;
         let reserving = shard.budgets().requests.reserve(bytes + backlog_bytes);
