@@ -2,7 +2,7 @@
 
 import pytest
 from artifacts import run
-from disk_machine import BOARD
+from disk_machine import BOARD as DISK_BOARD
 from machine import PATIENCE_SECONDS, Machine
 
 from support import binary, bursts, mqtt_client, pool
@@ -10,6 +10,8 @@ from support import binary, bursts, mqtt_client, pool
 # `MemoryMax=130M` in systemd/sluice.service.
 LIMIT_BYTES = 130 << 20
 SETTINGS = 'memory = "130M"\nshards = 1\n'
+# Before Linux 6.2, some capped senders stall and must reconnect, as the manual says.
+BOARD = DISK_BOARD._replace(kernel="linux-image-6.12-amd64")
 
 
 class X86Machine(Machine):
