@@ -1,8 +1,9 @@
 //! The sizes of the kernel's receive queues, which a cgroup charges to the broker.
 //!
-//! With few connections the kernel sizes them. With many, half of the pool's unused memory is
+//! With few connections the kernel sizes them. With many, an eighth of the pool's unused memory is
 //! divided into equal *shares*, and a quarter is *spare*. A sender that is limited by its queue
-//! borrows from the spare: first Linux's default size, and then the kernel's automatic sizing.
+//! borrows from the spare: first Linux's default size, and then the kernel's automatic sizing. The
+//! rest is left to the budgets, which the same burst fills.
 //!
 //! Invariants:
 //! 1. A queue counts as its share and its loan. A new loan never exceeds what is left of the spare.
@@ -123,7 +124,7 @@ impl Queues {
     pub fn handle_load(&mut self, load: Load, may_rise: bool) -> bool {
         let spare_bytes = (load.unused_bytes >> 2).max(SPARE_BYTES_MIN);
         self.spare_bytes = spare_bytes.div_euclid(load.shard_count);
-        let fitting_bytes = (load.unused_bytes >> 1).div_euclid(load.connection_count.max(1));
+        let fitting_bytes = (load.unused_bytes >> 3).div_euclid(load.connection_count.max(1));
         let target_bytes = match fitting_bytes - (fitting_bytes >> 3) {
             bytes @ AUTOMATIC_BYTES_MIN.. => bytes,
             bytes => bytes.clamp(QUEUE_BYTES_MIN, CAPPED_SHARE_BYTES_MAX),

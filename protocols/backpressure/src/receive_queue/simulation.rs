@@ -151,7 +151,7 @@ impl Shard {
 
     fn assert_bounded(&self) {
         let count = self.sockets.len() as u64;
-        let bytes_max = (self.unused_bytes >> 1).max(count * QUEUE_BYTES_MIN)
+        let bytes_max = (self.unused_bytes >> 3).max(count * QUEUE_BYTES_MIN)
             + (self.unused_bytes >> 2).max(SPARE_BYTES_MIN);
         let sizes = self
             .sockets
