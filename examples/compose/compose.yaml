@@ -2,7 +2,7 @@
 # Nothing here has a login, so all ports are published on the host's loopback only.
 
 x-sluice: &sluice
-  image: ${SLUICE_IMAGE_NAME:-localhost/sluice:0.8.0}
+  image: ${SLUICE_IMAGE_NAME:-localhost/sluice:0.9.0}
   restart: unless-stopped
   mem_limit: 130m
   healthcheck:

@@ -67,7 +67,7 @@ SRC_URI += "\
     crate://crates.io/errno/0.3.16 \
     crate://crates.io/filetime/0.2.30 \
     crate://crates.io/find-msvc-tools/0.1.19 \
-    crate://crates.io/fixedbitset/0.5.12 \
+    crate://crates.io/fixedbitset/0.5.13 \
     crate://crates.io/flate2/1.2.0 \
     crate://crates.io/fluent-uri/0.3.2 \
     crate://crates.io/flume/0.11.1 \
@@ -122,7 +122,7 @@ SRC_URI += "\
     crate://crates.io/libz-sys/1.1.33 \
     crate://crates.io/linux-raw-sys/0.12.1 \
     crate://crates.io/lock_api/0.4.14 \
-    crate://crates.io/log/0.4.35 \
+    crate://crates.io/log/0.4.36 \
     crate://crates.io/logos/0.16.2 \
     crate://crates.io/logos-codegen/0.16.2 \
     crate://crates.io/logos-derive/0.16.2 \
@@ -235,9 +235,9 @@ SRC_URI += "\
     crate://crates.io/simd-adler32/0.3.10 \
     crate://crates.io/simdutf8/0.1.5 \
     crate://crates.io/sirocco/0.4.3 \
-    crate://crates.io/slab/0.4.12 \
+    crate://crates.io/slab/0.4.13 \
     crate://crates.io/smallvec/1.16.8 \
-    crate://crates.io/smallvec/2.0.0 \
+    crate://crates.io/smallvec/2.1.0 \
     crate://crates.io/snap/1.1.2 \
     crate://crates.io/socket2/0.5.10 \
     crate://crates.io/socket2/0.6.7 \
@@ -248,7 +248,7 @@ SRC_URI += "\
     crate://crates.io/strsim/0.11.1 \
     crate://crates.io/subtle/2.6.1 \
     crate://crates.io/syn/2.0.119 \
-    crate://crates.io/syn/3.0.17 \
+    crate://crates.io/syn/3.0.18 \
     crate://crates.io/sync_wrapper/1.0.3 \
     crate://crates.io/synstructure/0.13.2 \
     crate://crates.io/tar/0.4.47 \
@@ -341,9 +341,9 @@ SRC_URI += "\
     crate://crates.io/zeroize/1.9.2 \
     crate://crates.io/zlib-rs/0.6.10 \
     crate://crates.io/zmij/1.0.23 \
-    crate://crates.io/zstd/0.14.6 \
-    crate://crates.io/zstd-safe/8.5.0 \
-    crate://crates.io/zstd-sys/2.2.1+zstd.1.6.0 \
+    crate://crates.io/zstd/0.14.7 \
+    crate://crates.io/zstd-safe/8.6.0 \
+    crate://crates.io/zstd-sys/2.3.0+zstd.1.6.0 \
 "
 
 SRC_URI[adler2-2.0.1.sha256sum] = "320119579fcad9c21884f5c4861d16174d0e06250625266f50fe6898340abefa"
@@ -412,7 +412,7 @@ SRC_URI[equivalent-1.0.3.sha256sum] = "00d174d5400e5e8fd687ad1049e2f578285fa9142
 SRC_URI[errno-0.3.16.sha256sum] = "a31ce1a19b230ec2485bc1afb020e260cc2b30f40af1a93bd40827edccd808f2"
 SRC_URI[filetime-0.2.30.sha256sum] = "e1255e7a9f1902190d4c10a75f2f7f495d3d3ce13e9ba26e6c48683a0f4dbed7"
 SRC_URI[find-msvc-tools-0.1.19.sha256sum] = "0d1b9ec354a411fa7d951de8ee54c378126d56a67bb89840242de8472ee9322c"
-SRC_URI[fixedbitset-0.5.12.sha256sum] = "a909594bc4d85e95ed38d5c281e104d819228f52bb147c1f9790058c62a5635e"
+SRC_URI[fixedbitset-0.5.13.sha256sum] = "7ae0a4cd5bd937f7a7972e456d5de65f3679a9b984a09692b95f4f64f58add99"
 SRC_URI[flate2-1.2.0.sha256sum] = "975a0ab832310b6b56696e262b2e54af2f39ef6bdf51a5b82a2f559d5e3986c7"
 SRC_URI[fluent-uri-0.3.2.sha256sum] = "1918b65d96df47d3591bed19c5cca17e3fa5d0707318e4b5ef2eae01764df7e5"
 SRC_URI[flume-0.11.1.sha256sum] = "da0e4dd2a88388a1f4ccc7c9ce104604dab68d9f408dc34cd45823d5a9069095"
@@ -467,7 +467,7 @@ SRC_URI[libm-0.2.16.sha256sum] = "b6d2cec3eae94f9f509c767b45932f1ada8350c4bdb85a
 SRC_URI[libz-sys-1.1.33.sha256sum] = "fee3f59f4321dab0c78d828942e7aa09d0bd8ad6e78a501977e6bf3d02938045"
 SRC_URI[linux-raw-sys-0.12.1.sha256sum] = "32a66949e030da00e8c7d4434b251670a91556f4144941d37452769c25d58a53"
 SRC_URI[lock_api-0.4.14.sha256sum] = "224399e74b87b5f3557511d98dff8b14089b3dadafcab6bb93eab67d3aace965"
-SRC_URI[log-0.4.35.sha256sum] = "5d15f86d12da44cd8d4ec3c73984537eb7f4cadcb9776a575a0a8a05ca11005c"
+SRC_URI[log-0.4.36.sha256sum] = "03a64bca842e6ee7b58c7770ba18c2562ed29d90b783cd9b068ca3f239adee75"
 SRC_URI[logos-0.16.2.sha256sum] = "43aa7fd33c3475f72ae40d32be4e4b317123328ccd0d82bc6e5d201255b43a2b"
 SRC_URI[logos-codegen-0.16.2.sha256sum] = "5b90b35c1a21797fd0906d863686fb868f7320207e4181c0806ed35492a8524a"
 SRC_URI[logos-derive-0.16.2.sha256sum] = "8b915f4c80ef3d8d1108ceb52f698129f02f7d9c1b30b82b2c57b7aa391b4735"
@@ -580,9 +580,9 @@ SRC_URI[shlex-2.0.1.sha256sum] = "f8fadd59c855ef2080decdef8ff161eb6661b86933c9d8
 SRC_URI[simd-adler32-0.3.10.sha256sum] = "3a219298ac11a56ea9a6d2120044824d6f01aeb034955e7af7bc16858527deea"
 SRC_URI[simdutf8-0.1.5.sha256sum] = "e3a9fe34e3e7a50316060351f37187a3f546bce95496156754b601a5fa71b76e"
 SRC_URI[sirocco-0.4.3.sha256sum] = "fe0bb60b4d32f2b470fe03345e9595395ea33f6ae1e41d2b2d83a8d7efe03fab"
-SRC_URI[slab-0.4.12.sha256sum] = "0c790de23124f9ab44544d7ac05d60440adc586479ce501c1d6d7da3cd8c9cf5"
+SRC_URI[slab-0.4.13.sha256sum] = "989a43712222105763a4663e6432ef7b4cf04252c94f2c736fc9dab2eae98342"
 SRC_URI[smallvec-1.16.8.sha256sum] = "b6aa7f1a21ff270100763253ce249fb77ec7838eb9cf1607f9ce5c900478484e"
-SRC_URI[smallvec-2.0.0.sha256sum] = "67e30a71d94fb456138fe66a47afec4a944113e0ae911e6f58237c089ed39915"
+SRC_URI[smallvec-2.1.0.sha256sum] = "4ab5950f29195f3e4b49b4c9a602f52ebcb2d3e8324cb3ae1a85e0b10b48b580"
 SRC_URI[snap-1.1.2.sha256sum] = "199905e6153d6405f9728fe44daace35f8f837bbf830bb6e85fbd5828709a886"
 SRC_URI[socket2-0.5.10.sha256sum] = "e22376abed350d73dd1cd119b57ffccad95b4e585a7cda43e286245ce23c0678"
 SRC_URI[socket2-0.6.7.sha256sum] = "6c82ecb6d3ec0fdcb95f7888314ae961077031c05fb6977ed0f27dab5433f17b"
@@ -593,7 +593,7 @@ SRC_URI[string-interner-0.19.0.sha256sum] = "23de088478b31c349c9ba67816fa55d9355
 SRC_URI[strsim-0.11.1.sha256sum] = "7da8b5736845d9f2fcb837ea5d9e2628564b3b043a70948a3f0b778838c5fb4f"
 SRC_URI[subtle-2.6.1.sha256sum] = "13c2bddecc57b384dee18652358fb23172facb8a2c51ccc10d74c157bdea3292"
 SRC_URI[syn-2.0.119.sha256sum] = "872831b642d1a07999a962a351ed35b955ea2cfc8f3862091e2a240a84f17297"
-SRC_URI[syn-3.0.17.sha256sum] = "4320daa8f80d9f92fd49ebd701e44b6c487616187ec6c7db0298481b59d317df"
+SRC_URI[syn-3.0.18.sha256sum] = "6468389495cac37affbf25a116da9b88915ef2589206d255584bd31e89d20398"
 SRC_URI[sync_wrapper-1.0.3.sha256sum] = "38e2e59f9899319b8392d162b49e5c1aa92bea310f46378de43eba6e47f5aebb"
 SRC_URI[synstructure-0.13.2.sha256sum] = "728a70f3dbaf5bab7f0c4b1ac8d7ae5ea60a4b5549c8a5914361c99147a709d2"
 SRC_URI[tar-0.4.47.sha256sum] = "371538b942cd836601a670383ddda29bd103594ebfeec5b0aa66e3de8365287c"
@@ -686,6 +686,6 @@ SRC_URI[zerocopy-derive-0.8.66.sha256sum] = "f89bca3b96ceb3cfcb4572790402f977442
 SRC_URI[zeroize-1.9.2.sha256sum] = "85ccff8a4805aba1eaa4cd4afcd49f7557dd2cf5fd79ffc37f8959466effc5aa"
 SRC_URI[zlib-rs-0.6.10.sha256sum] = "7e4ed0bf7436019eef56a2c8f4a7a7b420b63852ef94040b93a82877682feb14"
 SRC_URI[zmij-1.0.23.sha256sum] = "29666d0abbfad1e3dc4dcf6144730dd3a3ab225bbbdac83319345b1b44ccfc1b"
-SRC_URI[zstd-0.14.6.sha256sum] = "d25f36787002b70aac879a442581115c6e081666bcb8c3ed9e84ce39d7808e7f"
-SRC_URI[zstd-safe-8.5.0.sha256sum] = "0f95732a2aa71ff534f91aeeab9563307c63f6cf74e84c6dac899e6bcdec8fcc"
-SRC_URI[zstd-sys-2.2.1+zstd.1.6.0.sha256sum] = "f2942abde77c8e89708627091e1001f664c8f50e4979ca99d0d30a4ee5f40127"
+SRC_URI[zstd-0.14.7.sha256sum] = "72184c142bc65c360d700fb2c605da67c729d214619085244ce765c79903e827"
+SRC_URI[zstd-safe-8.6.0.sha256sum] = "f14ca4534e5149ab81465cae8aed3d127c4612742a7a03c82d469258f332592d"
+SRC_URI[zstd-sys-2.3.0+zstd.1.6.0.sha256sum] = "4c083a86c7e8792f827ce978c7a113e8376675afe58285efdc0a4e4104eb8533"

@@ -4,7 +4,7 @@ require sluice.inc
 
 LIC_FILES_CHKSUM = "file://LICENSE;md5=22a53954e4e0ec258dfce4391e905dac"
 
-PV = "0.8.0+git"
+PV = "0.9.0+git"
 
 # The source is the commit that holds this layer: pinning the layer pins the source and its crates.
 SRC_URI = "git://${@os.path.realpath(d.getVar('THISDIR') + '/../../../..')};protocol=file;usehead=1;nobranch=1"
