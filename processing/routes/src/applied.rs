@@ -3,13 +3,16 @@
 //! `redact` and `keep` leave their own output as it is. So no offset is stored: they run on every
 //! record of a topic that may hold originals.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use kafka_lite::catalog::is_internal;
 use mqtt_mapping::mapping::matches_pattern;
 use transform::{Builtin, Definition, Place};
 
 use crate::check::Routes;
 use crate::protection::{Protection, Redacted};
-use crate::read_redaction::{ReadRedaction, Scope};
+use crate::read_redaction::{Exclusion, ReadRedaction, Scope};
 use crate::site::{Destination, Site, is_within};
 
 impl Protection {
@@ -34,7 +37,7 @@ impl Routes {
     /// transforms do. Without a destination, the reader is a transform between topics.
     #[must_use]
     pub fn read_redaction(&self, destination: Option<&Destination>, topic: &str) -> ReadRedaction {
-        let mut redaction = ReadRedaction::default();
+        let mut redaction = ReadRedaction::excluding(self.exclusion(destination, topic));
         if destination.is_none_or(|destination| !self.site.allows(destination, topic)) {
             self.add_early(&mut redaction, topic);
         }
@@ -131,6 +134,33 @@ impl Routes {
             all.filter(|it| matches!(it.builtin, Some(Builtin::Summary | Builtin::Alarm)));
         let mut outputs = writers.flat_map(|writer| &writer.output_topics);
         outputs.any(|output| self.site.with_derived(output).contains(&topic))
+    }
+
+    /// The [early records](crate::early) of a topic that the rules keep from a mirror. A transform
+    /// skips them too, if its outputs reach that mirror.
+    fn exclusion(&self, destination: Option<&Destination>, topic: &str) -> Option<Exclusion> {
+        let site = &self.site;
+        let (mut filters, mut mirrors) = (Vec::new(), BTreeMap::new());
+        let all = self.baseline.early_records.iter();
+        for early in all.filter(|early| is_within(topic, &early.topic)) {
+            for uplink in early.excluded_mirrors(site) {
+                let is_reader = match destination {
+                    Some(destination) => *destination == uplink.destination,
+                    None => site.reaches(uplink, topic),
+                };
+                if is_reader && let Destination::Mirror(name) = &uplink.destination {
+                    filters.extend(early.filter.clone());
+                    mirrors.insert(name.clone(), uplink.stored_selection());
+                }
+            }
+        }
+        (!filters.is_empty()).then(|| Exclusion {
+            topic: topic.to_owned(),
+            filters,
+            rules: site.settings.rules.clone(),
+            mirrors,
+            is_mirrored: Arc::clone(&site.settings.is_mirrored),
+        })
     }
 
     /// Adds what the [early records](crate::early) of a topic have missed.

@@ -3,6 +3,9 @@
 //! They have missed the site's redactions on ingest, and the rules that lead to a redaction. So
 //! `redact` and `keep` run when such a topic is read. Both leave their own output as it is, so
 //! no offset is stored. Where that is not enough, the topic is held back.
+//!
+//! They have also missed the rules that keep messages from a mirror. No later message of such a
+//! rule is stored in their topic, so a read skips them by their MQTT topic.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +17,7 @@ use crate::baseline::Baseline;
 use crate::check::{Cause, Routes, Warning};
 use crate::limits::LINES_MAX;
 use crate::protection::{Redacted, of_input};
-use crate::site::{Destination, Site, is_within};
+use crate::site::{Destination, Site, Uplink, is_within, overlaps};
 
 /// A topic that may hold early records.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -58,6 +61,22 @@ impl EarlyRecords {
         })
     }
 
+    /// The mirrors from which the rules now keep some of these messages.
+    pub(crate) fn excluded_mirrors<'a>(&self, site: &'a Site) -> Vec<&'a Uplink> {
+        // A transform's outputs may have the same MQTT topics, and are meant for this topic.
+        let mut writers = site.transforms.definitions.iter();
+        if self.filter.is_none() || writers.any(|it| it.output_topics.contains(&self.topic)) {
+            return Vec::new();
+        }
+        let lacks_input = |uplink: &&Uplink| {
+            let mut local = uplink.local.iter();
+            !site.reads(uplink, &self.input) || local.any(|local| overlaps(local, &self.input))
+        };
+        let uplinks = site.settings.uplinks.iter();
+        let mirrors = uplinks.filter(|uplink| matches!(uplink.destination, Destination::Mirror(_)));
+        mirrors.filter(lacks_input).collect()
+    }
+
     /// Whether they have missed only modules, and the owner has let every destination have them.
     fn is_released(&self, site: &Site) -> bool {
         let topics = site.with_derived(&self.topic);
@@ -95,8 +114,9 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<EarlyRecords> 
         let is_needed = early.redaction(site).is_some()
             && (early.is_held || early.can_be_redacted(site))
             && !early.is_released(site);
+        let is_excluded = !early.excluded_mirrors(site).is_empty();
         // The next order of a new gateway may add the redaction to which a rule leads.
-        if site.has_topic(&early.topic) && (site.is_new || is_needed) {
+        if site.has_topic(&early.topic) && (site.is_new || is_needed || is_excluded) {
             kept.insert(early);
         }
     }
@@ -262,6 +282,8 @@ impl Routes {
         let stored = Baseline::stored(self.catalog()).ok().flatten();
         let stored = stored.unwrap_or_default().early_records;
         let mut unstored = self.baseline.early_records.difference(&stored);
-        unstored.all(|early| early.redaction(&self.site).is_none())
+        unstored.all(|early| {
+            early.redaction(&self.site).is_none() && early.excluded_mirrors(&self.site).is_empty()
+        })
     }
 }

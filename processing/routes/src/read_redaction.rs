@@ -1,5 +1,6 @@
 //! Redacts values and stored batches as they are read. Offsets and timestamps stay.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 
 use kafka_lite::record_batch::{BatchBuilder, BatchView, DecompressLimits, Record};
@@ -7,10 +8,13 @@ use mqtt_mapping::mapping::{Mapping, matches_pattern};
 use transform::chain::combined_id;
 use transform::{Definition, ModuleHash, Redaction, Redactor};
 
+use crate::site::{MirrorSelector, is_within};
+
 /// The redactions that one reader applies to one topic; usually none.
 #[derive(Default)]
 pub struct ReadRedaction {
     steps: Vec<Step>,
+    exclusion: Option<Box<Exclusion>>,
 }
 
 struct Step {
@@ -36,7 +40,43 @@ impl Scope {
     }
 }
 
+/// The stored MQTT messages that the rules now send to a topic which a mirror does not get.
+pub(crate) struct Exclusion {
+    /// The topic that is read.
+    pub(crate) topic: String,
+    pub(crate) filters: Vec<String>,
+    pub(crate) rules: Mapping,
+    /// The name of each mirror, with its patterns of topics.
+    pub(crate) mirrors: BTreeMap<String, Vec<String>>,
+    pub(crate) is_mirrored: MirrorSelector,
+}
+
+impl Exclusion {
+    fn includes(&self, mqtt_topic: &str) -> bool {
+        let mut filters = self.filters.iter();
+        if !filters.any(|filter| mqtt_wire::filter::matches(filter, mqtt_topic)) {
+            return false;
+        }
+        let target = self.rules.kafka_topic_of(mqtt_topic);
+        let mut mirrors = self.mirrors.keys();
+        !is_within(&self.topic, &target) && mirrors.any(|name| !(self.is_mirrored)(name, &target))
+    }
+
+    fn id(&self) -> u64 {
+        let parts = (&self.filters, self.rules.text(), &self.mirrors);
+        ModuleHash::of(&kafka_lite::serialize::to_postcard(&parts)).prefix()
+    }
+}
+
 impl ReadRedaction {
+    /// It drops these messages, and has no transform yet.
+    pub(crate) fn excluding(exclusion: Option<Exclusion>) -> Self {
+        Self {
+            steps: Vec::new(),
+            exclusion: exclusion.map(Box::new),
+        }
+    }
+
     /// Adds a transform if it is a `redact` or `keep`.
     pub(crate) fn add(&mut self, transform: &Definition, scope: Option<Scope>) {
         self.steps
@@ -50,17 +90,23 @@ impl ReadRedaction {
     /// Whether it leaves every value as it is.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        self.steps.is_empty() && self.exclusion.is_none()
     }
 
     /// Identifies what it does, for caches of its results; `None` if it is empty.
     #[must_use]
     pub fn id(&self) -> Option<u64> {
-        combined_id(self.steps.iter().map(|step| step.id))
+        let steps = self.steps.iter().map(|step| step.id);
+        combined_id(steps.chain(self.exclusion.as_deref().map(Exclusion::id)))
     }
 
     /// Redacts the value of a record, which has an MQTT topic if it is a message.
     pub fn redact(&mut self, mqtt_topic: Option<&str>, value: &[u8]) -> Redaction {
+        if let Some((exclusion, name)) = self.exclusion.as_ref().zip(mqtt_topic)
+            && exclusion.includes(name)
+        {
+            return Redaction::Dropped;
+        }
         let mut replacement: Option<Vec<u8>> = None;
         for step in &mut self.steps {
             let includes = |scope: &Scope| mqtt_topic.is_some_and(|name| scope.includes(name));

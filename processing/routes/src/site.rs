@@ -110,7 +110,7 @@ pub struct Subscription {
 }
 
 /// Whether the mirror with the first name forwards the topic with the second.
-type MirrorSelector = Box<dyn Fn(&str, &str) -> bool + Send + Sync>;
+pub(crate) type MirrorSelector = Arc<dyn Fn(&str, &str) -> bool + Send + Sync>;
 
 /// The part of a node's configuration that decides routes.
 pub struct Settings {

@@ -2,10 +2,12 @@
 
 mod applied;
 mod changes;
+mod early;
 mod keys;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kafka_lite::catalog::{Catalog, Command, PartitionAssignment, Replica};
 use kafka_lite::topic_config::ConfigMap;
@@ -135,7 +137,7 @@ impl Gateway {
             publish_rules: Outgoing::default(),
             subscriptions: Vec::new(),
             uplinks: uplinks.collect(),
-            is_mirrored: Box::new(move |name, topic| selector.is_mirrored(name, topic)),
+            is_mirrored: Arc::new(move |name, topic| selector.is_mirrored(name, topic)),
         };
         let transforms = TransformList {
             definitions: wanted.transforms.values().cloned().collect(),

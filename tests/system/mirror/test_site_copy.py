@@ -10,11 +10,11 @@ from support import Broker, run_sluice, wait_until
 from support.bundled_site import BundledSite, admit, password_flags
 from support.ordered_modules import declaration, provide, variant
 from support.orders import Operator
-from support.producers import deliver
+from support.producers import deliver, publish
 from support.rules import findings
 from support.secure import MOSQUITTO_HASHES, Site, table
 from support.site_settings import apply, export
-from support.transforms import deploy, deploy_builtin, listed, read, read_until
+from support.transforms import deploy, deploy_builtin, listed, read, read_until, texts
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
 
@@ -118,6 +118,29 @@ def test_a_new_card_has_the_settings_builtins_users_and_acls(site, operator):
     assert (export(gateway), gateway.cli("acl", "list").stdout) == (settings, acls)
     wait_for_copy(gateway)
     assert copies(centre) == written
+
+
+@pytest.mark.default
+def test_a_new_card_keeps_the_readings_that_a_restored_rule_keeps_at_the_site(site, operator):
+    [gateway], centre = site.gateways, operator.centre
+    rules = 'mqtt.rules = ["plant/+/camera -> frames.{1}", "plant/+/level -> levels"]\n'
+    local = 'linger.ms = 10\nlocal.topics = ["frames.door"]'
+    apply(gateway, rules + export(gateway).replace("linger.ms = 10", local))
+    wait_for_copy(gateway)
+    replace_card(gateway)
+    centre.stop()
+    gateway.start()
+    early = [("plant/door/camera", "private"), ("plant/yard/camera", "yard")]
+    publish(gateway.mqtt_port, [*early, ("plant/tank/level", "tank"), ("other", "first")])
+    centre.start()
+    assert read_until(centre, f"{SITE}.mqtt", "first") == ["yard", "tank", "first"]
+
+    gateway.kill()
+    gateway.start()
+    gateway.cli("mirror", "replay", "headquarters", "--topic", "mqtt", "--from", "offset:0")
+    wait_until(lambda: texts(read(centre, f"{SITE}.mqtt")).count("first") == 2, "the replay")
+    assert texts(read(centre, f"{SITE}.mqtt")) == ["yard", "tank", "first"] * 2
+    assert "private" in texts(read(gateway, "mqtt"))
 
 
 def test_a_backup_catches_up_and_a_lost_copy_is_written_again(site, operator, tmp_path):

@@ -91,7 +91,7 @@ fn settings_of(config: &Arc<Config>) -> Settings {
         publish_rules: config.mqtt_publish_rules.clone(),
         subscriptions,
         uplinks,
-        is_mirrored: Box::new(move |name, topic| {
+        is_mirrored: Arc::new(move |name, topic| {
             let mut mirrors = shared.mirrors.iter();
             mirrors.any(|mirror| mirror.name == name && mirror.priority_of(topic).is_some())
         }),

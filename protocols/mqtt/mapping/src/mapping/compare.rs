@@ -55,6 +55,12 @@ impl Mapping {
         rules.filter_map(target_of).collect()
     }
 
+    /// The Kafka topic of an MQTT topic, with `*` for what depends on the publisher.
+    #[must_use]
+    pub fn kafka_topic_of(&self, mqtt_topic: &str) -> String {
+        pattern(&self.target(mqtt_topic, ANY_PUBLISHER).topic)
+    }
+
     /// The filters of the rules that may write to a Kafka topic.
     pub(crate) fn filters_of(&self, topic: &str) -> impl Iterator<Item = &str> {
         let own = self.rules.iter().filter(move |rule| rule.may_make(topic));
