@@ -188,6 +188,43 @@ def test_a_user_that_is_created_on_a_backup_brings_back_no_other(site, operator,
     assert users(gateway) == ["boiler"]
 
 
+def test_a_backup_keeps_its_later_changes_of_users_across_a_restart(site, operator, tmp_path):
+    [gateway], centre = site.gateways, operator.centre
+    site.forwards()
+    for name in ("changed", "stolen"):
+        gateway.cli("user", "create", name, stdin="secret\n")
+    wait_for_copy(gateway)
+    # The backup has a change that no copy has yet, and that a later one takes back.
+    centre.stop()
+    gateway.stop()
+    gateway.start()
+    gateway.cli("user", "create", "visitor", stdin="secret\n")
+    gateway.stop()
+    shutil.copytree(gateway.data_dir, tmp_path / "backup")
+    centre.start()
+    gateway.start()
+    gateway.cli("user", "delete", "visitor")
+    gateway.cli("user", "create", "later", stdin="secret\n")
+    store(gateway, 1)
+    wait_until(lambda: len(copies(centre)) > 1, "the copy")
+    wait_for_copy(gateway)
+
+    replace_card(gateway)
+    shutil.copytree(tmp_path / "backup", gateway.data_dir)
+    centre.stop()
+    gateway.start()
+    wait_for_check(gateway, "a new card would lack the last changes")
+    gateway.cli("user", "delete", "stolen")
+    gateway.cli("user", "create", "changed", stdin="another\n")
+    gateway.kill()
+    centre.start()
+    gateway.start()
+    wait_for_copy(gateway)
+    assert users(gateway) == ["changed", "later"]
+    assert gateway.admits("changed", "another")
+    assert not (gateway.data_dir / "sluice.access").exists()
+
+
 def test_only_an_apply_that_changes_a_setting_ends_the_wait_and_it_warns(site, operator):
     [gateway], centre = site.gateways, operator.centre
     apply(gateway, export(gateway) + redaction())

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use super::NO_ROLLBACK;
+use super::access_base::ACCESS_BASE;
 use super::addresses::ADDRESSES;
 use super::closed_ports::PORTS_CLOSED;
 use super::first_orders::AWAITING_ORDERS;
@@ -142,6 +143,11 @@ pub static STATE_FILES: &[StateFile] = &[
     StateFile {
         may_precede_marker: true,
         ..StateFile::plain(AWAITING_ORDERS)
+    },
+    StateFile {
+        temporary: Some("sluice.access.new"),
+        may_precede_marker: true,
+        ..StateFile::plain(ACCESS_BASE)
     },
     StateFile {
         may_precede_marker: true,

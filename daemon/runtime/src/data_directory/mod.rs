@@ -10,6 +10,7 @@
 //!                   3. nothing but the lock is written before the marker was read and accepted.
 //!                   4. what is mounted over the directory later is never touched.
 
+mod access_base;
 mod addresses;
 mod barrier;
 mod bit_flips;
@@ -32,6 +33,7 @@ mod set_aside;
 mod settings;
 mod unused;
 
+pub use self::access_base::{read_access_base, remove_access_base, write_access_base};
 pub use self::addresses::{read_addresses, write_addresses};
 pub use self::barrier::set_required_features;
 pub use self::bit_flips::correct_flipped_bits;

@@ -7,6 +7,7 @@ mod contents;
 mod without_orders;
 mod write;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -14,6 +15,7 @@ use std::time::Instant;
 use daemon_config::bundle;
 use daemon_node::site::Refusal;
 use daemon_outbound::kafka::Problem;
+use daemon_runtime::data_directory::{read_access_base, remove_access_base, write_access_base};
 use daemon_runtime::lock::lock;
 use daemon_site::apply;
 use fleet::copy::{Card, Contents, Entries, Keeper, Merge, Pending, Restore, Step, Stored};
@@ -21,6 +23,7 @@ use fleet::renewal::Secret;
 use health::copy::CopyState;
 use kafka_lite::backoff::Backoff;
 use security::kafka::management::copy as access;
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 use transform::Definition;
 
@@ -41,6 +44,7 @@ pub(super) struct Copier {
     of_bundle: Vec<Definition>,
     keeper: Keeper,
     /// The users and ACLs with which a gateway that is not new has started, until it has caught up.
+    /// A restart before that keeps them.
     access_at_start: Entries,
     /// As of the last attempt to restore.
     holds_records: bool,
@@ -55,6 +59,16 @@ pub(super) struct Copier {
     retry_at: Option<Instant>,
     /// The addresses of a second centre, and the counter of the copy that it has.
     mirrored: Option<(Vec<mirror_policy::brokers::Address>, u64)>,
+}
+
+/// The users and ACLs of the first start since the gateway has caught up or was restored. Blocks.
+fn first_access(root: &Path, present: Entries) -> Entries {
+    read_access_base(root).unwrap_or_else(|| {
+        if let Err(error) = write_access_base(root, &present) {
+            warn!(%error, "failed to write sluice.access");
+        }
+        present
+    })
 }
 
 impl Copier {
@@ -80,7 +94,10 @@ impl Copier {
         };
         let (_, card) = copier.card().await.ok()?;
         if card.checkpoint.is_some() || !copier.holds_records {
-            copier.access_at_start = card.contents.access.unwrap_or_default();
+            let root = admin.process.site.root.clone();
+            let present = card.contents.access.unwrap_or_default();
+            let loaded = spawn_blocking(move || first_access(&root, present));
+            copier.access_at_start = loaded.await.ok()?;
         }
         copier.report(CopyState::Unconfirmed);
         Some(copier)
@@ -139,6 +156,10 @@ impl Copier {
         }
         if self.keeper.has_caught_up() {
             self.access_at_start.clear();
+            let root = self.admin.process.site.root.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || remove_access_base(&root)).await {
+                warn!(%error, "failed to remove sluice.access");
+            }
         }
         let is_awaiting = self.admin.process.site.is_awaiting_orders();
         let waits = outcome.unwrap_or_else(|problem| {

@@ -40,8 +40,8 @@ pub struct Restore<'a> {
     pub saved_serial: u64,
     /// This card has imported a bundle with a higher serial.
     pub has_newer_bundle: bool,
-    /// This card's [`export`] at its start; empty for a new card. What was set or deleted here
-    /// since then stays so.
+    /// This card's [`export`] at its first start after a restore; empty for a new card. What was
+    /// set or deleted here since then stays so.
     pub at_start: &'a Entries,
 }
 
