@@ -149,7 +149,7 @@ def test_a_metered_link_carries_only_changes(site, centre):
         publish(site, value)
     arrives(centre, "21.5", "30", "31")
     arrives(site, "21.5", "30", "30.1", "31", topic="mqtt")
-    site.follow("metered-link", "Undo it")
+    site.run("sudo sluice site rollback")
     publish(site, "31.1")
     arrives(centre, "21.5", "30", "31", "31.1")
 
@@ -213,8 +213,6 @@ def test_current_values_get_a_topic_of_their_own(site, centre):
     site.follow("current-values")
     arrives(centre, "21.5", topic="plant-7.now")
     arrives(centre, "21.5")
-    site.follow("current-values", "Undo it")
-    assert '"now"' not in site.run("sluice site export")
 
 
 def test_a_field_stays_at_the_site_until_that_is_undone(site, centre):

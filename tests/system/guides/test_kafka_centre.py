@@ -98,7 +98,6 @@ def test_a_connector_is_replaced_beside_a_java_producer_of_the_same_keys(machine
     centre.wait_for(f"{places} | wc -l", "401")
     assert len(set(centre.run(places).splitlines())) == 200
     assert "compact" in gateway.run("sluice topic describe settings")
-    gateway.follow("from-an-mqtt-connector", "Undo it")
 
 
 def test_a_connector_is_replaced_for_devices_that_stay_on_their_broker(machine):
@@ -128,7 +127,6 @@ def test_a_connector_is_replaced_for_devices_that_stay_on_their_broker(machine):
     broker.wait_for(setting, '"interval":60')
     broker.run("""mosquitto_pub -q 1 -t plant/south/energy -m '{"device":{"id":"m-18"}}'""")
     centre.wait_for(r"sluice consume meters -e -f '%k\n'", "m-18")
-    gateway.follow("from-an-mqtt-connector", "Undo it")
 
 
 def test_a_new_target_keeps_the_times_where_kafka_would_replace_them(machine):
@@ -176,14 +174,6 @@ def test_a_station_sends_summaries_alarms_and_requested_readings_to_apache_kafka
     centre.wait_for("sluice consume plant-7.valve -e -f '%k %v'", "pump close")
     checks = json.loads(site.attempt("sluice status --output json").stdout)["checks"]
     assert not [check for check in checks if check["status"] != "ok" and "raw" in check["detail"]]
-    site.run("sluice site rollback")
-    site.follow("send-summaries", "Undo it")
-    site.run("""
-        mosquitto_pub -h gw1 -p 8883 --cafile plant-7/ca.pem -u pump -P PASSWORD -q 1 \
-          -t plant/pump/pressure -m 7
-    """)
-    assert "raw" not in site.run("sluice topic list").split()
-    assert "transform forget" not in site.attempt("sluice status --output json").stdout
 
 
 def test_orders_pass_through_apache_kafka(site, centre):

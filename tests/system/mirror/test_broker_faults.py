@@ -246,7 +246,7 @@ def test_a_site_works_through_a_restart_a_kill_a_freeze_and_an_isolation(tmp_pat
         assert not (name.startswith("restart") and warnings), results
         if os.environ.get("TEST_TIMING"):
             is_silent = name in ("freeze", "isolation")
-            # An isolated broker can answer one refresh itself (docs/features/mirror/delivery.md).
+            # An isolated broker can answer one refresh itself.
             refreshes_seconds = METADATA_AGE_SECONDS * (2 if name == "isolation" else 1)
             bound = FETCH_WAIT_SECONDS + refreshes_seconds if is_silent else RESUME_SECONDS
             assert times["readings"] <= RESUME_SECONDS and times["commands"] <= bound, results

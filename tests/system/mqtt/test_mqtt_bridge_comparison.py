@@ -1,7 +1,7 @@
 """The same random traffic through our bridge and through Mosquitto's, as the centre sees it.
 
 The differences that are left out here are those of "Compared with Mosquitto's bridge" in
-docs/features/mqtt-brokers/mqtt-forwarding.md.
+docs/internals/bridge.md.
 """
 
 import contextlib

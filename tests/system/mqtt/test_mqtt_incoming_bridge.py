@@ -102,7 +102,7 @@ def secured(tmp_path):
 
 def run_from_guide(broker, ending):
     guide = (ROOT / "docs/features/mqtt-brokers/from-mosquitto.md").read_text()
-    [command] = re.findall(rf"`sluice (acl create [^`]*{re.escape(ending)})`", guide)
+    [command] = re.findall(rf"`sudo sluice (acl create [^`]*{re.escape(ending)})`", guide)
     broker.cli(*shlex.split(command))
 
 

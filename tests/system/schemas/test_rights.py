@@ -1,4 +1,4 @@
-"""Rights on topics give no more than docs/features/schemas/schemas.md#access lists."""
+"""Rights on topics give no more than docs/internals/decisions/schemas.md lists."""
 
 import pytest
 

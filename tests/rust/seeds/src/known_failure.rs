@@ -33,7 +33,7 @@ impl KnownFailure {
                 "Just after a third node has joined, its replicas cannot vote yet",
             ),
             Self::FencedByLateClaim => (
-                "features/tiered-storage/tiered-storage.md",
+                "internals/decisions/tiered-storage.md",
                 "A copy's claim has timed out, and reaches the bucket after the owner's",
             ),
         }
