@@ -18,11 +18,11 @@ jobs:
     timeout-minutes: 60
     container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: cargo build --locked --profile optimised -p sluice
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: binary
           path: target/optimised/sluice
@@ -41,12 +41,12 @@ jobs:
       matrix:
         part: [1, 2, 3, 4]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The upgrade tests build older releases.
           fetch-depth: 0
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: binary
           path: target/tested
@@ -54,7 +54,7 @@ jobs:
       - uses: ./.github/actions/toolchains
       - run: rustup component add clippy && chmod +x target/tested/sluice
       - run: SLUICE="$PWD/target/tested/sluice" ./tests/run long --part ${{ matrix.part }}/4
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: part-${{ matrix.part }}
@@ -67,10 +67,10 @@ jobs:
     timeout-minutes: 15
     container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: part-*
           path: target/parts
