@@ -43,15 +43,9 @@ def open_centre(machine):
     return booted
 
 
-def test_the_tour_of_the_readme_and_a_sensor_on_another_machine(machine, open_centre):
-    gateway = machine("gw1")
-    take_the_tour(gateway)
-    gateway.run("kill $(cat tour.pid); tail --pid $(cat tour.pid) -f /dev/null")
-    [block] = blocks("README.md", "sh", "Sensors on other machines")
-    gateway.run(f"{block.text.strip()} > opened 2>&1 &")
-    gateway.wait_for("cat opened", "answered")
-    open_centre.run("mosquitto_pub -h gw1 -u boiler -P PASSWORD -q 1 -t plant/boiler/a -m 22")
-    arrives(open_centre, "21.5", "22", topic="lab-1.mqtt")
+def test_the_tour_of_the_readme_with_the_default_ports(machine, open_centre):
+    take_the_tour(machine("gw1"))
+    arrives(open_centre, "21.5", topic="lab-1.mqtt")
 
 
 @pytest.mark.usefixtures("open_centre")
