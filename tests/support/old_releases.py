@@ -13,8 +13,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 LAST_RELEASE = "44e6a251"
-RELEASES = ["e69becd", "42fb9c4d", "809d1856", "a9a7af3b", "beb1c876", "9b2d9cf6", "2d2c451a"]
-RELEASES.append(LAST_RELEASE)
+# These two store states that later releases convert, and that tests/release has not recorded.
+RELEASE_0_2_0 = "42fb9c4d"
+RELEASE_0_3_0 = "809d1856"
+NAMES = {
+    RELEASE_0_2_0: "RELEASE_0_2_0",
+    RELEASE_0_3_0: "RELEASE_0_3_0",
+    LAST_RELEASE: "LAST_RELEASE",
+}
 # The settings of a cluster that stays open to nodes of the last release.
 HELD_BACK = {"cluster.protocol.version": 3}
 
@@ -32,10 +38,7 @@ def old_binary(commit: str = LAST_RELEASE) -> Path:
     """The file that a variable names, or else a debug build, made once under target/."""
     if os.environ.get("TEST_SUITE") == "default":
         raise RuntimeError("an old release takes minutes to build: move the test to the long suite")
-    release = "LAST_RELEASE" if commit == LAST_RELEASE else commit.upper()
-    # A shell cannot set a variable whose name begins with a digit.
-    release = f"RELEASE_{release}" if release[0].isdigit() else release
-    if named := os.environ.get(f"{release}_BINARY"):
+    if named := os.environ.get(f"{NAMES[commit]}_BINARY"):
         return Path(named).resolve(strict=True)
     directory = ROOT / "target" / f"old-{commit}"
     directory.mkdir(parents=True, exist_ok=True)
@@ -57,8 +60,8 @@ def releases_named_in(files: Iterable[Path]) -> list[str]:
     """The releases whose binaries these test files run."""
     texts = (path.read_text() for path in files if path.is_file())
     text = "".join(text for text in texts if "old_binary" in text)
-    text = text.replace("old_binary()", LAST_RELEASE).replace("LAST_RELEASE", LAST_RELEASE)
-    return [release for release in RELEASES if release in text]
+    text = text.replace("old_binary()", "LAST_RELEASE")
+    return [commit for commit, name in NAMES.items() if name in text]
 
 
 if __name__ == "__main__":

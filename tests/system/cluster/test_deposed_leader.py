@@ -7,7 +7,6 @@ import pytest
 from support import wait_until
 from support.kafka import LATEST, Connection, Record, batch
 from support.mqtt_client import PUBACK, Client, Closed
-from support.old_releases import old_binary
 
 GROUP = "readers"
 OFFSET_OUT_OF_RANGE = 1
@@ -143,26 +142,3 @@ def test_offsets_do_not_outlive_a_topic_that_is_created_again(make_cluster, endi
         assert connection.ask("CreateTopics", 5, **fields).topics[0].error_code == 0
     getattr(victim, ending)()
     assert (committed(cluster, "events"), committed(cluster, "other")) == (-1, 7)
-
-
-def test_offsets_of_an_older_release_with_one_replica_do_not_outlive_their_topic(make_cluster):
-    cluster = make_cluster(settings={"offsets.topic.replication.factor": 1}, start=False)
-    for node in cluster.nodes:
-        node.program = old_binary("e69becd")
-    cluster.start()
-    cluster.create_topic("events")
-    cluster.create_topic("other")
-    commit(cluster, "events", 50)
-    coordinator = commit(cluster, "other", 7)
-    for node in cluster.nodes:
-        node.stop()
-        node.program = None
-    cluster.start()
-    # This commit follows the rewritten offsets in the log.
-    commit(cluster, "other", 8)
-    coordinator.stop()
-    survivor = cluster.others(coordinator)[0]
-    survivor.cli("topic", "delete", "events")
-    survivor.cli("topic", "create", "events", "--replicas", 1)
-    cluster.start(coordinator)
-    assert (committed(cluster, "events"), committed(cluster, "other")) == (-1, 8)

@@ -8,7 +8,6 @@ from support.rebuilds import last_line, write_checked
 from support.stored_cluster import HERE, unpack
 from support.two_gateways import health, roles, wait_for_health
 
-RELEASE_0_7_0 = "2d2c451a"
 REFUSED = 2
 TOO_OLD = "a node is older than 0.8.0"
 
@@ -57,20 +56,6 @@ def leave_as_release_0_7_0_does(node):
         write_checked(file, file.read_text().partition("upgraded=")[0])
 
 
-def test_a_first_start_beside_members_of_0_7_0_exits_and_the_advice_works(make_cluster):
-    old = old_binary(RELEASE_0_7_0)
-    cluster = start_with(make_cluster, [old] * 3)
-    cluster.nodes[0].stop()
-    assert_upgrade_is_refused(cluster.nodes[0])
-    cluster.nodes[0].program = old
-    cluster.start()
-    for program in (old_binary(), None):
-        for node in cluster.nodes:
-            restart(cluster, node, program)
-            wait_for_health(node, healthy=True)
-    assert_stores_more(cluster)
-
-
 def test_a_node_skips_0_8_0_only_once_all_running_members_are_upgraded(make_cluster):
     cluster = start_with(make_cluster, [None, None, old_binary()])
     first, second, third = cluster.nodes
@@ -97,19 +82,6 @@ def test_a_member_that_has_never_registered_logins_gets_no_links_until_its_upgra
         assert health(primary)["nodes_down"] == [2]
         restart(cluster, standby, None)
         wait_for_health(primary, healthy=True)
-
-
-def test_an_empty_card_of_0_7_0_gets_no_vote_as_the_second_of_two_voters(make_cluster):
-    cluster, first, second = first_of_two_voters(make_cluster)
-    second.program = old_binary(RELEASE_0_7_0)
-    second.spawn()
-    wait_until(lambda: TOO_OLD in first.log(), "the refusal")
-    second.kill()
-    assert_stores_more(cluster)
-    cluster.create_topic("u", replicas=[1])
-    second.program = None
-    cluster.start(second)
-    wait_for_health(first, healthy=True, critical_nodes=[1, 2])
 
 
 def test_an_empty_card_of_0_8_0_becomes_the_second_of_two_voters(make_cluster):

@@ -26,7 +26,7 @@ from life.deck import EVENTS, episodes
 from life.growth import Growth
 from life.plant import HISTORY, LAYOUTS, ONE, Plant
 from life.story import Life
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_2_0, old_binary
 from support.timeline import DAY, WEEK
 
 SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
@@ -146,7 +146,7 @@ def test_two_years_without_a_restart_level_off(tmp_path, layout):
 )
 def test_it_finds_the_faults_of_release_0_2_0(tmp_path, monkeypatch, names, fault):
     """No event permits the loss of these records, so a list of losses would not have helped."""
-    monkeypatch.setenv("SLUICE", str(old_binary("42fb9c4d")))
+    monkeypatch.setenv("SLUICE", str(old_binary(RELEASE_0_2_0)))
     with Plant(tmp_path, ONE) as plant:
         life = Life(plant, patience_seconds=30)
         play(life, 1, "centre-outage crash")

@@ -6,15 +6,11 @@ import random
 import pytest
 
 from life import ordinary_events as events
-from life.books import Violation
 from life.ordinary import OrdinaryLife, OrdinaryPlant
 from life.plant import LAYOUTS, ONE, THREE
-from support.device_commands import held_count
 from support.old_releases import old_binary
 
 SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
-RELEASE_0_5_0 = "beb1c876"
-RELEASE_0_6_0 = "9b2d9cf6"
 
 
 @pytest.mark.default
@@ -68,29 +64,3 @@ def test_an_ordinary_life_after_an_upgrade(tmp_path, layout, shards, has_ntp):
         commands = life.books.commands
         life.log(f"{len(commands.delivered)} of {len(commands.sent)} commands were in time")
         assert commands.delivered and commands.expired
-
-
-@pytest.mark.parametrize(
-    ("layout", "event"), [(ONE, events.drift), (THREE, events.drift), (THREE, events.power_cut)]
-)
-def test_release_0_5_0_drops_commands(tmp_path, monkeypatch, layout, event):
-    monkeypatch.setenv("SLUICE", str(old_binary(RELEASE_0_5_0)))
-    with OrdinaryPlant(tmp_path, layout, has_ntp=False, sends_status=True) as plant:
-        life = OrdinaryLife(plant, patience_seconds=30)
-        events.commissioning(life, None)
-        life.write()
-        life.send_commands()
-        life.check()
-        with pytest.raises(Violation, match="lacks commands"):
-            life.run(event, random.Random(1))
-
-
-@pytest.mark.parametrize("event", [events.reload_in_outage, events.apply_in_outage])
-def test_release_0_6_0_takes_a_changed_mirror_for_a_restore(tmp_path, monkeypatch, event):
-    monkeypatch.setenv("SLUICE", str(old_binary(RELEASE_0_6_0)))
-    with OrdinaryPlant(tmp_path, ONE, has_ntp=False, sends_status=True) as plant:
-        life = OrdinaryLife(plant, patience_seconds=30)
-        life.run(events.commissioning, None)
-        with pytest.raises(Violation, match="lacks commands"):
-            life.run(event, None)
-        assert held_count(plant)

@@ -19,14 +19,12 @@ from support.device_commands import (
 )
 from support.forwarding import LimitedBroker, bridge_table
 from support.kafka import Connection, Record, batch
-from support.old_releases import old_binary
 from support.producers import produce
 from support.relay import Relay
 from support.rules import change, session
 from support.site_settings import reload, reloadable
 from support.timeline import DAY, HOUR
 
-RELEASE_0_6_0 = "9b2d9cf6"
 SETTINGS = {"mqtt.publish.rules": "to.* -> cmd/{key} topic=rule"}
 DOORS = "to.doors"
 
@@ -213,20 +211,3 @@ def test_a_failover_before_the_first_contact_holds_only_history(make_cluster, ce
     wait_for_position(centre, 2)
     marks = [dict(record.headers).get("mqtt.repeat") for record in cluster.read(TOPIC)]
     assert marks == [b"possible", None]
-
-
-def test_an_upgrade_from_0_6_0_holds_nothing_new(centre, gateway):
-    program, gateway.program = gateway.program, old_binary(RELEASE_0_6_0)
-    with gateway:
-        session(gateway, "valve", "cmd/valve").disconnect()
-        send(centre, "first")
-        assert received(gateway, "first") == ["first"]
-        wait_for_position(centre, 1)
-        gateway.stop()
-        centre.cli("topic", "alter", TOPIC, "--partitions", 2)
-        send_old(centre, TOPIC, "new", HOUR, 1)
-        gateway.program = program
-        gateway.start()
-        wait_until_copied(gateway, 2)
-        assert received(gateway, "new") == ["new"]
-        assert held_count(gateway) == 0

@@ -5,7 +5,6 @@ import itertools
 import json
 import socket
 import statistics
-import subprocess
 import time
 
 import pytest
@@ -17,7 +16,6 @@ from support.kafka import Connection
 from support.kafka_cluster import KafkaCluster
 from support.mirror_tables import completed
 from support.monitoring import alert_queries, dashboard_queries, metrics_of
-from support.old_releases import old_binary
 from support.producers import produce
 from support.relay import Relay
 from support.transforms import read, read_until
@@ -105,25 +103,6 @@ def test_findings_reach_the_centre_whole_and_a_healthy_record_has_none(tmp_path)
             assert sent["detail"].split("; lag")[0] == local["detail"].split("; lag")[0]
             assert "cannot deliver topic…" in status(centre).stdout
             assert " ".join(sent["advice"].split()) in " ".join(status(centre, "a").stdout.split())
-
-
-def test_gateways_and_readers_of_0_6_0_work_with_this_release(tmp_path):
-    old = old_binary("9b2d9cf6")
-    with Broker(tmp_path / "centre") as centre, contextlib.ExitStack() as stack:
-        centre.cli("topic", "create", TOPIC)
-        for site, program in [("old", old), ("new", None)]:
-            tables = table(centre.bootstrap, site, "create.topics = false\n")
-            gateway = Broker(tmp_path / site, DEBUG_MEMORY, tables)
-            gateway.program = program
-            stack.enter_context(gateway).cli("topic", "create", LONG_TOPIC)
-            produce(gateway, LONG_TOPIC, ["x"])
-            wait_for(centre, site, lambda row: "cannot deliver topic" in (row["problem"] or ""))
-        shown = status(centre, "old").stdout
-        assert "cannot deliver topic…" in shown and "`sluice status` on the gateway" in shown
-        command = [old, "fleet", "status", "--brokers", centre.bootstrap, "--output", "json"]
-        listed = {row["site"]: row for row in json.loads(subprocess.check_output(command))}
-        assert listed["new"]["state"] == "warning"
-        assert listed["new"]["problem"].endswith("cannot deliver topic…")
 
 
 def test_one_site_is_selected_and_an_unknown_one_is_an_error(tmp_path):

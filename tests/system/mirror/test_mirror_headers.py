@@ -18,7 +18,7 @@ downlink.target = "down.{topic}"
 downlink.metadata.max.age.ms = 500
 downlink.fetch.max.wait.ms = 500
 """
-ATTRIBUTES_BYTE, CODEC_MASK, GZIP, ZSTD = 22, 7, 1, 4
+ATTRIBUTES_BYTE, CODEC_MASK, GZIP = 22, 7, 1
 
 
 def mirror(site, centre, keys=""):
@@ -111,7 +111,7 @@ def test_a_batch_in_flight_during_the_upgrade_and_a_change_of_form_arrives_once(
     relay = Relay(centre.bootstrap)
     centre.settings["kafka.advertise"] = relay.bootstrap
     gateway = Broker(tmp_path / "gateway", tables=mirror("plant", relay))
-    gateway.program = old_binary("a9a7af3b")
+    gateway.program = old_binary()
     with centre, gateway:
         stored.publish(gateway, "t", "0")
         records(centre, 1)
@@ -125,7 +125,6 @@ def test_a_batch_in_flight_during_the_upgrade_and_a_change_of_form_arrives_once(
             wait_until(lambda: stored.mirror_status(gateway, "hq").get("records"), "the resend")
         stored.publish(gateway, "t", "3")
         assert [record.value for record in records(centre, 4)] == [b"0", b"1", b"2", b"3"]
-        assert [codec(centre, 0), codec(centre, 3)] == [ZSTD, GZIP]
         gateway.cli("mirror", "verify", "hq")
         assert stored.mirror_status(gateway, "hq")["possible_duplicate_batches"] == 0
     relay.close()

@@ -7,7 +7,7 @@ import pytest
 
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_3_0, old_binary
 
 TOPICS = ("devices", "readings")
 
@@ -77,7 +77,7 @@ def test_sites_spread_over_larger_targets_and_their_topics_stay_together(tmp_pat
 def test_partitions_of_0_3_0_stay_and_the_advice_of_the_doctor_makes_them_joinable(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         gateway = gateway_of(tmp_path, centre)
-        gateway.program = old_binary("809d1856")
+        gateway.program = old_binary(RELEASE_0_3_0)
         with gateway:
             gateway.cli("topic", "create", *TOPICS, "--partitions=4")
             fill(gateway, 4)

@@ -8,7 +8,7 @@ from support import Broker, wait_until
 from support.cluster import Cluster
 from support.mirror import create_topic
 from support.mirror_tables import completed
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_3_0, old_binary
 
 COMPACT = {"cleanup.policy": "compact"}
 STREAMS = {"message.timestamp.type": "CreateTime"}
@@ -75,7 +75,7 @@ def test_private_topics_are_listed_and_forwarded_only_while_they_are_named(tmp_p
 def test_what_0_3_0_forwards_goes_on_with_warnings_whose_advice_works(tmp_path):
     with Broker(tmp_path / "centre") as centre:
         gateway = Broker(tmp_path / "gateway", {"shards": 2}, mirror(centre, "*"))
-        gateway.program = old_binary("809d1856")
+        gateway.program = old_binary(RELEASE_0_3_0)
         with gateway:
             fill(gateway, PRIVATE)
             wait_until(lambda: all(count(centre, topic) for topic in PRIVATE), "the old mirror")

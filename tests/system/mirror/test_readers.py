@@ -12,7 +12,7 @@ from support.forwarding import numbered
 from support.full_disk import fill
 from support.kafka import Connection, Record, batch
 from support.losses import wait_for_entries
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_2_0, old_binary
 from support.producers import publish
 from support.readers import (
     FAST_RETENTION,
@@ -77,7 +77,7 @@ def test_a_mistyped_topic_keeps_its_backlog_and_its_age(tmp_path):
 @pytest.mark.parametrize("is_upgrade", [False, True])
 def test_each_removed_reader_holds_until_it_is_forgotten(tmp_path, last, is_upgrade):
     gateway = Broker(tmp_path, FAST_RETENTION, all_tables())
-    gateway.program = old_binary("42fb9c4d") if is_upgrade else None
+    gateway.program = old_binary(RELEASE_0_2_0) if is_upgrade else None
     with gateway:
         gateway.cli("topic", "create", TOPIC, "out")
         wait_until(

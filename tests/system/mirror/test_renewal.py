@@ -11,7 +11,6 @@ import pytest
 from support import free_port, run_sluice, wait_until
 from support.bundled_site import BundledSite, admit, password_flags, set_password
 from support.command import binary
-from support.old_releases import old_binary
 from support.ordered_modules import declaration, provide, running_hash, variant
 from support.orders import Operator, make_key, rejected
 from support.rules import findings
@@ -276,21 +275,13 @@ def test_a_rollout_stops_at_a_refusal_and_an_offline_site_is_listed(site, operat
         second.wait_until_listed("proven")
 
 
-def test_release_0_4_goes_on_and_is_listed(operator):
+def test_a_gateway_without_its_order_secret_is_renewed_after_one_join(operator):
+    """A join of release 0.4.0 or older has not installed that file."""
     site = new_site(operator)
-    site.edit("mirror.toml", 'headers = "text"\n', "")
-    site.edit("site.json", '"restricts_admin": true', '"restricts_admin": false')
     [gateway] = site.gateways
-    gateway.program = old_binary("a9a7af3b")
-    gateway.write_config()
-    join = [gateway.program, "site", "join", site.bundle(gateway), "--root", gateway.root]
-    subprocess.run(join, check=True)
+    gateway.join(site.bundle(gateway))
+    (gateway.etc / "site/order.secret").unlink()
     with gateway:
-        site.wait_until_listed("cannot: old release")
-        assert site.renew() == {"cannot be renewed"}
-        assert "rejected" not in operator.run("get", "status", SITE).stdout
-        gateway.program = None
-        restart(gateway)
         site.wait_until_listed("cannot: no order.secret")
         gateway.join(site.bundle(gateway))
         restart(gateway)

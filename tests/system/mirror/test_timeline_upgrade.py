@@ -1,4 +1,4 @@
-"""Waiting readings keep their true time through an upgrade from 0.4.0."""
+"""Waiting readings keep their true time through an upgrade from the last release."""
 
 import contextlib
 
@@ -6,8 +6,6 @@ import pytest
 
 from support.old_releases import old_binary
 from support.true_time import HOUR, Uplink, clocked_gateway, is_marked
-
-RELEASE_0_4 = "a9a7af3b"
 
 
 @pytest.fixture
@@ -19,7 +17,7 @@ def stack():
 def test_a_gateway_is_upgraded_with_a_backlog(stack, tmp_path):
     uplink = Uplink(stack, tmp_path)
     gateway, clock = clocked_gateway(tmp_path, uplink, -3 * HOUR)
-    gateway.program, next_program = old_binary(RELEASE_0_4), gateway.program
+    gateway.program, next_program = old_binary(), gateway.program
     stack.enter_context(gateway)
     uplink.publish(gateway, b"slow")
     clock.synchronize()

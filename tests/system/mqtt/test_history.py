@@ -12,12 +12,9 @@ import pytest
 from support import Broker, fault_disk
 from support.cluster import Cluster
 from support.mqtt_history import targets
-from support.mqtt_history.checker import Kind, check
+from support.mqtt_history.checker import check
 from support.mqtt_history.faults import full_disk, planned_stop, stalled_disk
 from support.mqtt_history.workload import Workload
-from support.old_releases import old_binary
-
-RELEASE_0_5_0 = "beb1c876"
 
 
 class Scenario(NamedTuple):
@@ -47,10 +44,9 @@ def start_sluice(tmp_path, loop_disk):
     if reason := fault_disk.why_not():
         pytest.skip(reason)
 
-    def start(scenario, program=None):
+    def start(scenario):
         settings = scenario.settings()
-        if program is None:
-            settings["mqtt.publish.rules"] += f"; {targets.DESIRED_RULE}"
+        settings["mqtt.publish.rules"] += f"; {targets.DESIRED_RULE}"
         cluster = Cluster(tmp_path, scenario.nodes, settings) if scenario.nodes > 1 else None
         nodes = cluster.nodes if cluster else [Broker(tmp_path, settings)]
         for node in nodes:
@@ -62,7 +58,6 @@ def start_sluice(tmp_path, loop_disk):
             node.settings["data.dir"] = str(node.disk.mount / "data")
             # On FUSE, io_uring itself would wait for a slow write.
             node.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
-            node.program = program
         stack.enter_context(cluster or nodes[0])
         return targets.sluice_target(nodes, [node.disk for node in nodes], cluster)
 
@@ -120,24 +115,3 @@ def test_sluice_passes(start_sluice, find_violations, rounds, scenario):
     rounds = max(1, rounds // 4) if scenario.faults else rounds
     found = find_violations(start_sluice(scenario), rounds, scenario.faults)
     assert found == set()
-
-
-FAULTS_OF_0_5_0 = {
-    Scenario(): {
-        Kind.MISSED_REACTION,
-        Kind.MISSED_LATER_PUBLISH,
-        Kind.MISSED_TOPIC_HEADER,
-        Kind.RETAINED_BACKWARDS,
-        Kind.REPEATED_AFTER_RECONNECT,
-    },
-    Scenario(live=False): {Kind.RETAINED_BACKWARDS, Kind.MISSED_TOPIC_HEADER},
-    Scenario(faults=(full_disk,)): {Kind.BLOCKED_BY_FULL_DISK, Kind.RETAINED_STALE_ON_FULL_DISK},
-    Scenario(nodes=3, faults=(planned_stop,) * 2): {Kind.REPEATED_AFTER_STOP},
-}
-
-
-@pytest.mark.parametrize("scenario", FAULTS_OF_0_5_0, ids=str)
-def test_the_faults_of_release_0_5_0_are_found(start_sluice, find_violations, scenario):
-    target = start_sluice(scenario, old_binary(RELEASE_0_5_0))
-    found = find_violations(target, 2 if scenario.faults else 20, scenario.faults)
-    assert FAULTS_OF_0_5_0[scenario] - found == set()

@@ -10,7 +10,7 @@ import pytest
 
 from support import wait_until
 from support.forwarding import LimitedBroker, bridge_table, numbered
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_2_0, old_binary
 from support.producers import produce, publish
 from support.rules import Gateway, by_topic, change, hang_up, receive, session, valves
 from support.transforms import deploy_builtin, read_until
@@ -201,7 +201,7 @@ def test_a_session_sleeps_through_a_thousand_changes(tmp_path):
 
 def test_rules_change_together_with_an_upgrade(tmp_path):
     broker = Gateway(tmp_path, {"mqtt.rules": RULES[0]})
-    broker.program = old_binary("42fb9c4d")
+    broker.program = old_binary(RELEASE_0_2_0)
     with broker:
         broker.cli("topic", "create", "first")
         session(broker, "panel", "plant/#").disconnect()

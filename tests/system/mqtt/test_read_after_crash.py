@@ -7,9 +7,7 @@ import pytest
 from support import Broker
 from support.live import payloads, publisher, store
 from support.mqtt_client import PUBACK, Client, publish_packet
-from support.old_releases import old_binary
 
-RELEASE_0_5_0 = "beb1c876"
 READINGS_BYTES = 160_000_000
 READ_BYTES_MAX = 40_000_000
 
@@ -29,7 +27,7 @@ def store_readings(sensors):
             sensors.expect(PUBACK, packet_id)
 
 
-def bytes_read_for_next_command(broker, is_connected, waiting=()):
+def bytes_read_for_next_command(broker, is_connected, waiting):
     broker.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
     with broker:
         sensors = publisher(broker, "first")
@@ -59,9 +57,3 @@ def bytes_read_for_next_command(broker, is_connected, waiting=()):
 def test_the_next_command_needs_a_bounded_read(tmp_path, is_connected, waiting):
     count = bytes_read_for_next_command(Broker(tmp_path), is_connected, waiting)
     assert count < READ_BYTES_MAX
-
-
-def test_release_0_5_0_exceeds_the_bound(tmp_path):
-    broker = Broker(tmp_path)
-    broker.program = old_binary(RELEASE_0_5_0)
-    assert bytes_read_for_next_command(broker, is_connected=True) > READ_BYTES_MAX

@@ -9,7 +9,7 @@ import pytest
 from support import Broker, free_port, run_sluice, wait_until
 from support.cluster import Cluster
 from support.command import binary
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_3_0, old_binary
 from support.producers import produce
 from support.secure import PASSWORD, Site, secret_file, table
 from support.site_settings import apply, export, origins, reload, reloadable
@@ -94,7 +94,7 @@ def test_edits_that_do_not_fit_are_refused_and_stop_no_start(tmp_path):
 
 def test_settings_that_release_0_3_0_applied_take_later_edits(tmp_path):
     gateway = reloadable(Broker(tmp_path, tables=mirror()))
-    gateway.program = old_binary("809d1856")
+    gateway.program = old_binary(RELEASE_0_3_0)
     with gateway:
         apply(gateway, RULES + mirror())
         gateway.stop()

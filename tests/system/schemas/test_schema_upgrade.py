@@ -7,7 +7,7 @@ from two_registries import gateway_of
 
 from support.cluster import Cluster
 from support.kafka import Connection
-from support.old_releases import HELD_BACK, old_binary
+from support.old_releases import HELD_BACK, RELEASE_0_2_0, old_binary
 from support.registry import avro, batch_of, id_of, listen, serialised
 
 
@@ -26,7 +26,7 @@ def descriptor():
 def test_a_stored_guess_is_not_used(centre, tmp_path):
     centre.registry.adopt("plant.t-value", avro("celsius"), 41)
     gateway = gateway_of(centre, tmp_path)
-    gateway.program, registry = old_binary("42fb9c4d"), gateway.registry
+    gateway.program, registry = old_binary(RELEASE_0_2_0), gateway.registry
 
     def forward():
         with Connection(gateway.bootstrap) as kafka:

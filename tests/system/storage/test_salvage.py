@@ -8,7 +8,7 @@ from confluent_kafka import KafkaException, Producer
 from support import Broker, wait_until
 from support.damage import damage
 from support.kafka import Connection
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_2_0, old_binary
 from support.producers import produce
 
 RING = "journal/shard-000/ring-0000.journal"
@@ -134,7 +134,7 @@ def test_the_scrub_repairs_a_file_before_a_start_needs_it(tmp_path, name):
 
 def test_a_log_that_release_0_2_left_halted_comes_back(tmp_path):
     broker = Broker(tmp_path)
-    broker.program = old_binary("42fb9c4d")
+    broker.program = old_binary(RELEASE_0_2_0)
     with broker:
         fill(broker, LARGE_VALUES)
         wait_for_head()

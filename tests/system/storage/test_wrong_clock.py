@@ -10,7 +10,7 @@ from support.clocks import DAY_SECONDS, YEAR_SECONDS, ClockedBroker
 from support.kafka import Connection, Record, batch
 from support.mqtt5_client import Client5
 from support.mqtt_client import PUBACK
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_2_0, old_binary
 
 AHEAD = 10 * YEAR_SECONDS
 BEHIND = -30 * DAY_SECONDS
@@ -152,7 +152,7 @@ def test_a_damaged_history_deletes_nothing(gateway, fault, damaged):
 
 
 def test_an_upgrade_with_a_clock_that_is_ahead_deletes_only_what_has_expired(gateway):
-    gateway.program = old_binary("42fb9c4d")
+    gateway.program = old_binary(RELEASE_0_2_0)
     with gateway:
         leave_state(gateway)
         gateway.create("old", YEAR_SECONDS)

@@ -3,7 +3,7 @@
 import pytest
 
 from support import Broker, tiered, wait_until
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_2_0, old_binary
 from support.takeover import HOURLY, fenced, follow_advice, site_of, snapshot, upload
 
 
@@ -34,7 +34,7 @@ def test_a_moved_directory_takes_over(tmp_path, broker, bucket, is_attended):
 
 def test_an_upgrade_keeps_the_site_although_its_name_was_changed(tmp_path, bucket, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setenv("SLUICE", str(old_binary("42fb9c4d")))
+        patch.setenv("SLUICE", str(old_binary(RELEASE_0_2_0)))
         with Broker(tmp_path, bucket.settings) as old:
             tiered.create(old, "t")
             upload(old, range(400))

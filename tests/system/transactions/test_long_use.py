@@ -7,7 +7,7 @@ import pytest
 
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_2_0, old_binary
 from support.timeline import DAY, HOUR, MINUTE, WEEK, Timeline
 from support.transactions import Transactor
 
@@ -88,7 +88,7 @@ def test_a_batch_with_more_keys_than_the_map_revives_no_deleted_key(tmp_path, is
     broker, timeline = gateway(tmp_path, {"memory": "60M"})
     current = broker.program
     if is_upgrade:
-        broker.program = old_binary("42fb9c4d")
+        broker.program = old_binary(RELEASE_0_2_0)
     with broker:
         broker.cli("topic", "create", "t", "-c", "cleanup.policy=compact", "-c", "segment.ms=60000")
         with Connection(broker.bootstrap) as kafka:

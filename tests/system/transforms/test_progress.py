@@ -3,7 +3,7 @@
 import pytest
 
 from support.losses import entries, wait_for_entries
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_3_0, old_binary
 from support.producers import produce
 from support.readers import wait_for_readers
 from support.site_settings import apply
@@ -105,7 +105,7 @@ def test_a_later_start_lists_what_it_skips(broker, is_deleted):
 
 
 def test_a_table_that_release_0_3_0_ran_keeps_its_own_position(broker):
-    broker.program = old_binary("809d1856")
+    broker.program = old_binary(RELEASE_0_3_0)
     restart(broker, "")
     deploy(broker)
     restart(broker, table())

@@ -7,7 +7,7 @@ import pytest
 from support import Broker, wait_until
 from support.cluster import Cluster
 from support.forwarding import LimitedBroker, bridge_table
-from support.old_releases import old_binary
+from support.old_releases import RELEASE_0_3_0, old_binary
 from support.producers import publish
 from support.rules import Gateway, findings
 from support.s3 import Bucket
@@ -206,7 +206,7 @@ def test_what_release_0_3_0_sends_goes_on_with_a_warning(tmp_path, centre):
     tables = mirror(centre) + mirror(centre, "old") + keeping()
     with Bucket(tmp_path) as bucket:
         gateway = Broker(tmp_path / "gateway", bucket.settings, tables)
-        program, gateway.program = gateway.program, old_binary("809d1856")
+        program, gateway.program = gateway.program, old_binary(RELEASE_0_3_0)
         with gateway:
             publish(gateway.mqtt_port, [MESSAGE], retain=True)
             read_until(centre, "old.mqtt", ORIGINAL)

@@ -73,7 +73,7 @@ def test_a_topic_that_was_always_redacted_may_go_anywhere(tmp_path, centre, how)
     gateway = Broker(tmp_path / "gateway", {"shards": 2 if how == "deploy" else 1}, mirror(centre))
     program = gateway.program
     if how == "upgrade":
-        gateway.program, gateway.tables = old_binary("809d1856"), mirror(centre) + declared
+        gateway.program, gateway.tables = old_binary(), mirror(centre) + declared
     with gateway:
         gateway.cli("topic", "create", "mqtt", "-p", 2 if how == "deploy" else 1)
         if how == "deploy":
