@@ -285,6 +285,34 @@ def test_a_newer_bundle_wins_and_changes_at_the_site_stay(operator):
         assert "linger.ms = 20" in export(gateway) and "private" in export(gateway)
 
 
+def test_what_is_revoked_of_the_bundle_on_a_new_card_stays_revoked(operator):
+    site, centre = new_site(operator), operator.centre
+    [gateway], names = site.gateways, ("changed", "deleted", "kept")
+    hashes = (f"{name}:{MOSQUITTO_HASHES['pbkdf2']}\n" for name in names)
+    (site.directory / "users").write_text("".join(hashes))
+    rules = (f"user {name}\ntopic write {name}/#\n" for name in names)
+    (site.directory / "acls").write_text("".join(rules))
+    site.init()
+    with site:
+        wait_until(lambda: len(users(gateway)) == 3, "the import")
+        gateway.cli("user", "create", "kept", stdin="of the old card\n")
+        gateway.cli("acl", "delete", "--user", "changed")
+        wait_for_copy(gateway)
+        replace_card(gateway)
+        centre.stop()
+        gateway.start()
+        wait_until(lambda: len(users(gateway)) == 3, "the import")
+        gateway.cli("user", "create", "changed", stdin="another\n")
+        gateway.cli("user", "delete", "deleted")
+        gateway.cli("acl", "delete", "--user", "deleted")
+        centre.start()
+        wait_for_copy(gateway)
+        assert users(gateway) == ["changed", "kept"]
+        assert gateway.admits("changed", "another") and gateway.admits("kept", "of the old card")
+        acls = gateway.cli("acl", "list").stdout
+        assert [name for name in names if f"{name}/#" in acls] == ["kept"]
+
+
 @pytest.mark.parametrize("has_redaction", [True, False])
 def test_after_a_theft_no_login_returns_and_a_redaction_holds_the_records(
     site, operator, has_redaction

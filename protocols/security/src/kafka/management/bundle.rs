@@ -14,7 +14,7 @@ use kafka_lite::catalog::{CatalogSnapshot, Command, Planner};
 use kafka_lite::order::CollectByInsert;
 
 use super::{Edits, Fault, Node, acls, users};
-use crate::user::{Hash, IMPORTED_CODE};
+use crate::user::{Hash, IMPORTED_CODE, IMPORTED_FORMAT};
 use crate::{acl, imported, mosquitto, user};
 
 pub(super) const SPACE: &str = "bundle";
@@ -45,6 +45,15 @@ pub fn imported_serial(catalog: &CatalogSnapshot) -> Option<u64> {
 pub(super) fn digest(space: &str, text: &str) -> Digest {
     let whole = Hash::Sha256.digest(format!("{space}\0{text}").as_bytes());
     whole.first_chunk().copied().unwrap_or_default()
+}
+
+/// The digest with which the import that has made this entry of a user or a rule lists it.
+pub(super) fn listed_digest(space: &str, entry: &[u8]) -> Digest {
+    let text = match space == user::SPACE {
+        true => entry.strip_prefix(&[IMPORTED_FORMAT]).unwrap_or_default(),
+        false => &[],
+    };
+    digest(space, &String::from_utf8_lossy(text))
 }
 
 impl Import {

@@ -67,7 +67,12 @@ impl Restore<'_> {
                 !self.saved.contains_key(name)
             } else {
                 let is_imported = own_listed.get(&item) != listed_at_start.get(&item);
-                let is_changed_here = own.get(name) != self.at_start.get(name) && !is_imported;
+                let is_changed_here = if is_imported {
+                    let present = own.get(name).map(|it| bundle::listed_digest(space, it));
+                    present.as_ref() != own_listed.get(&item)
+                } else {
+                    own.get(name) != self.at_start.get(name)
+                };
                 self.has_newer_bundle && own_listed.get(&item) != saved_listed.get(&item)
                     || is_changed_here
             };
@@ -98,7 +103,8 @@ mod tests {
             catalog.apply(&Command::SetEntry { space, key, value });
         };
         for (name, password) in in_force.split_whitespace().map(|text| text.split_at(1)) {
-            set(user::SPACE, name, password.into());
+            let entry = [&[user::IMPORTED_FORMAT], password.as_bytes()].concat();
+            set(user::SPACE, name, entry);
         }
         let texts = of_bundle.split_whitespace().flat_map(|text| {
             let (name, password) = text.split_at(1);
@@ -121,6 +127,9 @@ mod tests {
             (new, "", "", true, "s1"),
             (new, "a0 x0", "a0 x0", false, "a1 b2 s1"),
             (new, "a1 b1 c1", "a1 b1 c1 s5 t5", false, "a1 b2 s5 t5"),
+            // A login of the bundle that was revoked on the new card stays so.
+            (new, "a1 b1 c1", "b5 c1", false, "b5 s1"),
+            (new, "a1 b1 c1", "b5 c1", true, "b5 s1"),
             (backup, "a1 b1 c1", "a1 b1 c1 s0 t0", false, "a1 b2 s1"),
             // A new user brings back neither the deleted t nor the old password of s.
             (
@@ -143,7 +152,7 @@ mod tests {
             let users = entries
                 .iter()
                 .filter(|((space, _), _)| space == user::SPACE);
-            let text = |name, password: &[u8]| format!("{name}{}", char::from(password[0]));
+            let text = |name, password: &[u8]| format!("{name}{}", char::from(password[1]));
             let users = Vec::from_iter(users.map(|((_, name), password)| text(name, password)));
             assert_eq!(users.join(" "), expected, "{of_bundle}: {own}");
         }
