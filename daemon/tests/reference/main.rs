@@ -208,3 +208,11 @@ fn metrics_that_the_manual_names_exist() {
     }
     assert!(unknown.is_empty(), "not metrics: {unknown:#?}");
 }
+
+#[test]
+fn the_page_of_limits_has_every_label() {
+    let page = read("docs/reference/limits.md");
+    let mut missing = verdict::limit_labels();
+    missing.retain(|label| !page.contains(&format!("`{label}`")));
+    assert!(missing.is_empty(), "add to limits.md: {missing:#?}");
+}

@@ -201,8 +201,8 @@ fn the_verdict_reacts_to_every_metric_of_a_refusal_or_a_loss() {
     );
 }
 
-#[test]
-fn the_verdict_reacts_to_every_limit() {
+/// The label of every limit that the source declares.
+pub(crate) fn limit_labels() -> Vec<String> {
     let mut limits = Vec::new();
     for text in files("daemon", ".rs")
         .iter()
@@ -228,6 +228,12 @@ fn the_verdict_reacts_to_every_limit() {
         "only {} limits were found",
         limits.len()
     );
+    limits
+}
+
+#[test]
+fn the_verdict_reacts_to_every_limit() {
+    let mut limits = limit_labels();
     limits.retain(|limit| !warns("sluice_limit_reached_total", limit, 10));
     limits.retain(|limit| !HARMLESS_LIMITS.contains(&limit.as_str()));
     assert!(limits.is_empty(), "the verdict ignores {limits:#?}");
