@@ -52,14 +52,6 @@ def test_a_site_is_set_up_changed_and_gets_a_command(site, centre):
     site.follow("send-commands", "Receive")
 
 
-def test_commands_are_turned_off_again(site):
-    site.follow("send-commands")
-    site.follow("send-commands", "Undo it")
-    assert "to." not in site.run("sluice site export")
-    acls = site.run("sluice acl list")
-    assert "plant/%u/#" in acls and "cmd/" not in acls
-
-
 def test_the_finished_site_file_forwards_any_alarm_and_can_be_rolled_back(site, centre):
     site.follow_blocks(blocks("docs/start/site-file.md"))
     publish(site, "OVERHEAT", kind="alarm")
@@ -94,8 +86,6 @@ def test_a_collector_writes_lines(site, centre):
     arrives(centre, "modbus,name=press-1 bar=2.4", topic="plant-7.machines")
     write = "curl -s -o /dev/null -w '%{http_code}' -d 'a b=1' 127.0.0.1:8082/write?db=machines"
     assert site.run(write) == "401"
-    site.follow("modbus-and-opc-ua", "Undo it")
-    assert "8082" not in site.run("sluice config show --changed")
 
 
 def test_kafka_streams_logs_in_on_the_gateway(site):
@@ -108,8 +98,6 @@ def test_kafka_streams_logs_in_on_the_gateway(site):
     site.run(f"{java} counter.properties > counter.log 2>&1 <&- &")
     publish(site, "22")
     site.wait_for("sluice consume counts -e -f '%k %v\\n'; cat counter.log", "boiler 2\n")
-    site.follow("connect-a-local-program", "Undo it")
-    assert "counter" not in site.run("sluice user list; sluice acl list")
 
 
 def test_a_shared_topic_gets_old_and_new_records(site, centre):
@@ -161,8 +149,6 @@ def test_the_fleet_lists_serves_and_forgets_a_gateway(site, centre):
     site.close()
     centre.step(*blocks("docs/features/fleet/fleet.md", "sh", "Remove a retired gateway"))
     assert "plant-7" not in centre.attempt("sluice fleet status --profile centre.toml").stdout
-    centre.follow("watch-a-fleet", "Undo it")
-    centre.wait_for("curl -sS 127.0.0.1:9646/metrics", "Failed to connect")
 
 
 def test_a_site_is_renewed_from_the_centre(site, centre):
@@ -232,7 +218,6 @@ def test_a_microcontroller_can_check_the_gateway_by_its_address(site, centre):
     assert "IP address mismatch" in site.attempt(check.text).stdout
     site.follow("connect-a-microcontroller")
     arrives(centre, "21.5", "73")
-    site.follow("connect-a-microcontroller", "Undo it")
 
 
 def test_technicians_see_the_page_and_change_nothing(site):
@@ -244,5 +229,3 @@ def test_technicians_see_the_page_and_change_nothing(site):
     assert site.attempt("curl -s --cacert plant-7/ca.pem https://gw1:9645").returncode == 60
     assert "21.5" in site.run(f"{curl}/ui/mqtt/topics?filter=plant/boiler/temperature")
     assert site.run(f"{curl}/mirrors/headquarters/pause -X POST -w '%{{http_code}}'")[-3:] == "403"
-    site.follow("give-technicians-the-page", "Undo it")
-    assert site.attempt(curl).returncode == 7

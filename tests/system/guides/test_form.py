@@ -10,7 +10,7 @@ from support.guide import ROOT, basic_pages, blocks, guides
 from support.guide_output import matches
 
 SHOWN = "NAME  AGE\n...\npump  <3 h>  lag 0 ...\n"
-PAGES_MAX, WORDS_MAX = 22, 19_000
+PAGES_MAX, WORDS_MAX = 22, 13_500
 COMPLETE_LISTS = {f"docs/reference/{name}.md" for name in ("keys", "commands", "metrics", "limits")}
 # The binaries and packaged files of earlier releases name these paths, without anchors.
 RELEASED = {

@@ -204,7 +204,6 @@ def test_python_and_sql_make_the_same_table(site, centre):
     assert set(sensors) == {"plant/boiler/temperature"}
     assert abs(datetime.fromisoformat(times[0]).timestamp() - time.time()) < 3600
     assert values == ("21.5", '{"celsius": 22}', "23")
-    centre.follow("read-at-the-centre", "Undo it")
 
 
 def test_every_client_reads_a_new_site_without_extra_packages(site, centre):

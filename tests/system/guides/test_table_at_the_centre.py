@@ -33,7 +33,7 @@ def wait_for_count(centre, count):
 
 def scripts(centre):
     """The guide's blocks for a centre without logins, and those of its alternative in SQL."""
-    *_, create, program, _, _ = blocks(guides()["read-at-the-centre"], "sh")
+    *_, create, program, _ = blocks(guides()["read-at-the-centre"], "sh")
     python = re.sub(r" +(security_protocol|sasl_).*\n", "", program.text)
     python = python.replace("kafka.example.com:9093", centre.bootstrap)
     python = python.replace("python3 readings", f"{TESTS}/.cache/venv-plain/bin/python readings")
