@@ -36,7 +36,7 @@ def guide(page, heading=None):
 
 def init_of(heading, site):
     """The centre of these tests already has the sites' users."""
-    page = "start/site.md" if heading == "One gateway" else "features/cluster/set-up.md"
+    page = "start/site.md" if heading == "One gateway" else "features/cluster/several-gateways.md"
     [init] = [text for text in guide(page, heading) if "site init" in text]
     init = init.replace("--centre-admin admin", f"--centre-username {site}")
     return init.replace("plant-7", site)
@@ -199,7 +199,7 @@ def test_three_gateways_then_a_replacement_and_a_fourth(gateway, centre):
     gw1.type(PUBLISH.replace("21.5", "22.5"))
     expect_at_centre(centre, "plant-7", "22.5")
 
-    gw1.type(guide("features/cluster/replace-a-gateway.md", "Add one")[0])
+    gw1.type(guide("features/cluster/several-gateways.md", "Add one")[0])
     gw4 = gateway("gw4")
     assert "The node is running" in gw4.join(gw1, "plant-7")
     expect_members(gw1, 4)
@@ -257,7 +257,7 @@ def test_a_single_gateway_grows_and_keeps_its_records_and_users(gateway, centre)
 
 
 def test_the_cluster_guide(machine):
-    secret, service, flags, *others = guide("features/cluster/cluster.md")
+    secret, service, flags = guide("features/cluster/cluster.md", "Without bundles")
     gateways = [machine(name) for name in ("gw1", "gw2", "gw3")]
     gateways[0].type(secret)
     text = (gateways[0].root / "etc/sluice/cluster.secret").read_text().strip()
@@ -267,7 +267,7 @@ def test_the_cluster_guide(machine):
         one.type(service)
     expect_members(gateways[0], 3)
     for one in gateways:
-        one.type("".join(others))
+        one.type(*guide("features/cluster/cluster.md", "Monitoring"))
     use_local_commands(gateways)
 
     for one in gateways:

@@ -3,7 +3,7 @@
 import re
 import shutil
 
-from .guide import blocks
+from .guide import blocks, guides
 from .installed import TESTS, require
 from .machine import Machine
 
@@ -61,7 +61,7 @@ def move_to_a_card(gateway: Machine) -> None:
 
 def change_by_orders(site: Machine, centre: Machine) -> None:
     """Follows the guide to orders up to the rollout, with seconds in place of minutes."""
-    guide = "change-a-fleet"
+    guide = "fleet"
     centre.follow(guide, "Make the keys")
     for name in ("fleet.pub", "spare.pub"):
         shutil.copy(centre.home / name, site.home / name)
@@ -80,7 +80,7 @@ def change_by_orders(site: Machine, centre: Machine) -> None:
 
 def replay_and_retire_the_key(site: Machine, centre: Machine) -> None:
     """Follows the rest of the guide to orders, on a site that has published only 21.5."""
-    guide = "change-a-fleet"
+    guide = "fleet"
     arrives(centre, "21.5")
     centre.follow(guide, "Send records again")
     arrives(centre, "21.5", "21.5")
@@ -93,10 +93,14 @@ def replay_and_retire_the_key(site: Machine, centre: Machine) -> None:
 
 def renew_by_orders(site: Machine, centre: Machine, *, with_password: bool) -> None:
     """Follows the guide to renewal, on one gateway. tests/system/life follows the rest."""
-    headings = ["Sensors and the gateways' certificates"]
-    if with_password:
-        headings = ["The password at the centre", *headings]
+    guide = "renew-a-site"
     (centre.home / "plant-7").symlink_to(site.home / "plant-7")
-    centre.run("echo RENEWED > new.password")
-    for heading in headings:
-        centre.follow("renew-a-site", heading)
+    if with_password:
+        centre.run("echo RENEWED > new.password")
+        make_bundles, change_password = blocks(guides()[guide], "sh", "The password at the centre")
+        centre.step(make_bundles)
+        assert "gw1: stored" in centre.follow(guide, "Send the bundles")
+        centre.step(change_password)
+        centre.wait_for("sluice fleet status --profile centre.toml", "plant-7 .* proven")
+    centre.follow(guide, "Sensors in the bundle")
+    assert "gw1: proven" in centre.follow(guide, "Send the bundles")

@@ -147,7 +147,7 @@ def test_a_lost_segment_costs_no_large_batch_that_the_head_does_not_cover(site, 
 
 
 def test_a_lost_segment_and_a_reverted_head_together_cost_the_large_batch(site):
-    """A known limit (docs/features/cluster/repair.md). Change that page when this fails."""
+    """A known limit (docs/internals/repair.md). Change that page when this fails."""
     site.write(b"late", b"last" + LARGE)
     site.intact.kill()
     # Until the victim has stored that it is alone, it would wait for the other node.

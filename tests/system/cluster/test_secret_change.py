@@ -1,4 +1,4 @@
-"""The steps of "Changing the cluster secret" in docs/features/cluster/cluster-operations.md."""
+"""The three rounds of docs/features/credentials/renew-a-site.md#the-cluster-secret."""
 
 import secrets
 

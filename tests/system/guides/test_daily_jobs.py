@@ -165,7 +165,8 @@ def test_a_site_is_renewed_from_the_centre(site, centre):
 def test_a_site_is_changed_from_the_centre(site, centre):
     change_by_orders(site, centre)
     replay_and_retire_the_key(site, centre)
-    site.follow("change-a-fleet", "Undo it")
+    keys = '"$(cat fleet.pub)" --fleet-key "$(cat spare.pub)"'
+    site.follow("fleet", "Let a site take orders", replace={keys: "off"})
     assert "fleet.keys" not in site.run("sluice config show --changed")
 
 

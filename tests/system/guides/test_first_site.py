@@ -91,7 +91,7 @@ def test_one_gateway_takes_seven_commands(machine, empty_centre):
 
 
 def test_three_gateways(machine, laptop, empty_centre):
-    laptop.step(*blocks("docs/features/cluster/set-up.md", "sh", "Three gateways"))
+    laptop.step(*blocks("docs/features/cluster/several-gateways.md", "sh", "Three gateways"))
     gateways = [machine(name) for name in ("gw1", "gw2", "gw3")]
     for gateway in gateways:
         (gateway.home / "plant-7").symlink_to(laptop.home / "plant-7")

@@ -254,5 +254,5 @@ def test_a_card_is_replaced_while_a_sensor_publishes(site, centre, new_gateway, 
     assert "Ada" not in arrived
     for number in range(first_on_new_card, first_on_new_card + 10):
         assert f'{{"n":{number},"operator":null}}' in arrived
-    card.follow(guide, "If records are held back")
+    card.follow(guide, "If the gateway sends nothing")
     assert "private" in card.run("sluice site export")

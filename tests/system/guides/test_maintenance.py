@@ -17,7 +17,7 @@ from support.guide_site import (
 from support.old_releases import old_binary
 
 THREE = ("gw1", "gw2", "gw3")
-RENEWAL_GUIDE = "docs/features/fleet/renew-a-site.md"
+RENEWAL_GUIDE = "docs/features/credentials/renew-a-site.md"
 SERVED_KEY = "openssl s_client -connect gw1:8883 < /dev/null | openssl x509 -pubkey -noout"
 
 
@@ -55,7 +55,7 @@ def test_the_only_gateway_is_stolen(site, centre, new_gateway, was_renewed):
     stolen_key = site.run(SERVED_KEY)
     site.close()
 
-    replace_secrets, _ = blocks(RENEWAL_GUIDE, "sh", "If a gateway is stolen")
+    [replace_secrets] = blocks(RENEWAL_GUIDE, "sh", "If a gateway is stolen")
     steps = centre.step(replace_secrets.replaced({"gw2": "gw1"}))
     assert steps.index("restore the backup") < steps.index("site join gw1.tar")
     centre.follow("renew-a-site", "Delete the old user")
@@ -78,9 +78,6 @@ def test_the_data_moves_to_a_card(site, centre):
     publish(site, "22")
     arrives(site, "21.5", "22", topic="mqtt")
     arrives(centre, "21.5", "22")
-    site.follow("choose-a-card", "Undo it")
-    assert "sluice" not in site.run("cat /etc/fstab /etc/crypttab; findmnt /var/lib/sluice || true")
-    arrives(site, "21.5", "22", topic="mqtt")
 
 
 def test_a_site_moves_to_a_new_centre_and_back(site, centre, new_centre):
@@ -135,19 +132,19 @@ def test_gateways_are_replaced_added_and_removed(make_site, new_gateway, centre)
     for one in (gw2, gw4):
         (one.home / "plant-7").symlink_to(gw1.home / "plant-7")
         one.run("systemctl start sluice")
-    gw2.follow("replace-a-gateway", "Replace one")
+    gw2.follow("several-gateways", "Replace one")
     publish(gw2, "22")
-    gw4.follow("replace-a-gateway", "Add one")
-    gw1.follow("replace-a-gateway", "Remove one")
+    gw4.follow("several-gateways", "Add one")
+    gw1.follow("several-gateways", "Remove one")
     gw3.close()
-    on_each([gw1, gw2, gw4], "replace-a-gateway", "Update the others")
+    on_each([gw1, gw2, gw4], "renew-a-site", "Install the bundles")
     assert re.findall(r"(gw\d):33145", gw1.run("sluice cluster members")) == ["gw1", "gw2", "gw4"]
     publish(gw4, "23")
     arrives(centre, "21.5", "22", "23")
 
 
 def test_passwords_and_certificates_are_rotated(site, centre):
-    site.follow("rotate-secrets", "A sensor's password", answer="SECOND")
+    site.follow("renew-a-site", "A sensor's password", answer="SECOND")
     with pytest.raises(AssertionError, match="bad user name or password"):
         publish(site, "0")
     centre.run("sluice user create plant-7", answer="THIRD")
@@ -155,14 +152,15 @@ def test_passwords_and_certificates_are_rotated(site, centre):
     # Applied settings replace those of the bundle, but name its password file.
     site.follow("change-a-site", "Edit and apply")
     site.run("echo THIRD > new.password")
-    site.follow("rotate-secrets", "The password at the centre")
-    site.follow("rotate-secrets", "Install the bundles")
+    make_bundles, _ = blocks(RENEWAL_GUIDE, "sh", "The password at the centre")
+    site.step(make_bundles)
+    site.follow("renew-a-site", "Install the bundles")
     arrives(centre, "21.5", "22")
 
     files = [site.path(f"/etc/sluice/site/{name}.pem") for name in ("ca", "gateway")]
     authority, certificate = (file.read_text() for file in files)
-    site.follow("rotate-secrets", "The gateways' certificates")
-    site.follow("rotate-secrets", "Install the bundles")
+    site.follow("renew-a-site", "The gateways' certificates")
+    site.follow("renew-a-site", "Install the bundles")
     assert files[0].read_text() == authority and files[1].read_text() != certificate
     publish(site, "23", "SECOND")
 
@@ -171,13 +169,13 @@ def test_the_cluster_secret_changes_while_the_site_runs(make_site, centre):
     gateways = make_site(*THREE)
     show = "cat /etc/sluice/site/cluster.secret"
     old = gateways[0].run(show)
-    gateways[0].follow("rotate-secrets", "The cluster secret")
+    gateways[0].follow("renew-a-site", "The cluster secret")
     for heading in (
         "1. Accept the new secret",
         "2. Use it, and accept the old one",
         "3. Refuse the old one",
     ):
-        on_each(gateways, "rotate-secrets", heading)
+        on_each(gateways, "renew-a-site", heading)
         publish(gateways[0], heading[0])
     arrives(centre, "21.5", "1", "2", "3")
     assert all(one.run(show) != old for one in gateways)

@@ -75,10 +75,10 @@ def maintain(site):
     move_to_a_card(site)
     site.provide("apt", "systemctl restart sluice")
     site.follow("upgrade")
-    site.follow("rotate-secrets", "A sensor's password")
+    site.follow("renew-a-site", "A sensor's password")
     site.run("echo PASSWORD > new.password")
-    site.follow("rotate-secrets", "The password at the centre")
-    site.follow("rotate-secrets", "Install the bundles")
+    site.step(blocks(guides()["renew-a-site"], "sh", "The password at the centre")[0])
+    site.follow("renew-a-site", "Install the bundles")
     # That guide asks for the topics of commands and their ACLs at the new centre.
     create_topics = blocks("docs/guides/send-commands.md", "sh")[0].text
     site.run(create_topics.replace("centre.toml", "new-centre.toml"))
@@ -87,7 +87,7 @@ def maintain(site):
 
 def add_a_gateway(site, added):
     """The owner copies the files that the bridges need, as the guide says."""
-    init, join = blocks("docs/features/cluster/replace-a-gateway.md", "sh", "Add one")
+    init, join = blocks("docs/features/cluster/several-gateways.md", "sh", "Add one")
     site.step(init)
     site.run("sluice site join plant-7/gw1.tar")
     (added.home / "plant-7").symlink_to(site.home / "plant-7")
@@ -100,7 +100,7 @@ def add_a_gateway(site, added):
 
 def test_all_guides_on_one_site(new_gateway, centre, new_centre, monkeypatch):
     # The fixture `centre` has followed the first guide, and `add_a_gateway` runs the second.
-    followed, follow = {"prepare-the-centre", "replace-a-gateway"}, Machine.follow
+    followed, follow = {"prepare-the-centre", "several-gateways"}, Machine.follow
 
     def recording(machine, guide, *arguments, **options):
         followed.add(guide)

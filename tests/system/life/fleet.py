@@ -16,7 +16,7 @@ from support.relay import Relay
 from support.timeline import Timeline
 
 SITE = "plant-7"
-GUIDE = "docs/features/fleet/renew-a-site.md"
+GUIDE = "docs/features/credentials/renew-a-site.md"
 ADMIN_PASSWORD = "password of admin"
 GATEWAY_COUNTS = {ONE: 1, WITNESSED: 2, THREE: 3}
 # This life skips no time, so other checks still show the recent stops of nodes.
@@ -92,6 +92,11 @@ class FleetLife(Story):
         block = blocks(GUIDE, "sh", heading)[step].replaced(words or {})
         text = re.sub(r"(fleet (join|apply) .*)", r"\1 --timeout 0 || [ $? = 1 ]", block.text)
         self.plant.shell.run(text, stdin=ADMIN_PASSWORD + "\n")
+
+    def renew(self, heading, step=0, words=None):
+        """Makes bundles by a block of the guide, and sends them."""
+        self.follow(heading, step, words)
+        self.follow("Send the bundles")
 
     def wait_for(self, state):
         """Repeats `fleet join` until every gateway that is switched on has this state."""

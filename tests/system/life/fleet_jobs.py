@@ -36,7 +36,7 @@ def new_password(life, chance):
     heading = "The password at the centre"
     (life.plant.shell.cwd / "new.password").write_text(unused_name(life) + "\n")
     with renewal(life, chance, "stored"):
-        life.follow(heading)
+        life.renew(heading)
     life.follow(heading, 1, {SITE: life.plant.user})
     life.wait_for("proven")
 
@@ -48,14 +48,14 @@ def delete_old_user(life):
 
 def new_user(life, chance):
     with renewal(life, chance):
-        life.follow("The user at the centre", words={"plant-7-b": unused_name(life)})
+        life.renew("The user at the centre", words={"plant-7-b": unused_name(life)})
     delete_old_user(life)
 
 
 def new_signing_key(life, chance):
     for step in range(2):
         with renewal(life, chance):
-            life.follow("The daily key", step)
+            life.renew("The daily key", step)
 
 
 def new_address(life, chance):
@@ -64,7 +64,7 @@ def new_address(life, chance):
     plant.callback(entrance.close)
     with renewal(life, chance):
         words = {"kafka.example.com:9093": entrance.bootstrap}
-        life.follow("The address or the proxy", words=words)
+        life.renew("The address or the proxy", words=words)
     plant.entrance.cut()
     plant.entrance = entrance
 
@@ -78,7 +78,7 @@ def new_proxy(life, chance):
     lines = "".join(f'{key} = "{value}"\n' for key, value in keys.items())
     file.write_text(re.sub(r"(?m)^proxy\..*\n", "", file.read_text()) + lines)
     with renewal(life, chance):
-        life.follow("The address or the proxy", words={" --centre kafka.example.com:9093": ""})
+        life.renew("The address or the proxy", words={" --centre kafka.example.com:9093": ""})
     assert proxy.tunnels()
     if plant.proxy:
         plant.proxy.__exit__()
@@ -143,7 +143,7 @@ def theft(life, chance):
     if others:
         absent = chance.choice(others)
         absent.kill()
-        life.follow(THEFT, 1)
+        life.follow("Send the bundles")
         absent.spawn()
         life.wait_for("proven")
     delete_old_user(life)

@@ -21,15 +21,15 @@ impl KnownFailure {
     fn reference(self) -> (&'static str, &'static str) {
         match self {
             Self::OnlyCopyDamaged => (
-                "features/storage/damage.md",
+                "internals/repair.md",
                 "The only copy of the checkpoint or the layout is damaged",
             ),
             Self::DeletedKeyReturned => (
-                "features/cluster/repair.md",
+                "internals/repair.md",
                 "A patch of a compacted log can bring a deleted key back",
             ),
             Self::RebuildWhileGrowing => (
-                "features/cluster/repair.md",
+                "internals/repair.md",
                 "Just after a third node has joined, its replicas cannot vote yet",
             ),
             Self::FencedByLateClaim => (
