@@ -21,7 +21,13 @@ const FRESH_MS: i64 = 60_000;
 /// Few centres have a shorter retention, so younger records cause no request.
 pub const OLD_MS: i64 = 3_600_000;
 
-/// Arrivals are forgotten after this time.
+/// Kafka's default, which is assumed for a topic that the centre does not describe.
+const DEFAULT_RETENTION_MS: i64 = 7 * 86_400_000;
+
+/// The centre has applied its retention to records that it has had for this long.
+const SURVIVAL_TIME: Duration = Duration::from_mins(8);
+
+/// Arrivals that have survived are forgotten after this time.
 const ARRIVAL_LIFETIME: Duration = Duration::from_secs(86_400);
 
 /// Arrivals that one lane keeps apart; further ones are merged.
@@ -85,9 +91,32 @@ pub struct Arrival {
     pub max_timestamp: i64,
     /// In monotonic time.
     pub acknowledged_at: Duration,
+    /// The centre still had them after it had applied its retention.
+    pub has_survived: bool,
 }
 
 impl Arrival {
+    /// Records that were [overdue](Self::is_overdue) before a restart. Their age is not stored.
+    pub fn resumed(now: Duration, source_offsets: Range<i64>, target_offset: i64) -> Self {
+        Self {
+            source_offsets,
+            target_offset,
+            max_timestamp: i64::MIN,
+            acknowledged_at: now,
+            has_survived: false,
+        }
+    }
+
+    /// Whether the centre is expected to delete the records when it next applies its retention.
+    pub fn is_overdue(&self, now: CentreTime, retention: Retention) -> bool {
+        let time_ms = match retention {
+            Retention::Unlimited => return false,
+            Retention::Unknown => DEFAULT_RETENTION_MS,
+            Retention::Limited { time_ms, .. } => time_ms.max(OLD_MS),
+        };
+        !self.has_survived && self.age_ms(now) > time_ms
+    }
+
     /// The age of the youngest record when the last one arrived.
     pub fn age_ms(&self, now: CentreTime) -> i64 {
         let since = now.monotonic.saturating_sub(self.acknowledged_at);
@@ -100,6 +129,7 @@ impl Arrival {
         let since = now.monotonic.saturating_sub(self.acknowledged_at);
         let is_prompt = since <= PROMPT_DELETION;
         match retention {
+            _ if self.is_overdue(now, retention) => true,
             Retention::Unlimited => false,
             Retention::Unknown => is_prompt && (!now.is_confirmed || self.age_ms(now) > OLD_MS),
             Retention::Limited { time_ms, .. } if self.age_ms(now) > time_ms.max(FRESH_MS) => true,
@@ -133,13 +163,21 @@ impl Arrivals {
     pub fn push(&mut self, new: Arrival) {
         // A centre that has lost its end assigns those offsets again.
         self.0.retain(|old| {
-            old.target_offset < new.target_offset
-                && old.acknowledged_at + ARRIVAL_LIFETIME > new.acknowledged_at
+            let is_recent = old.acknowledged_at + ARRIVAL_LIFETIME > new.acknowledged_at;
+            old.target_offset < new.target_offset && (is_recent || !old.has_survived)
         });
         if self.0.len() >= ARRIVALS_MAX {
             self.merge_closest();
         }
         self.0.push(new);
+    }
+
+    /// The centre has reported the start of its log.
+    pub fn handle_log_start(&mut self, now: Duration, offset: i64) {
+        for arrival in &mut self.0 {
+            arrival.has_survived |=
+                arrival.target_offset >= offset && arrival.acknowledged_at + SURVIVAL_TIME <= now;
+        }
     }
 
     /// Merges the neighbours that expire most nearly together, or else drops the oldest arrival.
@@ -173,6 +211,7 @@ mod tests {
             target_offset: offset,
             max_timestamp: NOW - age_ms,
             acknowledged_at: Duration::ZERO,
+            has_survived: false,
         }
     }
 
@@ -198,6 +237,8 @@ mod tests {
             (0, false, 3600, Retention::Unknown, false),
             (0, true, 300, Retention::Unknown, false),
             (2 * DAY, true, 300, Retention::Unknown, true),
+            (2 * DAY, true, 86_400 * 6, Retention::Unknown, false),
+            (10 * DAY, true, 86_400 * 6, Retention::Unknown, true),
         ] {
             let now = CentreTime {
                 monotonic: Duration::from_secs(seconds),

@@ -14,7 +14,7 @@ use mirror_client::ConnectionId;
 use mirror_policy::limits::RECEIPTS_WRITE_INTERVAL;
 use mirror_policy::target_codec::TargetCodec;
 use mirror_policy::time::Now;
-use mirror_state::progress::{Intent, Receipt, Receipts, Target};
+use mirror_state::progress::{Intent, Overdue, Receipt, Receipts, Target};
 
 use super::{BatchState, Lane};
 use crate::receipt_check::{ReceiptCheck, Truncation};
@@ -186,6 +186,14 @@ impl Lane {
         let before = self.receipts.lost.clone();
         change(&mut self.receipts);
         self.receipt_state.must_write |= self.receipts.lost != before;
+    }
+
+    /// Stores which records the centre is expected to delete. Returns whether they have changed.
+    pub(crate) fn set_overdue(&mut self, overdue: Option<Overdue>) -> bool {
+        let is_changed = self.receipts.overdue.as_deref() != overdue.as_ref();
+        self.receipts.overdue = overdue.map(Box::new);
+        self.receipt_state.must_write |= is_changed;
+        is_changed
     }
 
     /// The offsets that the centre has lost and a new replay would send.

@@ -85,6 +85,10 @@ impl Checks {
         self.expiry.is_sent = false;
     }
 
+    pub(super) fn handle_lane_added(&mut self, now: &Now, lane: &Lane) {
+        self.expiry.resume(now, lane);
+    }
+
     pub(super) fn handle_lane_removed(&mut self, lane: &Lane) {
         self.targets.remove(&lane.target_topic);
     }

@@ -130,6 +130,7 @@ impl Mirror {
             if start.may_be_outdated {
                 lane.count_backlog(now, lane.waits_from());
             }
+            self.checks.handle_lane_added(now, &lane);
             self.lanes.insert(key, Box::new(lane));
             self.queues.wake(key);
         }

@@ -39,7 +39,7 @@ pub use key::{LaneKey, StateKey};
 pub use marks::Marks;
 pub use positions::Registration;
 pub use receipts::merge_ranges;
-pub use receipts::{Receipt, Receipts};
+pub use receipts::{Overdue, Receipt, Receipts};
 pub use replay::Replay;
 pub use usage::{Share, Usage};
 

@@ -22,6 +22,7 @@ mod copy_search;
 mod cost;
 mod damage;
 mod delivery;
+mod expiry;
 mod hosted;
 mod identity;
 mod invariants;

@@ -397,6 +397,22 @@ def test_an_old_backlog_is_a_loss_and_ordinary_retention_is_none(stack, tmp_path
     assert commands == ["mirror replay hq --topic old --from lost"]
 
 
+@pytest.mark.default
+def test_a_restart_does_not_hide_that_the_centre_has_deleted_an_old_backlog(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path, True)
+    gateway, clock = clocked_gateway(tmp_path, uplink)
+    stack.enter_context(gateway)
+    gateway.cli("topic", "create", "old", "-c", "retention.ms=-1")
+    produce_at(gateway, "old", b"old", clock.now_ms() - 10 * DAY * 1000)
+    uplink.mend(gateway)
+    uplink.received(1, "old")
+    gateway.stop()
+    uplink.centre.cli("topic", "trim", "old", "--offset", "1")
+    gateway.start()
+    commands = wait_until(lambda: advised_commands(gateway), "the warning")
+    assert commands == ["mirror replay hq --topic old --from lost"]
+
+
 @pytest.mark.parametrize("hours", [-3, 3])
 def test_the_export_the_page_and_a_replay_use_the_true_time(stack, tmp_path, hours):
     uplink = Uplink(stack, tmp_path)

@@ -4,6 +4,9 @@
 //! Each Produce response has the centre's log start, so a busy lane needs no request. A lane that
 //! falls silent asks for it a few times, if its records were old or their time is unconfirmed.
 //!
+//! Records that were older than the retention are stored as *overdue* until the centre has deleted
+//! them or has been seen to keep them. So neither a restart nor an outage hides their deletion.
+//!
 //! Invariants        1. fresh records with a confirmed time cause no request.
 //!                   2. a check opens no connection, and obeys the pause, the windows and the cap.
 
@@ -16,8 +19,9 @@ use mirror_client::fetched::listed_offset;
 use mirror_policy::expiry::{Arrival, Arrivals, OLD_MS, Retention};
 use mirror_policy::time::Now;
 use mirror_policy::warnings::Kind;
-use mirror_state::progress::{LaneKey, Target};
+use mirror_state::progress::{LaneKey, Overdue, Target};
 
+use crate::lane::Lane;
 use crate::mirror::Mirror;
 use crate::mirror::place::EARLIEST;
 use crate::purpose::{Answer, Purpose};
@@ -30,6 +34,12 @@ const CHECK_PAUSE: (Duration, Duration) = (Duration::from_secs(4), Duration::fro
 /// For how long the retention of a topic counts as known.
 const RETENTION_LIFETIME: Duration = Duration::from_secs(3600);
 
+/// Assumed until the target's settings have been read, because a restart may come first.
+const SHORTEST_RETENTION: Retention = Retention::Limited {
+    time_ms: OLD_MS,
+    is_by_size: false,
+};
+
 #[derive(Debug, Default)]
 struct Watch {
     /// [`Target::fingerprint`]
@@ -38,6 +48,13 @@ struct Watch {
     log_start_offset: i64,
     /// When the next check is due, and the pause before it.
     check: Option<(Duration, Duration)>,
+}
+
+impl Watch {
+    fn handle_log_start(&mut self, now: &Now, offset: i64) {
+        self.log_start_offset = offset;
+        self.arrivals.handle_log_start(now.monotonic, offset);
+    }
 }
 
 /// The state of all lanes.
@@ -56,6 +73,30 @@ pub(super) struct ExpiryChecks {
 impl ExpiryChecks {
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         self.due.first().map(|(at, _)| *at)
+    }
+
+    /// Watches the overdue records of an earlier leadership.
+    pub(super) fn resume(&mut self, now: &Now, lane: &Lane) {
+        let Some(overdue) = &lane.receipts.overdue else {
+            return;
+        };
+        let mut offsets = overdue.source_offsets.clone();
+        if offsets.end >= lane.progress.cursor {
+            // The batches in flight continue that backlog, and may get no further acknowledgement.
+            offsets.end = offsets.end.max(lane.progress.next_offset());
+        }
+        let arrival = Arrival::resumed(now.monotonic, offsets, overdue.target_offset);
+        let watch = self.watches.entry(lane.key).or_default();
+        (watch.target, watch.log_start_offset) = (lane.receipts.target, 0);
+        watch.arrivals = Arrivals(vec![arrival]);
+        self.check_overdue(now, lane);
+    }
+
+    /// Starts the checks of a lane again, if it has overdue records.
+    pub(super) fn check_overdue(&mut self, now: &Now, lane: &Lane) {
+        if lane.receipts.overdue.is_some() {
+            self.schedule(now, lane.key, CHECK_PAUSE.0);
+        }
     }
 
     /// Replaces the next check of a lane. A pause above the last one ends its checks.
@@ -90,6 +131,7 @@ impl Mirror {
             target_offset: base_offset.saturating_add(i64::from(intent.records) - 1),
             max_timestamp: Some(intent.max_timestamp).filter(|time_ms| *time_ms >= 0)?,
             acknowledged_at: now.monotonic,
+            has_survived: false,
         };
         let must_check = arrival.age_ms(time) > OLD_MS
             || !time.is_confirmed && checks.sampled.insert(target.topic.clone());
@@ -103,7 +145,7 @@ impl Mirror {
             watch.arrivals = Arrivals::default();
         }
         watch.arrivals.push(arrival);
-        watch.log_start_offset = log_start_offset.unwrap_or(0);
+        watch.handle_log_start(now, log_start_offset.unwrap_or(0));
         if must_check {
             checks.schedule(now, key, CHECK_PAUSE.0);
         }
@@ -151,6 +193,30 @@ impl Mirror {
         }
         for offsets in expired {
             self.handle_expired(now, key, &offsets);
+        }
+        self.store_overdue(now, key)
+    }
+
+    /// Stores the range from the first to the last overdue arrival of a lane.
+    fn store_overdue(&mut self, now: &Now, key: LaneKey) -> Option<()> {
+        let topic = &self.watched_target(key)?.topic;
+        let settings = self.checks.targets.settings(topic, Duration::ZERO);
+        let retention = settings.map_or(SHORTEST_RETENTION, |settings| settings.retention);
+        let time = self.time.centre_time(now);
+        let arrivals = self.checks.expiry.watches.get(&key)?.arrivals.0.iter();
+        let mut arrivals = arrivals.filter(|arrival| arrival.is_overdue(time, retention));
+        let overdue = arrivals.next().map(|first| {
+            // After a replay, a later arrival has lower offsets.
+            let join = |all: Range<i64>, next: &Arrival| {
+                all.start.min(next.source_offsets.start)..all.end.max(next.source_offsets.end)
+            };
+            Overdue {
+                source_offsets: arrivals.fold(first.source_offsets.clone(), join),
+                target_offset: first.target_offset,
+            }
+        });
+        if self.lanes.get_mut(&key)?.set_overdue(overdue) {
+            self.queues.wake(key);
         }
         Some(())
     }
@@ -202,7 +268,11 @@ impl Mirror {
         );
         let retention = self.retention(now, &target.topic);
         let mut arrivals = self.checks.expiry.watches.get(&key)?.arrivals.0.iter();
-        arrivals.find(|arrival| retention.is_none_or(|known| arrival.is_expired(time, known)))?;
+        let may_expire =
+            |arrival: &Arrival| retention.is_none_or(|it| arrival.is_expired(time, it));
+        // Only a response ends the stored range.
+        (arrivals.any(may_expire) || self.lanes.get(&key)?.receipts.overdue.is_some())
+            .then_some(())?;
         let leader = self.link.metadata.leader(&target.topic, target.partition);
         let connection = leader.and_then(|address| self.link.ready_connection(&address));
         let Some(id) = connection.filter(|_| self.gate(now) == Gate::Open) else {
@@ -226,7 +296,7 @@ impl Mirror {
         self.checks.expiry.is_sent = false;
         let start = (answer.read().ok()).and_then(|response| listed_offset(&response).ok());
         if let Some((watch, start)) = self.checks.expiry.watches.get_mut(&key).zip(start) {
-            watch.log_start_offset = start;
+            watch.handle_log_start(now, start);
         }
         self.judge_deletions(now, key);
     }

@@ -360,6 +360,7 @@ impl Mirror {
         };
         lane.receipt_state.confirmed_on = Some(check.connection);
         self.checks.targets.add(&lane.target_topic);
+        self.checks.expiry.check_overdue(now, lane);
         if !lane.is_lagging() {
             lane.last_fault = None;
         }

@@ -6,6 +6,7 @@
 //!                   3. a skipped offset was acknowledged. If the centre loses it, it stays lost
 //!                      until a replay includes it.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use kafka_lite::order::StableSort;
@@ -39,6 +40,15 @@ impl Receipt {
     }
 }
 
+/// Records that were older than the centre's retention when they arrived there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Overdue {
+    /// Their offsets at the gateway.
+    pub source_offsets: Range<i64>,
+    /// They count as lost once the target's log starts after this offset.
+    pub target_offset: i64,
+}
+
 /// The receipts of one lane: dense for recent records, sparse for old ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receipts {
@@ -56,6 +66,8 @@ pub struct Receipts {
     pub lost: Vec<Range<i64>>,
     /// Source offsets that the latest replay does not send again.
     pub skipped: Vec<Range<i64>>,
+    /// Records that the centre may delete at any moment. Few lanes have any, so they are boxed.
+    pub overdue: Option<Box<Overdue>>,
     /// The destinations that the lane has left, oldest first.
     pub earlier: Vec<Destination>,
 }
@@ -173,7 +185,11 @@ impl Receipts {
             out.number(&receipt.target_offset.to_be_bytes());
             out.number(&[u8::from(receipt.is_rewound) | (u8::from(receipt.is_inferred) << 1)]);
         }
-        let range_count = self.lost.len() + self.skipped.len();
+        let overdue = Vec::from_iter(self.overdue.iter().flat_map(|overdue| {
+            let offsets = &overdue.source_offsets;
+            [offsets.start, offsets.end, overdue.target_offset]
+        }));
+        let range_count = self.lost.len() + self.skipped.len() + overdue.len();
         out.number(&[u8::try_from(range_count).unwrap_or(u8::MAX)]);
         for offsets in &self.lost {
             out.number(&offsets.start.to_be_bytes());
@@ -183,6 +199,11 @@ impl Receipts {
         for offsets in &self.skipped {
             out.number(&offsets.end.to_be_bytes());
             out.number(&offsets.start.to_be_bytes());
+        }
+        // Release 0.8.0 ignores an empty range, but would reject a further field.
+        for offset in overdue {
+            out.number(&offset.to_be_bytes());
+            out.number(&offset.to_be_bytes());
         }
         for destination in &self.earlier {
             destination.encode(&mut out);
@@ -224,13 +245,21 @@ impl Receipts {
                 is_inferred: flags & 2 != 0,
             });
         }
+        let mut overdue = Vec::new();
         for _ in 0..reader.byte("lost ranges")? {
             let first = i64::from_be_bytes(reader.take("first lost offset")?);
             let second = i64::from_be_bytes(reader.take("end of lost offsets")?);
-            match first <= second {
-                true => receipts.add_lost(first..second),
-                false => receipts.add_skipped(second..first),
+            match first.cmp(&second) {
+                Ordering::Less => receipts.add_lost(first..second),
+                Ordering::Greater => receipts.add_skipped(second..first),
+                Ordering::Equal => overdue.push(first),
             }
+        }
+        if let [start, end, target_offset] = *overdue {
+            receipts.overdue = Some(Box::new(Overdue {
+                source_offsets: start..end,
+                target_offset,
+            }));
         }
         Ok(receipts)
     }
@@ -266,7 +295,7 @@ pub fn merge_ranges(ranges: &mut Vec<Range<i64>>, count_max: usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::{RECEIPTS_MAX, Receipt, Receipts};
+    use super::{Overdue, RECEIPTS_MAX, Receipt, Receipts};
 
     fn after(batches: i64) -> Receipts {
         let mut receipts = Receipts::default();
@@ -292,6 +321,10 @@ mod tests {
         receipts.rewind(40);
         receipts.remove_lost(&(2..4));
         assert_eq!(receipts.lost, [0..2, 4..12, 30..40, 43..45]);
+        receipts.overdue = Some(Box::new(Overdue {
+            source_offsets: 12..30,
+            target_offset: 12,
+        }));
         let value = receipts.encode();
         assert_eq!(Receipts::decode(&value), Ok(receipts));
         for end in 0..value.len() {
