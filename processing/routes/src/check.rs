@@ -491,7 +491,8 @@ impl Routes {
         let broken = gaps.filter(|gap| gap.moved.is_none()).map(Gap::to_string);
         let warnings = exposed
             .chain(broken)
-            .chain(self.side_effects_of_moves(&next));
+            .chain(self.side_effects_of_moves(&next))
+            .chain(self.site.unmatched_local_patterns(&next.site));
         Ok(Review {
             warnings: shortened(warnings.collect()),
             difference: shortened(self.difference(&next)),

@@ -386,6 +386,30 @@ impl Site {
             .collect_by_insert()
     }
 
+    /// A warning for each pattern that `next` adds to `local.topics`, if no topic has such a name
+    /// and no setting gives one. With a typing error there, the intended topic leaves the site.
+    pub(crate) fn unmatched_local_patterns(&self, next: &Self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for uplink in &next.settings.uplinks {
+            let before = self.uplink(&uplink.destination);
+            for pattern in &uplink.local {
+                let is_known = |topic: &String| overlaps(pattern, topic);
+                if before.is_some_and(|before| before.local.contains(pattern))
+                    || next.has_topic(pattern)
+                    || next.named_topics(&next.settings.rules).iter().any(is_known)
+                {
+                    continue;
+                }
+                warnings.push(format!(
+                    "local.topics of {}: `{pattern}` matches no topic, and none that a rule or \
+                     transform names; if it is mistyped, the topic that you meant is forwarded",
+                    uplink.destination
+                ));
+            }
+        }
+        warnings
+    }
+
     /// The topic names and patterns in the settings of the mirrors.
     pub(crate) fn mirror_patterns(&self) -> impl Iterator<Item = &str> {
         let uplinks = self.settings.uplinks.iter();

@@ -47,6 +47,20 @@ def test_a_local_topic_is_no_orphan_and_the_dry_run_counts_what_it_gives_up(tmp_
         assert "No losses" in gateway.cli("losses").stdout
 
 
+@pytest.mark.default
+def test_an_apply_names_a_new_pattern_that_matches_no_topic(tmp_path):
+    def warnings(patterns, *flags):
+        site = 'mqtt.rules = ["fast/# -> raw"]\n' + mirror(["*"], {"local.topics": patterns})
+        return [line for line in apply(gateway, site, *flags)["warnings"] if "local.topics" in line]
+
+    with Broker(tmp_path, tables=mirror(["*"])) as gateway:
+        gateway.cli("topic", "create", "camera.1")
+        assert not warnings(["raw", "raw*", "camera.*", "mqtt"], "--dry-run")
+        [warning] = warnings(["raw", "rwa"])
+        assert "mirror hq: `rwa` matches no topic" in warning
+        assert not warnings(["raw", "rwa", "camera.1"])
+
+
 def test_the_key_overrides_topics_until_it_is_removed(tmp_path):
     with Broker(tmp_path / "centre") as centre, Broker(tmp_path / "gateway") as gateway:
         apply(gateway, mirror(["mqtt", "*"], LOCAL, centre.bootstrap))
