@@ -10,7 +10,7 @@ use daemon_config::load::{self, DEFAULT_FILE, Flags, check_file};
 use daemon_config::site::mirror_keys::warnings_of_files;
 use daemon_config::uplink::Uplink;
 use daemon_config::warnings::{ignored_files, warnings};
-use daemon_config::{Config, environment, passwords};
+use daemon_config::{Config, ConfigError, Position, environment, passwords};
 use daemon_console::terminal::{complain, show};
 
 use crate::start::choose_memory_and_shards;
@@ -87,9 +87,12 @@ fn check_access(config: &Config, is_default_configuration: bool) -> Result<(), S
 }
 
 /// Checks the files without which a new broker does not start: all but those of uplinks.
-pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
+pub(super) fn check_named_files(config: &Config) -> Result<(), ConfigError> {
     if let Some(file) = &config.mqtt_password_file {
-        drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
+        drop(
+            passwords::read(file)
+                .map_err(|reason| Position::key("mqtt.password.file").error(reason))?,
+        );
     }
     if let Some(cluster) = &config.cluster {
         drop(cluster.read_secret()?);
@@ -98,7 +101,8 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
         drop(listener.load_tls()?);
     }
     if config.tier.is_configured() {
-        drop(config.tier.locate()?);
+        let refused = |message: String| Position::key("tier.endpoint").error_with_message(message);
+        drop(config.tier.locate().map_err(refused)?);
     }
     daemon_config::transform::check_modules(config, choose_memory_and_shards(config).0)
 }

@@ -2,14 +2,16 @@
 //!
 //! Invariants        1. the log never ends the broker.
 
+use std::error::Error;
 use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
-use daemon_config::{Config, LogFormat};
+use daemon_config::{Config, ConfigError, LogFormat};
 use daemon_console::terminal::{Escaping, one_line};
+use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::field::{RecordFields, VisitOutput};
+use tracing_subscriber::fmt::format::{DefaultVisitor, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
@@ -18,7 +20,34 @@ use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// The usual fields, in which a client's text can neither steer a terminal nor forge a line.
-struct EscapedFields;
+struct EscapedFields {
+    /// Whether other machines may read the line.
+    is_shared: bool,
+}
+
+/// Writes a [`ConfigError`] like a text, and for other machines without its message.
+struct ConfigErrorVisitor<'a> {
+    inner: DefaultVisitor<'a>,
+    is_shared: bool,
+}
+
+impl Visit for ConfigErrorVisitor<'_> {
+    fn record_error(&mut self, field: &Field, value: &(dyn Error + 'static)) {
+        match value.downcast_ref::<ConfigError>() {
+            Some(error) if self.is_shared => self.inner.record_str(field, &error.redacted()),
+            Some(error) => self.inner.record_str(field, &error.to_string()),
+            None => self.inner.record_error(field, value),
+        }
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.inner.record_str(field, value);
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        self.inner.record_debug(field, value);
+    }
+}
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
     fn format_fields<R: RecordFields>(
@@ -27,7 +56,12 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
         fields: R,
     ) -> std::fmt::Result {
         let mut text = String::new();
-        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        let mut visitor = ConfigErrorVisitor {
+            inner: DefaultVisitor::new(Writer::new(&mut text), true),
+            is_shared: self.is_shared,
+        };
+        fields.record(&mut visitor);
+        visitor.inner.finish()?;
         out.write_str(&one_line(&text))
     }
 }
@@ -42,10 +76,8 @@ impl<S: Subscriber> Layer<S> for KeptWarnings {
             return;
         }
         let mut text = format!("{level} ");
-        if EscapedFields
-            .format_fields(Writer::new(&mut text), event)
-            .is_ok()
-        {
+        let fields = EscapedFields { is_shared: true };
+        if fields.format_fields(Writer::new(&mut text), event).is_ok() {
             daemon_admin::keep_warning(&text);
         }
     }
@@ -62,7 +94,8 @@ pub(crate) fn start(config: &Config) {
     let lines = fmt::layer().log_internal_errors(false);
     let result = match config.log_format {
         LogFormat::Text => {
-            let lines = lines.with_ansi(has_colours()).fmt_fields(EscapedFields);
+            let fields = EscapedFields { is_shared: false };
+            let lines = lines.with_ansi(has_colours()).fmt_fields(fields);
             registry.with(lines.with_writer(io::stderr)).try_init()
         }
         LogFormat::Json => {

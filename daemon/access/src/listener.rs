@@ -137,7 +137,7 @@ impl Listener {
             Err(reason) => {
                 let previous = lock(&self.tls).clone();
                 let tls = previous.map(|tls| tls.with_new_revocations(&self.config));
-                (tls, Err(reason))
+                (tls, Err(reason.to_string()))
             }
         };
         let before = self.revocations();

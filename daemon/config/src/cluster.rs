@@ -12,7 +12,7 @@ use crate::limits::{CLUSTER_SECRET_CHARS_MIN, SEEDS_MAX};
 use crate::listener::{ListenerConfig, ListenerProtocol};
 use crate::security::read_password;
 use crate::value::{RPC, broker_addresses};
-use crate::{Config, HostPort};
+use crate::{Config, ConfigError, HostPort, Position};
 
 /// The keys that mean nothing without `cluster.seeds`.
 const DEPENDENT_KEYS: [&str; 4] = [
@@ -90,7 +90,7 @@ impl ClusterConfig {
     ///
     /// # Errors
     /// One line for the operator, with the key and the file.
-    pub fn read_secret(&self) -> Result<ClusterSecrets, String> {
+    pub fn read_secret(&self) -> Result<ClusterSecrets, ConfigError> {
         let read = |key, file: Option<&Path>| file.map(|file| read_secret_file(key, file));
         let own = read("cluster.secret.file", self.secret_file.as_deref());
         let accepted = read(
@@ -152,8 +152,11 @@ fn with_renewed(configured: Option<String>) -> Vec<String> {
     accepted
 }
 
-fn read_secret_file(key: &str, file: &Path) -> Result<String, String> {
-    let refused = |reason| format!("{key}: {}: {reason}", crate::security::secret_path(file));
+fn read_secret_file(key: &str, file: &Path) -> Result<String, ConfigError> {
+    let refused = |reason: String| {
+        let shown = crate::security::secret_path(file);
+        Position::key(key).error(format!("{shown}: {reason}"))
+    };
     let secret = read_password(file).map_err(refused)?;
     let secret = secret.trim();
     if secret.chars().count() < CLUSTER_SECRET_CHARS_MIN {
@@ -345,7 +348,7 @@ mod tests {
                 "loopback",
             ),
         ] {
-            let error = loaded(&text).unwrap_err().0;
+            let error = loaded(&text).unwrap_err().to_string();
             assert!(error.starts_with(key) && error.contains(cause), "{error}");
         }
     }
@@ -362,6 +365,11 @@ mod tests {
             cluster.read_secret().map(|secrets| secrets.own)
         };
         assert_eq!(read("0123456789abcdef \r\n").unwrap(), "0123456789abcdef");
-        assert!(read("short\n").unwrap_err().contains("16 characters"));
+        assert!(
+            read("short\n")
+                .unwrap_err()
+                .to_string()
+                .contains("16 characters")
+        );
     }
 }

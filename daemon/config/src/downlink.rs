@@ -12,6 +12,7 @@ use mirror_policy::topic_names::TargetName;
 use super::key_types::{UNSET, set};
 use super::mirror::{Key, MirrorConfig, each};
 use super::value::{self, LogEnd, clean, expected, log_end};
+use crate::{ConfigError, Position};
 
 /// The downlink of a mirror as the operator wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +111,7 @@ pub fn topics_of(config: &MirrorConfig) -> Option<DownlinkTopics> {
 ///
 /// # Errors
 /// A topic that is named for both directions, or that two mirrors bring.
-pub(super) fn settle_directions(mirrors: &mut [MirrorConfig]) -> Result<(), String> {
+pub(super) fn settle_directions(mirrors: &mut [MirrorConfig]) -> Result<(), ConfigError> {
     let brought: Vec<(String, DownlinkTopics)> = mirrors
         .iter()
         .filter_map(|one| Some((one.name.clone(), topics_of(one)?)))
@@ -124,10 +125,11 @@ pub(super) fn settle_directions(mirrors: &mut [MirrorConfig]) -> Result<(), Stri
                 .filter(|(other, _)| *other != place);
             for (_, (other, theirs)) in others {
                 if theirs.centre_of(&local).is_some() {
-                    return Err(format!(
-                        "mirror.downlink.topics of mirror {name}: mirror {other} also writes to \
-                         {local}; give them different downlink.target values"
-                    ));
+                    let position = Position::mirror(name).with_key("downlink.topics");
+                    return Err(position.error(format!(
+                        "mirror {other} also writes to {local}; give them different \
+                         downlink.target values"
+                    )));
                 }
             }
         }
@@ -137,11 +139,10 @@ pub(super) fn settle_directions(mirrors: &mut [MirrorConfig]) -> Result<(), Stri
                 .iter()
                 .find(|topic| topics.centre_of(topic).is_some());
             if let Some(topic) = named.filter(|topic| !topic.contains('*')) {
-                return Err(format!(
-                    "mirror.topics of mirror {}: {topic} is written by the downlink of mirror \
-                     {name} and cannot be forwarded",
-                    one.name
-                ));
+                let position = Position::mirror(&one.name).with_key("topics");
+                return Err(position.error(format!(
+                    "{topic} is written by the downlink of mirror {name} and cannot be forwarded"
+                )));
             }
         }
     }
@@ -242,13 +243,17 @@ mod tests {
         let down = || config("down", &[("downlink.topics", &["commands*"])]);
         let up = config("up", &[("topics", &["commands.a"])]);
         assert_eq!(
-            settle_directions(&mut [up, down()]).unwrap_err(),
+            settle_directions(&mut [up, down()])
+                .unwrap_err()
+                .to_string(),
             "mirror.topics of mirror up: commands.a is written by the downlink of mirror down and \
              cannot be forwarded"
         );
         let second = config("second", &[("downlink.topics", &["commands.b"])]);
         assert_eq!(
-            settle_directions(&mut [down(), second]).unwrap_err(),
+            settle_directions(&mut [down(), second])
+                .unwrap_err()
+                .to_string(),
             "mirror.downlink.topics of mirror second: mirror down also writes to commands.b; give \
              them different downlink.target values"
         );

@@ -12,10 +12,9 @@ use std::ffi::OsString;
 use kafka_lite::order::StableSort;
 use kafka_lite::topic_config::broker_config;
 
-use super::ConfigError;
-use super::hint;
 use super::keys::{self, Key};
 use super::test_timeouts::DIVISOR_VARIABLE;
+use super::{ConfigError, Position, hint, place};
 
 /// Prefix of our variables.
 const VARIABLE_PREFIX: &str = "SLUICE_";
@@ -52,11 +51,10 @@ pub fn as_text(
             continue;
         };
         let value = value.into_string().or_else(|value| match key_of(&name) {
-            Some(key) => Err(ConfigError(format!(
-                "{} in variable {name}: expected UTF-8, got `{}`",
-                key.name,
-                value.display()
-            ))),
+            Some(key) => {
+                let position = Position::key(key.name).at(&place::variable(&name));
+                Err(position.error(format!("expected UTF-8, got `{}`", value.display())))
+            }
             None => Ok(value.to_string_lossy().into_owned()),
         })?;
         texts.push((name, value));

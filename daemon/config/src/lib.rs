@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod downlink;
 pub mod engine_plan;
 pub mod environment;
+mod error;
 pub mod fleet;
 pub mod former_keys;
 pub mod hint;
@@ -40,6 +41,7 @@ pub mod oauth;
 pub mod own_data;
 pub mod password_stores;
 pub mod passwords;
+pub mod place;
 pub mod plan;
 pub mod pool;
 pub mod profile;
@@ -76,6 +78,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_lite::topic_config::ConfigMap;
+
+pub use self::error::{ConfigError, Position};
 
 /// A host name or address, and a port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -277,15 +281,6 @@ pub enum WebSocketOrigins {
     /// All.
     Any,
 }
-
-/// A configuration that cannot be used: one line for the operator.
-///
-/// Three functions read its form. An apply finds the line of a table by a name such as `mirror hq`.
-/// [`redactor::cut_after_position`] cuts after the line number, and the check of the next start at
-/// the first colon or semicolon. So a value that may be a password must come after both.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct ConfigError(pub String);
 
 impl HostPort {
     /// Whether only this machine can reach it.

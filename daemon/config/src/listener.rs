@@ -13,7 +13,7 @@ use super::tables::Table;
 use super::tls::revocation;
 use super::tls::server::{self, ServerTls};
 use super::value::{self, listen_address, one_of, path};
-use super::{Config, HostPort};
+use super::{Config, ConfigError, HostPort, Position};
 
 type Key = KeyOf<ListenerConfig>;
 
@@ -275,12 +275,12 @@ impl ListenerConfig {
     ///
     /// # Errors
     /// One line that names the key and the file.
-    pub fn load_tls(&self) -> Result<Option<ServerTls>, String> {
+    pub fn load_tls(&self) -> Result<Option<ServerTls>, ConfigError> {
         let (Some(certificate), Some(key)) = (&self.certificate, &self.key) else {
             return Ok(None);
         };
         let loaded = server::load(self, certificate, key).map(Some);
-        loaded.map_err(|reason| format!("listener.{reason} (listener {})", self.name))
+        loaded.map_err(|error| error.in_table(Self::TABLE, &self.name))
     }
 }
 
@@ -304,7 +304,7 @@ pub(crate) fn keyed_listeners(config: &Config) -> impl Iterator<Item = (&'static
 /// Whether the listeners fit each other.
 ///
 /// Errors: the key whose value has to change.
-pub(super) fn check_listeners(config: &Config) -> Result<(), String> {
+pub(super) fn check_listeners(config: &Config) -> Result<(), ConfigError> {
     let rpc = config
         .cluster
         .iter()
@@ -320,10 +320,8 @@ pub(super) fn check_listeners(config: &Config) -> Result<(), String> {
             .iter()
             .find(|(_, one)| listen.port != 0 && collides(one))
         {
-            return Err(format!(
-                "{key}: port {} is already used by {other}",
-                listen.port
-            ));
+            let reason = format!("port {} is already used by {other}", listen.port);
+            return Err(Position::key(key).error(reason));
         }
         taken.push((key, listen));
     }

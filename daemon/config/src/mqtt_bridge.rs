@@ -23,7 +23,7 @@ use super::tables::Table;
 use super::tls_files::TlsFiles;
 use super::uplink_keys::{proxy_keys, tls_keys};
 use super::value::{self, LogEnd, duration, expected, list, path};
-use super::{Config, HostPort, machine_name};
+use super::{Config, ConfigError, HostPort, Position, machine_name};
 
 pub(super) type Key = KeyOf<BridgeConfig>;
 
@@ -294,15 +294,14 @@ impl Table for BridgeConfig {
 /// Whether the bridges fit each other and the gateway's own listener.
 ///
 /// Errors: the key and the bridge whose value has to change.
-pub(super) fn check_bridges(config: &Config) -> Result<(), String> {
+pub(super) fn check_bridges(config: &Config) -> Result<(), ConfigError> {
     for (place, bridge) in config.mqtt_bridges.iter().enumerate() {
         let (name, address) = (&bridge.name, &bridge.address);
         let own = config.mqtt_listen.as_ref();
         if own.is_some_and(|own| own.is_reached_by(address)) {
-            return Err(format!(
-                "mqtt.bridge.address of bridge {name}: {address} is this gateway's own \
-                 mqtt.listen; name the other broker"
-            ));
+            return Err(Position::bridge(name).with_key("address").error(format!(
+                "{address} is this gateway's own mqtt.listen; name the other broker"
+            )));
         }
         let client_id = bridge.client_identifier();
         let mut earlier = config.mqtt_bridges.iter().take(place);
@@ -310,11 +309,11 @@ pub(super) fn check_bridges(config: &Config) -> Result<(), String> {
             other.address.is_reached_by(address) && other.client_identifier() == client_id
         });
         if let Some(other) = same {
-            return Err(format!(
-                "mqtt.bridge.client.id of bridge {name}: bridge {} connects to {address} as \
-                 {client_id} too, so they would keep disconnecting each other",
+            return Err(Position::bridge(name).with_key("client.id").error(format!(
+                "bridge {} connects to {address} as {client_id} too, so they would keep \
+                 disconnecting each other",
                 other.name
-            ));
+            )));
         }
     }
     Ok(())
@@ -655,7 +654,7 @@ mod tests {
                 ..Config::default()
             };
             let refused = check_bridges(&config).err();
-            refused.map(|line| line.split(':').next().unwrap().to_owned())
+            refused.map(|error| error.position().to_string())
         };
         for (listen, address, is_own) in [
             ("127.0.0.1:1883", "mqtt://127.0.0.1", true),

@@ -3,9 +3,9 @@
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use mqtt_mapping::mapping::CATCH_ALL_TOPIC;
 
-use crate::Config;
 use crate::downlink::topics_of;
 use crate::value::{clean, expected};
+use crate::{Config, ConfigError, Position};
 
 /// Reads the value of the key.
 pub(crate) fn parse_topic(text: &str) -> Result<String, String> {
@@ -24,33 +24,37 @@ pub(crate) fn parse_topic(text: &str) -> Result<String, String> {
 }
 
 /// Checks the topic against the rules, the declared transforms and the downlinks.
-pub(crate) fn check_events_topic(config: &Config) -> Result<(), String> {
+pub(crate) fn check_events_topic(config: &Config) -> Result<(), ConfigError> {
     let Some(topic) = &config.mqtt_events_topic else {
         return Ok(());
     };
-    match other_writer(config, topic) {
-        Some(writer) => Err(format!(
-            "mqtt.events.topic: {writer} also writes to {topic}; give the events a topic of their \
-             own"
-        )),
-        None => Ok(()),
-    }
+    let Some((writer, table)) = other_writer(config, topic) else {
+        return Ok(());
+    };
+    let reason = format!("{writer} also writes to {topic}; give the events a topic of their own");
+    let place = table.and_then(|table| config.site_text.place_of(&table));
+    Err(Position::key("mqtt.events.topic")
+        .error(reason)
+        .followed_by(place))
 }
 
-fn other_writer(config: &Config, topic: &str) -> Option<String> {
+/// Its description, and its table if it has one.
+fn other_writer(config: &Config, topic: &str) -> Option<(String, Option<Position>)> {
     for rule in config.mqtt_rules.rules() {
         if rule.fixed_topic().as_deref() == Some(topic) {
-            return Some(format!("the rule `{}`", rule.route()));
+            return Some((format!("the rule `{}`", rule.route()), None));
         }
     }
     for definition in config.transforms.iter().map(|it| &it.definition) {
         if definition.output_topics.iter().any(|name| name == topic) {
-            return Some(format!("transform {}", definition.name));
+            let table = Position::transform(&definition.name);
+            return Some((table.to_string(), Some(table)));
         }
     }
     for mirror in &config.mirrors {
         if topics_of(mirror).is_some_and(|topics| topics.centre_of(topic).is_some()) {
-            return Some(format!("the downlink of mirror {}", mirror.name));
+            let table = Position::mirror(&mirror.name);
+            return Some((format!("the downlink of {table}"), Some(table)));
         }
     }
     None

@@ -10,7 +10,6 @@ use std::time::Duration;
 use health::text::printable;
 use kafka_lite::sasl::Credentials;
 
-use crate::HostPort;
 use crate::key_types::{UNSET, set, set_some};
 use crate::limits::{TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
 use crate::mirror::{Key, MirrorConfig};
@@ -20,6 +19,7 @@ use crate::security::required_password;
 use crate::tables::Table as _;
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, list, path};
+use crate::{ConfigError, HostPort, Position};
 
 /// Starts the keys of this module.
 const PREFIX: &str = "sasl.oauthbearer.";
@@ -149,23 +149,21 @@ impl OAuthConfig {
     }
 
     /// Reads `token.file`.
-    pub(crate) fn read_token(&self) -> Result<String, String> {
+    pub(crate) fn read_token(&self) -> Result<String, ConfigError> {
         let key = "sasl.oauthbearer.token.file";
         let file = self
             .token_file
             .as_ref()
-            .ok_or_else(|| format!("{key} is missing"))?;
+            .ok_or_else(|| Position::key(key).error_with_message(format!("{key} is missing")))?;
         let token = Some(required_password(key, file)?).filter(|text| is_token(text.trim()));
         token.ok_or_else(|| {
-            format!(
-                "{key} {}: the bearer token is empty or contains spaces",
-                file.display()
-            )
+            let reason = "the bearer token is empty or contains spaces";
+            ConfigError::in_file(key, file.display(), reason)
         })
     }
 
     /// Checks the files. A token file may be missing until whatever writes it has run.
-    pub(crate) fn load(&self, proxy: &ProxyConfig) -> Result<TokenSource, String> {
+    pub(crate) fn load(&self, proxy: &ProxyConfig) -> Result<TokenSource, ConfigError> {
         let has_tls = self.endpoint.as_ref().is_some_and(|one| one.has_tls);
         let route = match has_tls {
             true => Route::load(proxy, Some(&self.tls_files), &TLS_KEYS)?,
@@ -207,7 +205,7 @@ impl TokenSource {
             applied.map_err(|reason| format!("{PREFIX}{key}: {}", reason.unwrap_or_default()))?;
         }
         mirror.oauth.check(true)?;
-        mirror.oauth.load(&mirror.proxy)
+        Ok(mirror.oauth.load(&mirror.proxy)?)
     }
 
     /// Gets a token, and says after what time to get the next. `send` gets a token and its
@@ -243,7 +241,7 @@ impl TokenSource {
         Ok((Credentials::bearer(token, &self.config.extensions), refresh))
     }
 
-    fn secret(&self) -> Result<String, String> {
+    fn secret(&self) -> Result<String, ConfigError> {
         let Some(file) = &self.config.secret_file else {
             return Ok(String::new());
         };

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::HostPort;
 use crate::security::required_password;
+use crate::{ConfigError, HostPort};
 
 /// `proxy.*` of an uplink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl ProxyConfig {
         }
     }
 
-    pub(crate) fn load(&self) -> Result<Option<Proxy>, String> {
+    pub(crate) fn load(&self) -> Result<Option<Proxy>, ConfigError> {
         let read = |file: &PathBuf| required_password("proxy.password.file", file);
         let password = self.password_file.as_ref().map(read).transpose()?;
         let login = self.username.clone().zip(password);

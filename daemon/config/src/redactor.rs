@@ -4,9 +4,10 @@ use std::iter::once;
 use std::path::PathBuf;
 
 use crate::Config;
+use crate::place::up_to_line_number;
 use crate::security::read_password;
 
-const REDACTED: &str = "[redacted]";
+pub(crate) const REDACTED: &str = "[redacted]";
 
 /// Knows the passwords of the uplinks.
 #[derive(Default)]
@@ -49,9 +50,13 @@ impl Redactor {
         self.passwords.iter().fold(text.to_owned(), replace)
     }
 
-    /// Also cuts every configuration error after its position.
+    /// For the journal, which has only text. It also cuts each entry after a line number, where a
+    /// configuration error may quote a value.
     pub fn log(&self, log: &str) -> String {
-        let cut = |line: &str| cut_after_position(line) + "\n";
+        let cut = |entry: &str| match up_to_line_number(entry) {
+            Some(start) => format!("{start} {REDACTED}\n"),
+            None => format!("{entry}\n"),
+        };
         self.text(log).lines().map(cut).collect()
     }
 }
@@ -65,15 +70,4 @@ fn password_files(config: &Config) -> impl Iterator<Item = &PathBuf> {
             .chain(&bridge.proxy.password_file)
     });
     mirrors.chain(bridges)
-}
-
-/// Cuts a configuration error after its line number, where it may quote a value.
-pub fn cut_after_position(line: &str) -> String {
-    let Some((before, after)) = line.split_once(" line ") else {
-        return line.to_owned();
-    };
-    match after.split(|sign: char| !sign.is_ascii_digit()).next() {
-        Some(number) if !number.is_empty() => format!("{before} line {number} {REDACTED}"),
-        _ => line.to_owned(),
-    }
 }

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use mirror_state::schemas::SchemaOptions;
 
-use crate::HostPort;
 use crate::key_types::{UNSET, set_some};
 use crate::mirror::{Key, MirrorConfig, each, pattern};
 use crate::route::{Route, SSL_KEYS, TlsKeys};
 use crate::security::required_password;
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, path};
+use crate::{ConfigError, HostPort, Position};
 
 const TLS_KEYS: TlsKeys = [
     "schemas.ssl.ca.location",
@@ -135,9 +135,10 @@ impl RemoteRegistry {
     ///
     /// # Errors
     /// One line that names the key and the file.
-    pub fn load(mirror: &MirrorConfig) -> Result<Self, String> {
+    pub fn load(mirror: &MirrorConfig) -> Result<Self, ConfigError> {
         let config = &mirror.schemas;
-        let url = config.url.clone().ok_or("schemas.url is missing")?;
+        let missing = || Position::key("schemas.url").error_with_message("schemas.url is missing");
+        let url = config.url.clone().ok_or_else(missing)?;
         let (mut files, mut keys) = (config.tls_files.clone(), TLS_KEYS);
         // Files that it does not name are those of the brokers.
         let shared = mirror.tls_files.clone();

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use daemon_runtime::stream::refusal::ClientKeys;
 use rustls::ClientConfig;
 
-use crate::HostPort;
 use crate::proxy::{Proxy, ProxyConfig};
 use crate::security::client_tls;
 use crate::tls_files::TlsFiles;
+use crate::{ConfigError, HostPort};
 
 /// The keys of the authorities, the certificate and its private key, for error messages.
 pub type TlsKeys = [&'static str; 3];
@@ -40,7 +40,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    pub(crate) fn load(files: &TlsFiles, keys: &TlsKeys) -> Result<Self, String> {
+    pub(crate) fn load(files: &TlsFiles, keys: &TlsKeys) -> Result<Self, ConfigError> {
         let [authorities, certificate, _] = *keys;
         Ok(Self {
             config: Arc::new(client_tls(files, *keys)?),
@@ -62,7 +62,7 @@ impl Route {
         proxy: &ProxyConfig,
         tls: Option<&TlsFiles>,
         keys: &TlsKeys,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         Ok(Self {
             proxy: proxy.load()?,
             tls: tls.map(|files| Tls::load(files, keys)).transpose()?,

@@ -22,10 +22,11 @@ use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
 use crate::oauth::TokenSource;
 use crate::route::{Route, SSL_KEYS};
-use crate::text_file;
+use crate::site::BRIDGE;
 use crate::tls::validity::ServerVerifier;
 use crate::tls::{ciphers, identity, self_signed};
 use crate::tls_files::TlsFiles;
+use crate::{ConfigError, Position, text_file};
 
 /// What the files say.
 #[derive(Debug, Default)]
@@ -43,7 +44,7 @@ impl Security {
     ///
     /// # Errors
     /// One line that names the key and the file.
-    pub fn load(config: &MirrorConfig) -> Result<Self, String> {
+    pub fn load(config: &MirrorConfig) -> Result<Self, ConfigError> {
         let protocol = config.security_protocol;
         let tls = protocol.has_tls().then_some(&config.tls_files);
         Ok(Self {
@@ -73,8 +74,8 @@ impl BridgeSecurity {
     ///
     /// # Errors
     /// One line that names the key, the file and the bridge.
-    pub fn load(config: &BridgeConfig) -> Result<Self, String> {
-        let named = |reason| format!("mqtt.bridge.{reason} (bridge {})", config.name);
+    pub fn load(config: &BridgeConfig) -> Result<Self, ConfigError> {
+        let named = |error: ConfigError| error.in_table(BRIDGE, &config.name);
         let password = config
             .password_file
             .as_deref()
@@ -106,23 +107,29 @@ pub fn pending_login(config: &MirrorConfig) -> Result<Option<Login>, String> {
         .transpose()
 }
 
-fn login(config: &MirrorConfig) -> Result<Login, String> {
+fn login(config: &MirrorConfig) -> Result<Login, ConfigError> {
     let credentials = match config.sasl_mechanism {
         Some(Mechanism::OAuthBearer) => Credentials::bearer("", &[]),
         _ => password_credentials(config)?,
     };
+    let nonce_key = random_bytes()
+        .map_err(|message| Position::key("sasl.mechanism").error_with_message(message))?;
     Ok(Login {
         credentials,
-        nonce_key: random_bytes()?,
+        nonce_key,
     })
 }
 
-fn password_credentials(config: &MirrorConfig) -> Result<Credentials, String> {
-    let missing = || "sasl.mechanism, sasl.username or sasl.password.file is missing".to_owned();
+fn password_credentials(config: &MirrorConfig) -> Result<Credentials, ConfigError> {
+    let missing = || {
+        let message = "sasl.mechanism, sasl.username or sasl.password.file is missing";
+        Position::key("sasl.mechanism").error_with_message(message)
+    };
     let file = config.sasl_password_file.as_deref().ok_or_else(missing)?;
     let mechanism = config.sasl_mechanism.ok_or_else(missing)?;
     let username = config.sasl_username.as_deref().ok_or_else(missing)?;
-    let refused = |reason: &str| format!("sasl.password.file {}: {reason}", secret_path(file));
+    let refused =
+        |reason: &str| ConfigError::in_file("sasl.password.file", secret_path(file), reason);
     let password = required_password("sasl.password.file", file)?;
     Credentials::new(mechanism, username, &password).map_err(refused)
 }
@@ -131,7 +138,7 @@ fn password_credentials(config: &MirrorConfig) -> Result<Credentials, String> {
 ///
 /// # Errors
 /// One line that names the key and the file.
-pub fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
+pub fn tls(files: &TlsFiles) -> Result<ClientConfig, ConfigError> {
     client_tls(
         files,
         [
@@ -146,7 +153,7 @@ pub fn tls(files: &TlsFiles) -> Result<ClientConfig, String> {
 ///
 /// # Errors
 /// As there.
-pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, String> {
+pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, ConfigError> {
     let [authorities_name, certificate_name, key_name] = names;
     let mut trusted = match &files.authorities {
         Some(file) => certificates(authorities_name, file)?,
@@ -160,10 +167,10 @@ pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, St
     let provider = ciphers::provider();
     let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
         .build()
-        .map_err(|error| format!("{authorities_name}: {error}"))?;
+        .map_err(|error| Position::key(authorities_name).error(error))?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .map_err(|error| Position::key(authorities_name).error_with_message(error.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier {
             standard: verifier,
@@ -180,8 +187,8 @@ pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, St
 ///
 /// # Errors
 /// One line that names `key` and the file.
-pub fn private_key(key: &str, file: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let refused = |reason: &str| format!("{key} {}: {reason}", secret_path(file));
+pub fn private_key(key: &str, file: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
+    let refused = |reason: &str| ConfigError::in_file(key, secret_path(file), reason);
     let bytes = read_secret(file).map_err(|reason| refused(&reason))?;
     let pem = text_file::pem(&bytes).map_err(|reason| refused(&reason))?;
     if pem.contains("BEGIN ENCRYPTED") || pem.contains("DEK-Info:") {
@@ -196,22 +203,21 @@ pub fn private_key(key: &str, file: &Path) -> Result<PrivateKeyDer<'static>, Str
     })
 }
 
-pub(crate) fn authorities(key: &str, file: &Path) -> Result<RootCertStore, String> {
+pub(crate) fn authorities(key: &str, file: &Path) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(key, file)? {
         let added = roots.add(certificate);
-        added.map_err(|error| format!("{key} {}: {error}", file.display()))?;
+        added.map_err(|error| ConfigError::in_file(key, file.display(), error))?;
     }
     Ok(roots)
 }
 
-fn system_authorities(key: &str, all: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
+fn system_authorities(key: &str, all: &[CertificateDer<'_>]) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(all.iter().cloned());
     if roots.is_empty() {
-        return Err(format!(
-            "no CA certificates found on this system; set {key}"
-        ));
+        let message = format!("no CA certificates found on this system; set {key}");
+        return Err(Position::key(key).error_with_message(message));
     }
     Ok(roots)
 }
@@ -220,8 +226,8 @@ fn system_authorities(key: &str, all: &[CertificateDer<'_>]) -> Result<RootCertS
 ///
 /// # Errors
 /// One line that names `key` and the file.
-pub fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
+pub fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+    let refused = |reason: &str| ConfigError::in_file(key, file.display(), reason);
     let bytes = text_file::read_in_force(file, text_file::open, CERTIFICATE_FILE_BYTES_MAX);
     let pem = bytes.and_then(|bytes| text_file::pem(&bytes));
     let pem = pem.map_err(|reason| refused(&reason))?;
@@ -244,8 +250,8 @@ pub fn read_password(file: &Path) -> Result<String, String> {
 
 /// Reads the password of an uplink, which must not log in without one. A power cut can leave a file
 /// empty, or filled with zeros.
-pub(crate) fn required_password(key: &str, file: &Path) -> Result<String, String> {
-    let refused = |reason: &str| format!("{key} {}: {reason}", secret_path(file));
+pub(crate) fn required_password(key: &str, file: &Path) -> Result<String, ConfigError> {
+    let refused = |reason: &str| ConfigError::in_file(key, secret_path(file), reason);
     let password = read_password(file).map_err(|reason| refused(&reason))?;
     match password.bytes().all(|byte| byte == 0) {
         true => Err(refused("the file is empty")),
@@ -308,7 +314,7 @@ mod tests {
             ("sasl.username", "gateway"),
             ("sasl.password.file", path.to_str().unwrap()),
         ]);
-        let refusal = || Security::load(&config).unwrap_err();
+        let refusal = || Security::load(&config).unwrap_err().to_string();
         assert!(refusal().contains("No such file"));
         fs::write(&path, "secret\n").unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
@@ -331,7 +337,7 @@ mod tests {
         fs::write(&path, "nothing\n").unwrap();
         let place = path.to_str().unwrap();
         let config = config(&[("security.protocol", "SSL"), ("ssl.ca.location", place)]);
-        let error = Security::load(&config).unwrap_err();
+        let error = Security::load(&config).unwrap_err().to_string();
         let expected = format!("ssl.ca.location {place}: the file has no PEM certificate");
         assert_eq!(error, expected);
     }

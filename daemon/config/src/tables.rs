@@ -11,10 +11,10 @@ use kafka_lite::order::StableSort;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::ConfigError;
 use super::hint::{self, Hint};
 use super::key_types::{Change, KeyOf};
 use super::load::{Setting, flatten, line_of};
+use super::{ConfigError, Position, place};
 
 /// A kind of table.
 pub(super) trait Table: Default + 'static {
@@ -96,9 +96,8 @@ impl Source<'_> {
         let name = T::TABLE;
         let refused = || {
             let place = self.place(&found.span());
-            ConfigError(format!(
-                "{name} in {place}: write [[{name}]], with double brackets"
-            ))
+            let advice = format!("write [[{name}]], with double brackets");
+            Position::key(name).at(&place).error(advice)
         };
         let DeValue::Array(tables) = found.get_ref() else {
             return Err(refused());
@@ -110,16 +109,12 @@ impl Source<'_> {
             let one: T = self.read(keys, &table.span())?;
             let place = self.place(&table.span());
             if all.iter().any(|other| other.name() == one.name()) {
-                let twice = one.name();
-                return Err(ConfigError(format!(
-                    "{name}.name in {place}: duplicate name {twice}"
-                )));
+                let position = Position::key(format!("{name}.name")).at(&place);
+                return Err(position.error(format!("duplicate name {}", one.name())));
             }
             if all.len() >= T::COUNT_MAX {
-                let most = T::COUNT_MAX;
-                return Err(ConfigError(format!(
-                    "{name} in {place}: at most {most} are allowed"
-                )));
+                let reason = format!("at most {} are allowed", T::COUNT_MAX);
+                return Err(Position::key(name).at(&place).error(reason));
             }
             let mut found = Vec::new();
             flatten(&format!("{name}[{}]", one.name()), keys, &mut found);
@@ -149,21 +144,25 @@ impl Source<'_> {
                 )),
             };
             let first = values.as_deref().and_then(<[String]>::first);
-            applied.map_err(|reason| {
-                ConfigError(match reason {
-                    Some(reason) => format!("{}.{key} in {place}: {reason}", T::TABLE),
-                    None => unknown::<T>(&key, first.map(String::as_str), &place),
-                })
+            applied.map_err(|reason| match reason {
+                Some(reason) => Position::key(format!("{}.{key}", T::TABLE))
+                    .at(&place)
+                    .error(reason),
+                None => unknown::<T>(&key, first.map(String::as_str), &place),
             })?;
         }
-        let checked = one.check();
-        checked.map_err(|reason| ConfigError(format!("{reason} in {}", self.place(span))))?;
+        one.check().map_err(|reason| {
+            let place = self.place(span);
+            Position::key(T::TABLE)
+                .at(&place)
+                .error_with_message(format!("{reason} in {place}"))
+        })?;
         Ok(one)
     }
 
     pub(super) fn place(&self, span: &Range<usize>) -> String {
         match self.origin {
-            Origin::File(name) => format!("file {name} line {}", line_of(self.text, span)),
+            Origin::File(name) => place::file_line(name, line_of(self.text, span)),
             Origin::Key(place) => place.to_owned(),
         }
     }
@@ -185,7 +184,7 @@ pub(super) fn find<'a, 'de>(
     Some(found)
 }
 
-fn unknown<T: Table>(name: &str, value: Option<&str>, place: &str) -> String {
+fn unknown<T: Table>(name: &str, value: Option<&str>, place: &str) -> ConfigError {
     let table = T::TABLE;
     // `mirror.topics` inside `[[mirror]]` repeats the table's name.
     let advice = name
@@ -203,5 +202,7 @@ fn unknown<T: Table>(name: &str, value: Option<&str>, place: &str) -> String {
         });
     let advice =
         advice.unwrap_or_else(|| format!("`sluice start --help` lists all keys of a {}", T::NOUN));
-    format!("unknown key `{table}.{name}` in {place}; {advice}")
+    Position::unknown_key(format!("{table}.{name}"))
+        .at(place)
+        .error(advice)
 }

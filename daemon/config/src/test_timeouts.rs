@@ -5,7 +5,7 @@
 
 use std::num::NonZeroU32;
 
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, Position, place};
 
 /// The variable that holds the divisor.
 pub const DIVISOR_VARIABLE: &str = "SLUICE_TEST_TIMEOUT_DIVISOR";
@@ -20,9 +20,11 @@ pub(super) fn divisor(variables: &[(String, String)]) -> Result<Option<NonZeroU3
     };
     match text.parse::<NonZeroU32>() {
         Ok(divisor) if divisor.get() <= DIVISOR_MAX => Ok(Some(divisor)),
-        _ => Err(ConfigError(format!(
-            "variable {DIVISOR_VARIABLE}: a number from 1 to {DIVISOR_MAX} is expected, not `{text}`"
-        ))),
+        _ => Err(
+            Position::text(place::variable(DIVISOR_VARIABLE)).error(format!(
+                "a number from 1 to {DIVISOR_MAX} is expected, not `{text}`"
+            )),
+        ),
     }
 }
 

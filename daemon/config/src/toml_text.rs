@@ -25,8 +25,7 @@ pub(super) fn valid_toml(bytes: &[u8]) -> Result<String, (usize, String)> {
     let table = DeTable::parse(&text).map_err(|error| {
         let number = error.span().map_or(1, |span| line_of(&text, &span));
         let line = text.lines().nth(number - 1).unwrap_or_default();
-        // The parser has no type for this error.
-        let is_duplicate = error.message().contains("duplicate key");
+        let is_duplicate = is_duplicate_key(&error);
         let name_only = || {
             let key = text.get(error.span()?)?;
             Some(format!(
@@ -97,6 +96,11 @@ fn repair(line: &str) -> String {
         }
         _ => line,
     }
+}
+
+/// The parser has no type for this error.
+fn is_duplicate_key(error: &toml::de::Error) -> bool {
+    error.message().contains("duplicate key")
 }
 
 /// What is wrong with a line that is not TOML. Its value is not repeated: it may be a password.

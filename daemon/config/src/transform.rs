@@ -15,7 +15,7 @@ use super::key_types::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::remote_cause::MODULE_NOT_STORED;
 use super::tables::Table;
 use super::value::{clean, list, milliseconds, path, size};
-use super::{Config, text_file};
+use super::{Config, ConfigError, Position, text_file};
 
 type Key = KeyOf<TransformConfig>;
 
@@ -213,12 +213,12 @@ pub fn pool_of(memory_bytes: u64) -> Arc<MemoryPool> {
 }
 
 /// Checks the declared transforms against each other and against the mirrors.
-pub(super) fn check_declared(config: &Config) -> Result<(), String> {
+pub(super) fn check_declared(config: &Config) -> Result<(), ConfigError> {
     let all = config.transforms.iter().map(|one| &one.definition);
     for definition in all.clone() {
         let checked = definition.check_among(all.clone());
         let checked = checked.and_then(|()| check_mirror(config, definition));
-        checked.map_err(|reason| format!("transform {}: {reason}", definition.name))?;
+        checked.map_err(|reason| Position::transform(&definition.name).error(reason))?;
     }
     Ok(())
 }
@@ -345,7 +345,7 @@ pub fn try_module(bytes: &[u8], definition: &Definition) -> Result<(), String> {
 ///
 /// # Errors
 /// One line that names the transform.
-pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), String> {
+pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), ConfigError> {
     let mut sizes = Vec::new();
     for TransformConfig {
         file,
@@ -358,11 +358,15 @@ pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), String> {
             sizes.push((definition, 0));
             continue;
         }
-        let refused = |reason| format!("transform.file: {reason} (transform {})", definition.name);
+        let refused = |reason: String| {
+            let error = Position::key("file").error(reason);
+            error.in_table(TransformConfig::TABLE, &definition.name)
+        };
         let bytes = read_module(file).map_err(refused)?;
         let started = try_module(&bytes, definition);
         started.map_err(|reason| refused(format!("{}: {reason}", file.display())))?;
         sizes.push((definition, bytes.len()));
     }
-    check_memory(&pool_of(memory_bytes), sizes.into_iter())
+    let checked = check_memory(&pool_of(memory_bytes), sizes.into_iter());
+    checked.map_err(|message| Position::key("memory").error_with_message(message))
 }

@@ -2,13 +2,14 @@
 //!
 //! Invariant         a file that cannot be used stops only its own part, and never the start.
 
-use crate::Config;
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
 use crate::registry::RemoteRegistry;
 use crate::security::{BridgeSecurity, Security};
+use crate::site::MIRROR;
 use crate::tier::TierConfig;
 use crate::tls::file_set::FileSet;
+use crate::{Config, ConfigError, Position};
 
 /// A part whose files are needed together.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Uplink {
     ///
     /// # Errors
     /// The first error of [`Self::check`].
-    pub fn check_all(config: &Config) -> Result<(), String> {
+    pub fn check_all(config: &Config) -> Result<(), ConfigError> {
         let all = Self::all(config).into_iter();
         all.filter(|one| !matches!(one, Self::Token(_)))
             .try_for_each(|one| one.check())
@@ -70,15 +71,18 @@ impl Uplink {
     ///
     /// # Errors
     /// One line that names the key and the file.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), ConfigError> {
         let (mirror, result) = match self {
             Self::Mirror(mirror) => (mirror, Security::load(mirror).map(drop)),
             Self::Token(mirror) => (mirror, mirror.oauth.read_token().map(drop)),
             Self::Registry(mirror) => (mirror, RemoteRegistry::load(mirror).map(drop)),
             Self::Bridge(bridge) => return BridgeSecurity::load(bridge).map(drop),
-            Self::Bucket(tier) => return tier.check_files(),
+            Self::Bucket(tier) => {
+                let refused = |message: String| Position::key("tier").error_with_message(message);
+                return tier.check_files().map_err(refused);
+            }
         };
-        result.map_err(|reason| format!("mirror.{reason} (mirror {})", mirror.name))
+        result.map_err(|error| error.in_table(MIRROR, &mirror.name))
     }
 
     /// Its files. Those that a registry shares with its mirror are listed for the mirror.

@@ -46,7 +46,7 @@ impl KeyArguments {
 
 /// Reads a private key. `flag` names it in an error.
 pub(super) fn load(flag: &str, file: &Path) -> Result<SigningKey, CommandError> {
-    let key = private_key(flag, file).map_err(CommandError::Usage)?;
+    let key = private_key(flag, file).map_err(|error| CommandError::Usage(error.into()))?;
     SigningKey::from_pkcs8(key.secret_der()).ok_or_else(|| {
         CommandError::Usage(format!(
             "{flag} {}: not an Ed25519 key; make one with `sluice fleet key`",

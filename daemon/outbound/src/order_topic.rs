@@ -359,7 +359,8 @@ impl OrderTopic {
     }
 
     fn security(&self) -> Result<Security, Problem> {
-        Security::load(&self.mirror).map_err(|line| Problem::new(line, "correct the file"))
+        Security::load(&self.mirror)
+            .map_err(|error| Problem::new(error.to_string(), "correct the file"))
     }
 
     fn open(&self, address: &HostPort, security: &Security) -> Result<Connection, Problem> {

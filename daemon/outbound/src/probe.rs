@@ -24,7 +24,7 @@ pub fn probe(uplink: &Uplink) -> Result<(), String> {
     match uplink.clone() {
         Uplink::Mirror(mirror) => probe_brokers(&mirror, None, deadline),
         Uplink::Registry(mirror) => first_success([move || probe_registry(&mirror)], deadline),
-        Uplink::Token(_) | Uplink::Bridge(_) | Uplink::Bucket(_) => uplink.check(),
+        Uplink::Token(_) | Uplink::Bridge(_) | Uplink::Bucket(_) => Ok(uplink.check()?),
     }
 }
 

@@ -139,7 +139,9 @@ impl Watch {
     async fn load(&mut self, admin: &Admin) {
         match &self.owner {
             // It reads its files when it starts, and a reload would discard its bearer token.
-            Owner::Uplink(mirror @ Uplink::Mirror(_)) => self.record(mirror.check()),
+            Owner::Uplink(mirror @ Uplink::Mirror(_)) => {
+                self.record(mirror.check().map_err(String::from))
+            }
             // The files of a listener were read when it was bound, which may be long ago.
             Owner::Listener(_) | Owner::Uplink(_) => self.reload(admin).await,
         }

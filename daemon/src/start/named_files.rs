@@ -17,7 +17,7 @@ use std::thread;
 use daemon_config::cluster::ClusterConfig;
 use daemon_config::listener::ListenerConfig;
 use daemon_config::transform::{TransformConfig, check_modules};
-use daemon_config::{Config, passwords};
+use daemon_config::{Config, ConfigError, Position, passwords};
 use daemon_node::peers::{Endpoint, Resolver};
 use daemon_runtime::data_directory::{SettingsEntries, read_settings, write_settings};
 use tracing::{info, warn};
@@ -87,11 +87,11 @@ impl<'a> Part<'a> {
     }
 
     /// Checks its files, and if they fail removes the part from `needed`.
-    fn check(self, needed: &mut Config) -> Result<(), String> {
+    fn check(self, needed: &mut Config) -> Result<(), ConfigError> {
         match self {
             Self::Passwords(file) => passwords::read(file).map(drop).map_err(|reason| {
                 needed.mqtt_password_file = None;
-                format!("mqtt.password.file: {reason}")
+                Position::key("mqtt.password.file").error(reason)
             }),
             Self::Secrets(cluster) => cluster.read_secret().map(drop).inspect_err(|_| {
                 needed.cluster = None;
@@ -116,7 +116,7 @@ impl<'a> Part<'a> {
 /// Checks the named files, and returns the faults that do not stop the start.
 ///
 /// Errors: one line about a file that the node has not run with.
-pub(super) fn check(config: &Config, resolver: &Resolver) -> Result<Vec<Fault>, String> {
+pub(super) fn check(config: &Config, resolver: &Resolver) -> Result<Vec<Fault>, ConfigError> {
     if check_named_files(config).is_ok() {
         return Ok(Vec::new());
     }
@@ -130,8 +130,9 @@ pub(super) fn check(config: &Config, resolver: &Resolver) -> Result<Vec<Fault>, 
     for part in Part::all(config) {
         let has_run = stored.contains_key(&part.entry_name())
             || matches!(part, Part::Listener(listener) if has_served(listener));
-        if has_run && let Err(reason) = part.check(&mut needed) {
+        if has_run && let Err(error) = part.check(&mut needed) {
             let place = (!matches!(part, Part::Listener(_))).then(|| part.place());
+            let reason = error.to_string();
             faults.push(Fault { place, reason });
         }
     }

@@ -8,7 +8,7 @@ use daemon_config::check::check_memory;
 use daemon_config::load::Flags;
 use daemon_config::passwords::{Stamp, stamp};
 use daemon_config::tls::file_set::FileSet;
-use daemon_config::{Config, environment, last_run};
+use daemon_config::{Config, ConfigError, Position, environment, last_run};
 use daemon_node::peers::Resolver;
 use daemon_runtime::data_directory::inspect;
 use daemon_runtime::lock::lock;
@@ -26,7 +26,7 @@ pub(super) struct NextStart {
     /// The configuration came from a pipe, which cannot be read again.
     is_piped: bool,
     /// The last check of the named files. It compiles modules, so it runs only after a change.
-    checked: Mutex<(Inputs, Result<Vec<Fault>, String>)>,
+    checked: Mutex<(Inputs, Result<Vec<Fault>, Position>)>,
 }
 
 impl NextStart {
@@ -49,22 +49,20 @@ impl NextStart {
         };
         match checked {
             Ok(damaged) => (!damaged.is_empty()).then_some(StartProblem::Damaged(damaged)),
-            Err(error) => {
-                let place = error.split(": ").next()?.split("; ").next()?;
-                Some(StartProblem::Refused(place.to_owned()))
-            }
+            Err(position) => Some(StartProblem::Refused(position.to_string())),
         }
     }
 
     /// Returns the damaged files.
-    fn check(&self) -> Result<Vec<String>, String> {
+    fn check(&self) -> Result<Vec<String>, Position> {
         let variables = environment::as_text(std::env::vars_os());
         let loaded = variables.and_then(|all| last_run::load(&self.flags, &all));
-        let loaded = loaded.map_err(|error| error.to_string())?;
+        let loaded = loaded.map_err(ConfigError::into_position)?;
         let config = loaded.config;
         if config != self.running {
             let (memory_bytes, shards) = choose_memory_and_shards(&config);
-            check_memory(&config, memory_bytes, shards).map_err(|fault| fault.key)?;
+            check_memory(&config, memory_bytes, shards)
+                .map_err(|fault| Position::key(fault.key))?;
             self.check_addresses(&config)?;
             self.check_directory(&config)?;
         }
@@ -73,18 +71,18 @@ impl NextStart {
         Ok(damaged)
     }
 
-    fn check_files(&self, config: Config) -> Result<Vec<String>, String> {
+    fn check_files(&self, config: Config) -> Result<Vec<String>, Position> {
         let (inputs, mut checked) = (inputs(config), lock(&self.checked));
         if checked.0 != inputs {
             let result = named_files::check(&inputs.0, &Resolver::load(&inputs.0.data_dir));
-            *checked = (inputs, result);
+            *checked = (inputs, result.map_err(ConfigError::into_position));
         }
         let faults = checked.1.clone()?.into_iter();
         Ok(faults.filter_map(|fault| fault.place).collect())
     }
 
     /// Binds each new address for a moment. Names are left out, since a lookup may take minutes.
-    fn check_addresses(&self, config: &Config) -> Result<(), String> {
+    fn check_addresses(&self, config: &Config) -> Result<(), Position> {
         let held = || self.running.listen_addresses().map(|(_, address)| address);
         for (key, address) in config.listen_addresses() {
             if let Ok(host) = address.host.parse::<IpAddr>()
@@ -92,17 +90,19 @@ impl NextStart {
             {
                 let is_own_port = held().any(|one| one.port == address.port);
                 let port = if is_own_port { 0 } else { address.port };
-                drop(TcpListener::bind((host, port)).map_err(|_| key)?);
+                drop(TcpListener::bind((host, port)).map_err(|_| Position::key(key))?);
             }
         }
         Ok(())
     }
 
-    fn check_directory(&self, config: &Config) -> Result<(), String> {
+    fn check_directory(&self, config: &Config) -> Result<(), Position> {
         let owner = |one: &Config| (one.data_dir.clone(), one.node_id, one.cluster.is_some());
         let is_changed = owner(config) != owner(&self.running);
         match is_changed && inspect(&config.data_dir, config.directory_owner()).is_err() {
-            true => Err("data.dir does not fit node.id or cluster.seeds".to_owned()),
+            true => Err(Position::text(
+                "data.dir does not fit node.id or cluster.seeds",
+            )),
             false => Ok(()),
         }
     }

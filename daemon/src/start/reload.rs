@@ -3,6 +3,7 @@
 //! Each item is reloaded on its own. One that cannot be read keeps its old value, and the log and
 //! the status line say why. Only connections whose credentials have ended are closed.
 
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -17,7 +18,7 @@ use daemon_config::new_mirror;
 use daemon_config::security::Security;
 use daemon_config::uplink::Uplink;
 use daemon_config::warnings::ignored_files;
-use daemon_config::{Config, environment, ineffective, last_run, passwords};
+use daemon_config::{Config, ConfigError, environment, ineffective, last_run, passwords};
 use daemon_mirror::MirrorService;
 use daemon_mqtt::MqttService;
 use daemon_node::shard::Shard;
@@ -31,6 +32,53 @@ use super::site_settings::SiteSettings;
 use super::{named_files, wait_for_signal};
 use crate::log;
 use crate::service_manager::{self, StatusLine};
+
+const FAILED: &str = "reload failed; the previous value stays in force";
+
+/// Why an item of a reload keeps its old value.
+#[derive(Debug)]
+pub(super) enum ReloadError {
+    /// The configuration does not load.
+    Invalid(ConfigError),
+    /// Any other cause, in the words that `sluice site apply` also sends to other machines.
+    Other(String),
+}
+
+impl From<ConfigError> for ReloadError {
+    fn from(error: ConfigError) -> Self {
+        Self::Invalid(error)
+    }
+}
+
+impl From<String> for ReloadError {
+    fn from(reason: String) -> Self {
+        Self::Other(reason)
+    }
+}
+
+impl ReloadError {
+    fn log(&self) {
+        match self {
+            // By its type, `crate::log` keeps the message out of `GET /log`.
+            Self::Invalid(error) => error!(reason = error as &dyn Error, "{FAILED}"),
+            Self::Other(reason) => error!(reason, "{FAILED}"),
+        }
+    }
+
+    fn for_this_machine(self) -> String {
+        match self {
+            Self::Invalid(error) => error.to_string(),
+            Self::Other(reason) => reason,
+        }
+    }
+
+    fn for_other_machines(self) -> String {
+        match self {
+            Self::Invalid(error) => error.redacted(),
+            Self::Other(reason) => reason,
+        }
+    }
+}
 
 /// The sources of the node's configuration.
 pub(super) struct ConfigFiles {
@@ -62,20 +110,18 @@ impl ConfigFiles {
     }
 
     /// What they say now; `None` if the configuration came from a pipe, which is empty by now.
-    pub(super) fn load(&self) -> Result<Option<(Config, Vec<Setting>)>, String> {
+    pub(super) fn load(&self) -> Result<Option<(Config, Vec<Setting>)>, ReloadError> {
         if self.is_piped {
             return Ok(None);
         }
-        let variables = environment::as_text(std::env::vars_os());
-        let variables = variables.map_err(|error| error.to_string())?;
-        let loaded = load::load_with_settings(&self.flags, variables.iter().cloned());
-        let loaded = loaded.map_err(|error| error.to_string())?;
+        let variables = environment::as_text(std::env::vars_os())?;
+        let loaded = load::load_with_settings(&self.flags, variables.iter().cloned())?;
         let of_start = last_run::load(&self.flags, &variables).ok();
         match of_start.as_ref().and_then(|start| start.damaged.first()) {
-            Some(file) => Err(format!(
+            Some(file) => Err(ReloadError::Other(format!(
                 "file {} is damaged; restore or delete it",
                 file.display()
-            )),
+            ))),
             None => Ok(Some(loaded)),
         }
     }
@@ -94,19 +140,18 @@ impl Reloader {
         while wait_for_signal(&hang_up).await.is_ok() {
             service_manager::reloading();
             let errors = self.reload().await;
-            for reason in &errors {
-                error!(reason, "reload failed; the previous value stays in force");
-            }
+            errors.iter().for_each(ReloadError::log);
             if errors.is_empty() {
                 info!("reloaded passwords, certificates and the log level, and the site settings");
             }
-            status.reloaded(errors.into_iter().next());
+            status.reloaded(errors.into_iter().next().map(ReloadError::for_this_machine));
         }
     }
 
-    async fn reload(&self) -> Vec<String> {
+    async fn reload(&self) -> Vec<ReloadError> {
         let mut errors = Vec::from_iter(self.reload_files().await.err());
-        errors.extend(self.reload_named_files().await);
+        let of_named_files = self.reload_named_files().await;
+        errors.extend(of_named_files.into_iter().map(ReloadError::Other));
         errors
     }
 
@@ -125,7 +170,7 @@ impl Reloader {
         results.into_iter().filter_map(Result::err).collect()
     }
 
-    async fn reload_files(&self) -> Result<(), String> {
+    async fn reload_files(&self) -> Result<(), ReloadError> {
         let Some((config, settings)) = self.site.files.load()? else {
             return Ok(());
         };
@@ -200,7 +245,7 @@ impl OwnFiles for Reloader {
             let reloaded = self.reload_files().await;
             // An error may also be about an unrelated edit that applied settings override.
             if Arc::ptr_eq(&before, &self.site.own().await) {
-                return reloaded;
+                return reloaded.map_err(ReloadError::for_other_machines);
             }
             // The watch of the files reports and retries each that fails.
             drop(self.reload_named_files().await);
@@ -244,7 +289,7 @@ pub(super) async fn reload_uplink(
                 .filter(|one| one.status().name == config.name);
             named.try_for_each(|bridge| bridge.reload())
         }
-        Uplink::Token(_) | Uplink::Registry(_) | Uplink::Bucket(_) => uplink.check(),
+        Uplink::Token(_) | Uplink::Registry(_) | Uplink::Bucket(_) => Ok(uplink.check()?),
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
 use super::file_watch::FileWatch;
-use super::reload::ConfigFiles;
+use super::reload::{ConfigFiles, ReloadError};
 use super::rollback_guard::RollbackGuard;
 use super::site_checks::{self, Checked, blocking};
 
@@ -248,7 +248,7 @@ impl SiteSettings {
     }
 
     /// What the node's files say now.
-    fn own_settings(&self, state: &State) -> Result<Arc<Config>, String> {
+    fn own_settings(&self, state: &State) -> Result<Arc<Config>, ReloadError> {
         let loaded = self.files.load()?;
         Ok(loaded.map_or_else(|| Arc::clone(&state.own), |(config, _)| Arc::new(config)))
     }

@@ -28,6 +28,7 @@ use super::{
     DEPLOYMENTS, PAUSED, chains, deployments, memory, progress, registry, routes, status, store,
     writer,
 };
+use daemon_config::Position;
 
 /// The first line of a request to deploy.
 #[derive(Debug, Deserialize)]
@@ -184,7 +185,10 @@ pub fn check_settings(shard: &Shard, next: &daemon_config::Config) -> Result<Vec
             .definition
             .check_among(all.values().map(|one| &one.definition))
             .and_then(|()| check_members(shard, &added.definition));
-        checked.map_err(|reason| next.site_text.locate(format!("transform {name}: {reason}")))?;
+        checked.map_err(|reason| {
+            next.site_text
+                .locate(Position::transform(name).error(reason))
+        })?;
         warnings.extend(duplicate_warning(&proposed, name));
         warnings.extend(added_warnings(&catalog, &added.definition));
     }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use daemon_config::Config;
 use daemon_config::bundle::renewal::{check, omitted};
 use daemon_config::bundle::{self, installed_files, overlay, store};
-use daemon_config::redactor::cut_after_position;
 use daemon_config::site::edits::login_fingerprint;
 use daemon_runtime::lock::lock;
 use daemon_site::ledger;
@@ -35,7 +34,8 @@ pub trait OwnFiles: Send + Sync {
     /// Their settings, as last loaded.
     fn loaded(&self) -> BoxFuture<'_, Arc<Config>>;
 
-    /// Reloads them and the files that they name. After an error, nothing has changed.
+    /// Reloads them and the files that they name. After an error, nothing has changed. The error
+    /// goes to the centre, so it has only the position of a mistake in them.
     fn reload_renewed(&self) -> BoxFuture<'_, Result<(), String>>;
 
     /// Discards the messages that the bridges have read ahead under these settings.
@@ -235,10 +235,7 @@ impl Renewer {
         } else {
             overlay::set(&self.state);
         }
-        reloaded.map_err(|reason| {
-            let place = cut_after_position(&reason);
-            format!("the gateway cannot reload its configuration: {place}")
-        })
+        reloaded.map_err(|reason| format!("the gateway cannot reload its configuration: {reason}"))
     }
 
     /// The result of an order whose bundle the node has.

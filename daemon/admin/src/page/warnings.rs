@@ -8,7 +8,7 @@ use admin_api::log::{Line, Log};
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use daemon_config::redactor::{Redactor, cut_after_position};
+use daemon_config::redactor::Redactor;
 use daemon_node::shard::Shard;
 use daemon_runtime::lock::lock;
 use kafka_lite::order::StableSort;
@@ -27,9 +27,8 @@ use crate::mirrors::{axum_json, failed};
 /// The time and the text of each, the oldest first.
 static WARNINGS: Mutex<VecDeque<(i64, String)>> = Mutex::new(VecDeque::new());
 
-/// Keeps a line of the log in place of the oldest.
+/// Keeps a line of the log in place of the oldest. Other machines will read it.
 pub fn keep_warning(text: &str) {
-    let text = cut_after_position(text);
     let text = text.chars().take(WARNING_CHARACTERS_MAX).collect();
     let mut warnings = lock(&WARNINGS);
     if warnings.len() == WARNINGS_MAX {

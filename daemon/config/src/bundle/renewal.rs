@@ -24,7 +24,6 @@ use crate::former_keys::contents_with_current_names;
 use crate::limits::CLUSTER_SECRET_CHARS_MIN;
 use crate::load::{Flags, Setting, parse_contents};
 use crate::mirror::MirrorConfig;
-use crate::redactor::cut_after_position;
 use crate::security::{Security, authorities, certificates};
 use crate::site::confine;
 use crate::tls::ciphers;
@@ -132,7 +131,7 @@ fn load(bundle: &Bundle) -> Result<(Config, Vec<Setting>), String> {
     }
     let loaded = parse_contents(&Flags::default(), &files, &[]);
     loaded.map_err(|error| {
-        let place = cut_after_position(&error.0);
+        let place = error.redacted();
         format!("it does not fit the other files in {DIRECTORY}: {place}")
     })
 }

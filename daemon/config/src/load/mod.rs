@@ -27,7 +27,7 @@ use super::listener::ListenerConfig;
 use super::site::TEXT_BYTES_MAX;
 use super::tables::Table as _;
 use super::toml_text::valid_toml;
-use super::{Config, ConfigError, test_timeouts, text_file};
+use super::{Config, ConfigError, Position, place, test_timeouts, text_file};
 
 /// The file that is read when it exists and none is named.
 pub const DEFAULT_FILE: &str = "/etc/sluice/sluice.toml";
@@ -164,7 +164,7 @@ pub(crate) fn parse_contents(
     values.add_environment(variables.iter().cloned());
     for (name, value) in &flags.values {
         if let Some(key) = find(name) {
-            values.add(key, value.clone(), format!("flag --{}", key.flag()));
+            values.add(key, value.clone(), place::flag(key.flag()));
         }
     }
     values.expand_mirror_to()?;
@@ -254,7 +254,7 @@ pub fn overridden_values(
 pub fn read_site(name: &str, source: impl io::Read) -> Result<String, String> {
     let bytes = text_file::read_bytes(source, TEXT_BYTES_MAX as u64);
     let bytes = bytes.map_err(|reason| format!("{name}: {reason}"))?;
-    text_of(Path::new(name), &bytes).map_err(|error| error.0)
+    text_of(Path::new(name), &bytes).map_err(String::from)
 }
 
 /// Parses a file that holds only site settings. The other fields of the result are empty; see
@@ -271,16 +271,15 @@ pub fn parse_site(name: &str, bytes: &[u8]) -> Result<Config, String> {
         key == ListenerConfig::TABLE || find(key).is_some_and(|key| !key.is_of_site())
     });
     if let Some((key, _, span)) = of_node.min_by_key(|(_, _, span)| span.start) {
+        let place = place::file_line(name, line_of(&text, span));
         return Err(format!(
-            "{key} in file {name} line {}: not a site setting; set it in each node's configuration",
-            line_of(&text, span)
+            "{key} in {place}: not a site setting; set it in each node's configuration"
         ));
     }
     let (mut values, mut config) = (Values::default(), Config::default());
     let added = values.add_text(Path::new(name), &text);
     let rules = keys::of_site();
-    let applied = added.and_then(|()| values.apply_keys(rules, &mut config));
-    applied.map_err(|error| error.0)?;
+    added.and_then(|()| values.apply_keys(rules, &mut config))?;
     Ok(Config {
         mirrors: values.mirrors,
         mqtt_bridges: values.bridges,
@@ -311,7 +310,7 @@ pub fn default_files(main: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     if !is_there(&directory)? {
         return Ok(files);
     }
-    let cannot = |error: io::Error| ConfigError(format!("{}: {error}", directory.display()));
+    let cannot = |error: io::Error| Position::unreadable(&directory).error(error);
     let mut parts = Vec::new();
     for entry in fs::read_dir(&directory).map_err(cannot)? {
         let path = entry.map_err(cannot)?.path();
@@ -329,7 +328,7 @@ pub fn default_files(main: &Path) -> Result<Vec<PathBuf>, ConfigError> {
 
 fn is_there(path: &Path) -> Result<bool, ConfigError> {
     let there = path.try_exists();
-    there.map_err(|error| ConfigError(format!("{}: {error}", path.display())))
+    there.map_err(|error| Position::unreadable(path).error(error))
 }
 
 /// The text of a file as valid TOML.
@@ -339,13 +338,13 @@ pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
 
 pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, ConfigError> {
     let bytes = text_file::open(file).and_then(|file| text_file::read_bytes(file, FILE_BYTES_MAX));
-    bytes.map_err(|reason| ConfigError(format!("{}: {reason}", file.display())))
+    bytes.map_err(|reason| Position::unreadable(file).error(reason))
 }
 
 fn text_of(file: &Path, bytes: &[u8]) -> Result<String, ConfigError> {
     let name = file.display();
     valid_toml(bytes)
-        .map_err(|(line, cause)| ConfigError(format!("file {name} line {line}: {cause}")))
+        .map_err(|(line, cause)| Position::text(place::file_line(name, line)).error(cause))
 }
 
 /// Full name, values (`None` for what is neither a value nor an array of values), and position.

@@ -60,7 +60,7 @@ fn errors_name_the_key_the_file_and_the_line() {
     assert!(
         check_file(&file)
             .unwrap_err()
-            .0
+            .to_string()
             .contains("missing.toml: No such file")
     );
 }

@@ -21,7 +21,7 @@ use crate::site::SiteText;
 use crate::site::recorded_keys::RecordedKeys;
 use crate::tables::{self, Origin, Source, Table as _};
 use crate::transform::{TransformConfig, check_declared};
-use crate::{Config, ConfigError, cluster, hint};
+use crate::{Config, ConfigError, Position, cluster, hint, place};
 
 /// Values as text, each with the place where it stands.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl Values {
     pub(super) fn add_text(&mut self, file: &Path, text: &str) -> Result<(), ConfigError> {
         let name = file.display();
         let table =
-            DeTable::parse(text).map_err(|error| ConfigError(format!("{name}: {error}")))?;
+            DeTable::parse(text).map_err(|error| Position::text(name.to_string()).error(error))?;
         self.files.push(file.to_owned());
         let source = Source {
             origin: Origin::File(&name.to_string()),
@@ -124,12 +124,11 @@ impl Values {
         let mut seen = BTreeMap::new();
         for (name, value, span) in found {
             let line = line_of(text, &span);
-            let place = format!("file {file} line {line}");
+            let place = place::file_line(file, line);
             let key = find(&name).ok_or_else(|| unknown(&name, value.as_deref(), &place))?;
+            let position = Position::key(name).at(&place);
             if let Some(first) = seen.insert(key.name, line) {
-                return Err(ConfigError(format!(
-                    "{name} in {place}: duplicate key, first set in line {first}"
-                )));
+                return Err(position.error(format!("duplicate key, first set in line {first}")));
             }
             // An export has an empty list once its last rule is deleted.
             if key.is_of_site() && value.as_ref().is_some_and(Vec::is_empty) {
@@ -141,9 +140,7 @@ impl Values {
             }
             let value =
                 value.filter(|items| items.len() == 1 || key.is_list() && !items.is_empty());
-            let value = value.ok_or_else(|| {
-                ConfigError(format!("{name} in {place}: expected a single value"))
-            })?;
+            let value = value.ok_or_else(|| position.error("expected a single value"))?;
             let value = value.join("\n");
             self.add(key, value, place);
         }
@@ -155,7 +152,7 @@ impl Values {
             let Some(key) = key_of(&variable) else {
                 continue;
             };
-            self.add(key, value, format!("variable {variable}"));
+            self.add(key, value, place::variable(&variable));
         }
     }
 
@@ -164,7 +161,7 @@ impl Values {
         let Some((value, place)) = self.by_key.get(new_mirror::KEY).cloned() else {
             return Ok(());
         };
-        let refused = |reason| ConfigError(format!("{} in {place}: {reason}", new_mirror::KEY));
+        let refused = |reason: String| Position::key(new_mirror::KEY).at(&place).error(reason);
         let Some(centre) = Centre::parse(&value).map_err(refused)? else {
             return Ok(());
         };
@@ -172,7 +169,8 @@ impl Values {
         if self.mirrors.iter().any(|mirror| mirror.name == name) {
             let reason =
                 format!("there already is a mirror {name}; change its `bootstrap` instead");
-            return Err(refused(self.site_text.locate(reason)));
+            let existing = self.site_text.place_of(&Position::mirror(name));
+            return Err(refused(reason).followed_by(existing));
         }
         // An invalid name is reported with the other keys.
         let site = self.by_key.get(new_mirror::SITE_KEY);
@@ -206,7 +204,7 @@ impl Values {
                 (value.as_str(), place.as_str())
             });
             key.apply(config, value)
-                .map_err(|reason| ConfigError(format!("{} in {place}: {reason}", key.name)))?;
+                .map_err(|reason| Position::key(key.name).at(place).error(reason))?;
             if value != key.default && crate::ineffective::is_checked(key.name) {
                 config.written_values.push((key.name, value.to_owned()));
             }
@@ -221,7 +219,7 @@ impl Values {
     pub(super) fn into_config(self, keeps_ports: fn(&Path) -> bool) -> Result<Config, ConfigError> {
         let mut config = Config::default();
         self.apply_keys(keys::all(), &mut config)?;
-        let locate = |error| ConfigError(self.site_text.locate(error));
+        let locate = |error| self.site_text.locate(error);
         config.files = self.files;
         config.mqtt_bridges = self.bridges;
         config.listeners = self.listeners;
@@ -245,7 +243,7 @@ impl Values {
         checked.map_err(|fault| {
             let given = self.by_key.get(fault.key);
             let place = given.map_or("its default", |(_, place)| place.as_str());
-            ConfigError(format!("{} in {place}: {}", fault.key, fault.reason))
+            Position::key(fault.key).at(place).error(fault.reason)
         })?;
         if config.tier.is_configured() {
             let name = kafka_lite::topic_config::TIER_SYSTEM_CONFIG.to_owned();
@@ -255,9 +253,9 @@ impl Values {
         check_bridges(&config).map_err(locate)?;
         config.transforms = self.transforms;
         check_declared(&config).map_err(locate)?;
-        check_events_topic(&config).map_err(locate)?;
-        config.refuse_hidden().map_err(ConfigError)?;
-        check_listeners(&config).map_err(ConfigError)?;
+        check_events_topic(&config)?;
+        config.refuse_hidden()?;
+        check_listeners(&config)?;
         if config.is_witness {
             cluster::reduce_to_witness(&mut config);
         }
@@ -282,5 +280,5 @@ fn unknown(name: &str, values: Option<&[String]>, place: &str) -> ConfigError {
     let advice = advice
         .as_deref()
         .unwrap_or("`sluice start --help` lists all keys");
-    ConfigError(format!("unknown key `{name}` in {place}; {advice}"))
+    Position::unknown_key(name).at(place).error(advice)
 }

@@ -15,9 +15,9 @@ use kafka_lite::catalog::CatalogSnapshot;
 use ring::hmac::{self, HMAC_SHA256};
 
 use super::text::{BRIDGE, Entry, MIRROR, Section, SiteText, TRANSFORM};
-use crate::Config;
 use crate::tables::Table;
 use crate::value::{HIDDEN, is_address_key};
+use crate::{Config, ConfigError, Position};
 
 /// The space of the catalog that holds the [`TagKey`].
 pub const SPACE: &str = "site-hidden";
@@ -228,8 +228,11 @@ impl Known<'_> {
     }
 }
 
-fn refusal(table: &Section, hidden: &Entry) -> String {
-    let (key, place) = (&hidden.key, &hidden.place);
+fn position(table: &Section, entry: &Entry) -> Position {
+    Position::table(table.table, table.name()).with_key(&entry.key)
+}
+
+fn refusal(table: &Section, hidden: &Entry) -> ConfigError {
     let remedy = match hidden.is_variable() {
         true => "write the value",
         false => "write the whole address",
@@ -241,18 +244,17 @@ fn refusal(table: &Section, hidden: &Entry) -> String {
              remove the comment after it to keep the value in force"
         ),
     };
-    let owner = format!("{} {}", table.noun(), table.name());
-    format!(
-        "{}.{key} of {owner}: {HIDDEN} stands for {cause} ({place})",
-        table.table
-    )
+    let error = position(table, hidden).error(format!("{HIDDEN} stands for {cause}"));
+    error.followed_by(Some(&hidden.place))
 }
 
 /// Gives the table of a section one of that section's keys.
-fn apply<T: Table>(section: &Section, entry: &Entry, tables: &mut [T]) -> Result<(), String> {
+fn apply<T: Table>(section: &Section, entry: &Entry, tables: &mut [T]) -> Result<(), ConfigError> {
     let mut tables = tables.iter_mut();
     match tables.find(|table| table.name() == section.name()) {
-        Some(table) => (table.apply(&entry.key, &entry.values)).map_err(Option::unwrap_or_default),
+        Some(table) => (table.apply(&entry.key, &entry.values)).map_err(|reason| {
+            position(section, entry).error_with_message(reason.unwrap_or_default())
+        }),
         None => Ok(()),
     }
 }
@@ -262,7 +264,7 @@ impl Config {
     ///
     /// # Errors
     /// The node does not know one. The line names its key.
-    pub fn reveal_hidden(&mut self, known: &Known<'_>) -> Result<(), String> {
+    pub fn reveal_hidden(&mut self, known: &Known<'_>) -> Result<(), ConfigError> {
         for section in &mut self.site_text.sections {
             let table = section.clone();
             for entry in section.entries.iter_mut().filter(|entry| entry.is_hidden()) {
@@ -281,7 +283,7 @@ impl Config {
     }
 
     /// Checks that a node's own files hide nothing.
-    pub(crate) fn refuse_hidden(&mut self) -> Result<(), String> {
+    pub(crate) fn refuse_hidden(&mut self) -> Result<(), ConfigError> {
         self.reveal_hidden(&Known {
             current: &SiteText::default(),
             order: None,

@@ -8,9 +8,9 @@ use health::settings::IncompleteMirror;
 use super::SiteText;
 use super::recorded_keys::RecordedKeys;
 use super::text::{MIRROR, quoted};
-use crate::Config;
 use crate::mirror::MirrorConfig;
 use crate::tables::Table as _;
+use crate::{Config, Position};
 
 /// A recorded value that is in force, because the table of its mirror lacks the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +108,8 @@ pub fn check_change(current: &Config, next: &Config) -> Result<(), String> {
         if !was_incomplete
             && let Some(IncompleteMirror { fault, advice, .. }) = mirror.missing_keys()
         {
-            return Err(format!("{}; {advice}", next.site_text.locate(fault)));
+            let error = Position::mirror(&mirror.name).error_with_message(fault);
+            return Err(format!("{}; {advice}", next.site_text.locate(error)));
         }
     }
     Ok(())

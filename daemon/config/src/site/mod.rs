@@ -18,7 +18,7 @@ mod text;
 
 use transform::ModuleHash;
 
-pub(crate) use self::text::quoted;
+pub(crate) use self::text::{BRIDGE, MIRROR, TRANSFORM, quoted};
 pub use self::text::{SiteText, is_site_key};
 use crate::downlink::settle_directions;
 use crate::former_keys::with_current_names;
@@ -124,7 +124,7 @@ impl Config {
             ));
         }
         let checked = check_bridges(self).and_then(|()| check_declared(self));
-        let checked = checked.and_then(|()| check_events_topic(self));
-        checked.map_err(|error| self.site_text.locate(error))
+        checked.map_err(|error| self.site_text.locate(error))?;
+        Ok(check_events_topic(self)?)
     }
 }

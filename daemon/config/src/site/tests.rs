@@ -64,7 +64,7 @@ fn an_export_hides_variables_and_an_apply_keeps_them() {
         current.transforms
     );
     let error = parse(&exported.replace("mask", "other")).reveal_hidden(&known);
-    assert!(error.unwrap_err().ends_with("(file F line 7)"));
+    assert!(error.unwrap_err().to_string().ends_with("(file F line 7)"));
 }
 
 #[test]

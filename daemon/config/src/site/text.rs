@@ -5,14 +5,16 @@ use kafka_lite::order::StableSort;
 use toml::de::{DeTable, DeValue};
 
 use super::hidden::Reference;
+use crate::error::noun_of;
 use crate::keys::{self, Change};
 use crate::load::{Setting, single_value};
 use crate::tables::{Source, find};
 use crate::value::{HIDDEN, is_address_key, without_secrets};
+use crate::{ConfigError, Position};
 
-pub(super) const MIRROR: &str = "mirror";
-pub(super) const BRIDGE: &str = "mqtt.bridge";
-pub(super) const TRANSFORM: &str = "transform";
+pub(crate) const MIRROR: &str = "mirror";
+pub(crate) const BRIDGE: &str = "mqtt.bridge";
+pub(crate) const TRANSFORM: &str = "transform";
 const TABLES: [&str; 3] = [MIRROR, BRIDGE, TRANSFORM];
 const MQTT_HEADER: &str = "\n[mqtt]\n";
 
@@ -211,23 +213,18 @@ impl SiteText {
         rows
     }
 
-    /// Adds a file and line to an error that names a table, as in `mirror hq`. It is the line of
-    /// the key with which the error begins, or else that of the table's name.
-    pub fn locate(&self, error: String) -> String {
-        let words = Vec::from_iter(error.split([' ', ':', ',', ';', '(', ')']));
-        let section = words.windows(2).find_map(|pair| {
-            let mut all = self.sections.iter();
-            all.find(|one| *pair == [one.noun(), one.name()])
-        });
-        let entry = section.and_then(|section| {
-            let key = words.first()?.strip_prefix(section.table);
-            let key = key.and_then(|rest| section.entry(rest.strip_prefix('.')?));
-            key.or_else(|| section.entry("name"))
-        });
-        match entry {
-            Some(entry) => format!("{error} ({})", entry.place),
-            None => error,
-        }
+    /// Adds a file and line to an error about a table.
+    pub fn locate(&self, error: ConfigError) -> ConfigError {
+        let place = self.place_of(error.position());
+        error.followed_by(place)
+    }
+
+    /// Where the key of a table is written, or else the table's name.
+    pub(crate) fn place_of(&self, position: &Position) -> Option<&str> {
+        let (table, name, key) = position.as_table()?;
+        let section = self.section(table, name)?;
+        let entry = key.and_then(|key| section.entry(key));
+        Some(&entry.or_else(|| section.entry("name"))?.place)
     }
 }
 
@@ -246,7 +243,7 @@ impl Section {
     }
 
     pub(super) fn noun(&self) -> &'static str {
-        self.table.trim_start_matches("mqtt.")
+        noun_of(self.table)
     }
 
     /// A value as TOML, unless it may be a secret. Built-in transforms take none.

@@ -12,6 +12,7 @@ use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use security::certificate::{Certificate, chain_order, unsupported_key};
 use security::ec_key::PrivateScalar;
 
+use crate::ConfigError;
 use crate::security::{certificates, private_key};
 
 /// A file with the key or flag that names it.
@@ -23,9 +24,10 @@ pub(crate) fn load(
     certificate: NamedFile<'_>,
     key: NamedFile<'_>,
     extension: &str,
-) -> Result<Arc<SingleCertAndKey>, String> {
-    let refused =
-        |(name, file): NamedFile<'_>, reason: &str| format!("{name} {}: {reason}", file.display());
+) -> Result<Arc<SingleCertAndKey>, ConfigError> {
+    let refused = |(name, file): NamedFile<'_>, reason: &str| {
+        ConfigError::in_file(name, file.display(), reason)
+    };
     let chain = certificates(certificate.0, certificate.1)?;
     let private = private_key(key.0, key.1)?;
     let parsed = parse_all(&chain).map_err(|reason| refused(certificate, reason))?;

@@ -23,6 +23,7 @@ use security::crl::{CertificateId, Revocations};
 use super::{ciphers, identity, revocation};
 use crate::listener::ListenerConfig;
 use crate::security::{authorities, certificates};
+use crate::{ConfigError, Position};
 
 /// What the TLS files of a listener say.
 #[derive(Clone, Debug)]
@@ -50,7 +51,7 @@ pub(crate) fn load(
     listener: &ListenerConfig,
     certificate: &Path,
     key: &Path,
-) -> Result<ServerTls, String> {
+) -> Result<ServerTls, ConfigError> {
     let provider = ciphers::provider();
     let mut revocations = Arc::default();
     let mut verifier = None;
@@ -58,7 +59,8 @@ pub(crate) fn load(
         let roots = Arc::new(authorities("tls.client.ca", file)?);
         let inner = WebPkiClientVerifier::builder_with_provider(roots, provider);
         let inner = inner.build();
-        let inner = inner.map_err(|error| format!("tls.client.ca {}: {error}", file.display()))?;
+        let inner =
+            inner.map_err(|error| ConfigError::in_file("tls.client.ca", file.display(), error))?;
         if let Some(lists) = listener.revocation_file() {
             revocations = Arc::new(load_revocations(lists, file)?);
         }
@@ -80,13 +82,14 @@ impl ServerTls {
             None,
             Arc::default(),
         )
+        .map_err(String::from)
     }
 
     fn new(
         identity: Arc<dyn ResolvesServerCert>,
         authorities: Option<Arc<dyn ClientCertVerifier>>,
         revocations: Arc<Revocations>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         let mut verifier = WebPkiClientVerifier::no_client_auth();
         if let Some(inner) = authorities.clone() {
             let revocations = Arc::clone(&revocations);
@@ -95,7 +98,7 @@ impl ServerTls {
         let provider = ciphers::provider();
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|error| format!("tls.certificate: {error}"))?
+            .map_err(|error| Position::key("tls.certificate").error(error))?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(identity);
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -124,11 +127,11 @@ impl ServerTls {
     }
 }
 
-fn load_revocations(file: &Path, authorities: &Path) -> Result<Revocations, String> {
-    let refused = |reason: String| format!("tls.client.crl {}: {reason}", file.display());
+fn load_revocations(file: &Path, authorities: &Path) -> Result<Revocations, ConfigError> {
+    let refused = |reason: String| ConfigError::in_file("tls.client.crl", file.display(), reason);
     let trusted = certificates("tls.client.ca", authorities)?;
     let trusted = identity::parse_all(&trusted)
-        .map_err(|reason| format!("tls.client.ca {}: {reason}", authorities.display()))?;
+        .map_err(|reason| ConfigError::in_file("tls.client.ca", authorities.display(), reason))?;
     let lists = revocation::read(file).map_err(refused)?;
     let lists = revocation::verify(&lists, &trusted).map_err(refused)?;
     Ok(Revocations::new(&lists, &trusted))

@@ -15,6 +15,7 @@ use rustix::process::geteuid;
 
 use super::super::Target;
 use super::super::broker::{Process, Snapshot};
+use daemon_config::place::is_flag_or_variable;
 
 const NAME: &str = "configuration";
 
@@ -135,9 +136,7 @@ fn is_trusted(file: &Path) -> bool {
 fn flags_and_variables(process: &Process) -> impl Iterator<Item = (&'static str, String)> {
     process.settings.iter().filter_map(|setting| {
         let key = keys::find(&setting.key)?;
-        let origin = &setting.origin;
-        let is_given = origin.starts_with("flag ") || origin.starts_with("variable ");
-        is_given.then(|| (key.name, setting.value.clone()))
+        is_flag_or_variable(&setting.origin).then(|| (key.name, setting.value.clone()))
     })
 }
 

@@ -324,7 +324,7 @@ fn permissions(config: &Config, is_default_configuration: bool) -> Finding {
     let mut uplinks = Uplink::all(config);
     uplinks.retain(|one| !matches!(one, Uplink::Bucket(_) | Uplink::Token(_)));
     if let Err(error) = uplinks.iter().try_for_each(Uplink::check) {
-        return Finding::failed(NAME, error)
+        return Finding::failed(NAME, error.to_string())
             .advise("correct the file; its uplink waits until then");
     }
     let user = account.map_or_else(

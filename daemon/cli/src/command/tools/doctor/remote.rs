@@ -143,7 +143,7 @@ fn examine_mirror(subject: &Subject<'_>, own_cluster: Option<&str>) -> Vec<Findi
         Ok(security) => security,
         Err(error) => {
             let secrets = [&mirror.sasl_password_file, &mirror.tls_files.key];
-            let skipped = Finding::skipped(&name, error);
+            let skipped = Finding::skipped(&name, error.to_string());
             return match secrets.into_iter().flatten().any(|file| is_denied(file)) {
                 true => vec![skipped.advise(AS_ROOT)],
                 false => vec![skipped],
