@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::text::count;
-use crate::{Finding, SiteFacts, Status};
+use crate::{AdvisedCommand, Finding, SiteFacts, Status};
 
 /// A problem of the cluster. `GET /cluster` lists its `Display` form.
 #[derive(Clone, Debug)]
@@ -171,6 +171,7 @@ fn judge(cluster: &Cluster) -> Finding {
          nodes; `sluice cluster health` has the details",
         cluster.unreachable_addresses.join(", ")
     );
+    let command = AdvisedCommand::ClusterHealth.to_string();
     finding.advise(if cluster.is_standby && !cluster.has_quorum {
         "bring the first node back, or stop it and promote the standby: `sluice cluster promote`"
     } else if cluster.problems.is_empty() {
@@ -178,7 +179,7 @@ fn judge(cluster: &Cluster) -> Finding {
     } else if !cluster.unreachable_addresses.is_empty() {
         &unreachable
     } else {
-        "sluice cluster health"
+        &command
     })
 }
 

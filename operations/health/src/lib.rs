@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod advised_command;
 pub mod bottleneck;
 pub mod bundle;
 mod centre_refusals;
@@ -52,6 +53,7 @@ pub mod watch;
 pub mod wear;
 pub mod writers;
 
+pub use self::advised_command::AdvisedCommand;
 pub use self::examine::examine;
 pub use self::facts::{Facts, Known, OpenAdmin, Process, ShardFacts, SiteFacts};
 pub use self::finding::{Finding, Report, Status};

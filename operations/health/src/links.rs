@@ -11,7 +11,7 @@ use serde::Deserialize;
 use crate::centre_refusals::{Denial, LinkRefusal, explain_link};
 use crate::forwarding::DEAD_LETTERS_CHECK;
 use crate::text::{count, duration, next_attempt};
-use crate::{Facts, Finding};
+use crate::{AdvisedCommand, Facts, Finding};
 
 /// A transaction that is open for longer gets a warning. Most clients time out after a minute.
 const OPEN_TRANSACTION_SECONDS_MAX: u64 = 120;
@@ -88,6 +88,8 @@ pub(crate) struct Link {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Lane {
     pub(crate) topic: String,
+    /// Negative in a lane that sends dead letters again.
+    partition: Option<i32>,
     fault: Option<String>,
     denial: Option<Denial>,
     centre_lost: Option<CentreLoss>,
@@ -195,14 +197,17 @@ fn lag(records: u64, age_seconds: u64) -> String {
 /// One check for the uplink, and one for the downlink if there is one.
 pub(crate) fn mirror(mirror: &Mirror) -> Vec<Finding> {
     let (name, downlink) = (&mirror.name, mirror.downlink.as_ref());
-    let mut findings = vec![link(&format!("mirror {name}"), &mirror.uplink)];
+    let mut findings = vec![link(&format!("mirror {name}"), name, &mirror.uplink)];
     let lanes = mirror.uplink.lanes.iter();
-    let lost = lanes.filter_map(|one| Some((&one.topic, &one.centre_lost.as_ref()?.command)));
-    for (topic, command) in BTreeSet::from_iter(lost) {
+    let lost = lanes.filter_map(|lane| {
+        let is_retry = lane.partition.is_some_and(i32::is_negative);
+        Some((&lane.topic, &lane.centre_lost.as_ref()?.command, is_retry))
+    });
+    for (topic, command, is_retry) in BTreeSet::from_iter(lost) {
         let detail = format!(
             "the centre has lost records of topic {topic} that mirror {name} had delivered"
         );
-        let suffix = match command.starts_with("sluice mirror retry") {
+        let suffix = match is_retry {
             true => ".dead-letter",
             false => "",
         };
@@ -213,7 +218,7 @@ pub(crate) fn mirror(mirror: &Mirror) -> Vec<Finding> {
         );
         findings.push(Finding::warning(&format!("centre {name}"), detail).advise(advice));
     }
-    findings.extend(downlink.map(|status| link(&format!("downlink {name}"), status)));
+    findings.extend(downlink.map(|status| link(&format!("downlink {name}"), name, status)));
     findings
 }
 
@@ -226,7 +231,7 @@ pub(crate) fn untried(mirror: &Mirror, uptime: Duration) -> Option<Finding> {
         .then(|| Finding::unknown(&format!("mirror {}", mirror.name), reason))
 }
 
-fn link(name: &str, status: &Link) -> Finding {
+fn link(name: &str, mirror: &str, status: &Link) -> Finding {
     let (state, mut figures) = (status.link.as_str(), figures(status));
     if let Some(seconds) = status.next_attempt_seconds {
         figures = format!("{figures}; {}", next_attempt(seconds));
@@ -243,8 +248,7 @@ fn link(name: &str, status: &Link) -> Finding {
     let warning = |problem: &str| Finding::warning(name, format!("{name} {problem}; {figures}"));
     match (link_fault.or(down), lane_fault) {
         _ if state == "paused" => {
-            let mirror = name.split_once(' ').map_or(name, |(_, mirror)| mirror);
-            warning("is paused").advise(format!("sluice mirror resume {mirror}"))
+            warning("is paused").advise(AdvisedCommand::ResumeMirror(mirror).to_string())
         }
         (Some(fault), _) => {
             let (problem, advice) = explain_link(status.link_refusal.as_ref());
@@ -308,11 +312,11 @@ pub(crate) fn transform(status: &Transform) -> Vec<Finding> {
         "ingest" => format!("writes to topic {topic} are refused"),
         _ => format!("the records of topic {topic} wait"),
     };
-    let logs = format!("sluice transform logs {own}");
+    let logs = AdvisedCommand::TransformLogs(own).to_string();
     let state = match (status.state.as_str(), &status.fault) {
         ("paused", _) => Some(
             Finding::warning(&name, format!("{name} is paused, so {effect}"))
-                .advise(format!("sluice transform resume {own}")),
+                .advise(AdvisedCommand::ResumeTransform(own).to_string()),
         ),
         (_, Some(fault)) => Some(
             Finding::warning(&name, format!("{name} is stalled, so {effect}: {fault}"))
@@ -340,7 +344,7 @@ mod tests {
             .as_object_mut()
             .unwrap()
             .extend(fields.as_object().unwrap().clone());
-        super::link(name, &serde_json::from_value(status).unwrap())
+        super::link(name, "hq", &serde_json::from_value(status).unwrap())
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The banner of the overview: the verdict of `sluice status` in a few words, and details below.
 
-use health::{Finding, Status};
+use health::{AdvisedCommand, Finding, Status};
 use maud::{Html, html};
 
 use crate::display::visible;
@@ -9,13 +9,15 @@ const DOCTOR_COMMAND: &str = "sluice doctor";
 
 /// The advice, with the page's own means in place of commands.
 fn remedy(finding: &Finding) -> &str {
-    match finding.advice.as_deref() {
-        Some(one) if one.starts_with("sluice mirror resume") => "resume it under Mirrors",
-        Some("sluice cluster health") => "see Cluster, and start the nodes that are down",
-        Some(one) if one.starts_with("sluice transform resume") => "resume it under Transforms",
-        Some(one) if one.starts_with("sluice transform logs") => "read its logs under Transforms",
-        Some(advice) => advice,
-        None => "`sluice doctor` looks for the cause",
+    let Some(advice) = finding.advice.as_deref() else {
+        return "`sluice doctor` looks for the cause";
+    };
+    match AdvisedCommand::parse(advice) {
+        Some(AdvisedCommand::ClusterHealth) => "see Cluster, and start the nodes that are down",
+        Some(AdvisedCommand::ResumeMirror(_)) => "resume it under Mirrors",
+        Some(AdvisedCommand::ResumeTransform(_)) => "resume it under Transforms",
+        Some(AdvisedCommand::TransformLogs(_)) => "read its logs under Transforms",
+        None => advice,
     }
 }
 

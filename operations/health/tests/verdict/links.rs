@@ -68,7 +68,8 @@ fn a_link_that_is_down_advises_on_the_step_that_has_failed() {
 
 #[test]
 fn a_mirror_has_a_finding_for_each_direction_and_for_what_the_centre_has_lost() {
-    let lost = json!({"topic": "t", "centre_lost": {"command": "sluice mirror retry hq"}});
+    let loss = json!({"command": "sluice mirror retry hq"});
+    let lost = json!({"topic": "t", "partition": -1, "centre_lost": loss});
     let downlink: Value = link(&json!({"link": "paused", "gaps": 2}));
     assert_mirror(
         &json!({"lanes": [lost, lost], "downlink": downlink}),
