@@ -4,3 +4,4 @@
 //! others into one command line.
 
 pub mod command;
+pub mod service_status;

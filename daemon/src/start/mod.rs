@@ -39,6 +39,7 @@ use std::time::Instant;
 use daemon_access::Listener;
 use daemon_admin::Admin;
 use daemon_bridge::Bridges;
+use daemon_cli::service_status::ServiceStatus;
 use daemon_config::load::Flags;
 use daemon_config::{Config, HostPort, machine_name};
 use daemon_console::terminal::complain;
@@ -94,10 +95,20 @@ pub fn run(flags: &Flags) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(not_started) => {
             complain(&not_started.line);
-            service_manager::status(&format!("Failed: {}", not_started.line));
+            service_manager::status(&ServiceStatus::Failed(&not_started.line).to_string());
             ExitCode::from(not_started.code)
         }
     }
+}
+
+/// The status line of a healthy broker.
+fn serving_line(prepared: &Prepared) -> String {
+    let service = match prepared.config.is_witness {
+        true => "as a witness".to_owned(),
+        false if prepared.kafka_address.port() == 0 => "without Kafka".to_owned(),
+        false => format!("Kafka on {}", prepared.kafka_address),
+    };
+    ServiceStatus::Serving(&service).to_string()
 }
 
 fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
@@ -117,11 +128,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let supervision = Supervision {
         hang_up,
         files: ConfigFiles::new(flags.clone(), prepared.loaded.clone(), root),
-        serving: match prepared.config.is_witness {
-            true => "Serving as a witness".to_owned(),
-            false if prepared.kafka_address.port() == 0 => "Serving without Kafka".to_owned(),
-            false => format!("Serving Kafka on {}", prepared.kafka_address),
-        },
+        serving: serving_line(&prepared),
     };
     let next_start =
         next_start::NextStart::new(flags.clone(), prepared.loaded.clone(), &prepared.faults);

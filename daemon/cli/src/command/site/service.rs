@@ -10,6 +10,7 @@ use health::settings::SettingsProblem;
 use serde_json::Value;
 
 use crate::command::admin_client::ask_admin;
+use crate::service_status::ServiceStatus;
 
 /// Time that a node gets to form or join its cluster before the command says what it waits for.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
@@ -28,17 +29,18 @@ pub(super) fn restart(config: &Config) -> Result<(), String> {
     let deadline = Instant::now() + SETTLE_TIME;
     loop {
         let status = systemctl(&["show", "--value", "--property=StatusText"])?;
-        let failure = match (status.strip_prefix("Failed: "), &restarted) {
-            (Some(reason), _) => Some(reason),
-            (None, Err(error)) => Some(error.as_str()),
-            (None, Ok(_)) => None,
+        let ending = ServiceStatus::parse(&status);
+        let failure = match (ending, &restarted) {
+            (Some(ServiceStatus::Failed(reason)), _) => Some(reason),
+            (_, Err(error)) => Some(error.as_str()),
+            (_, Ok(_)) => None,
         };
         if let Some(reason) = failure {
             return Err(format!(
                 "the bundle is installed, but the service does not start: {reason}"
             ));
         }
-        if status.starts_with("Serving") {
+        if matches!(ending, Some(ServiceStatus::Serving(_))) {
             check_effect(config)?;
             show("The node is running. `sluice status` shows the site.\n");
             return Ok(());
