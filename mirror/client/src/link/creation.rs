@@ -140,10 +140,8 @@ impl Creation {
             result.error_code,
             ErrorCode::InvalidConfig | ErrorCode::PolicyViolation | ErrorCode::InvalidRequest
         );
-        let wanted = self.wanted(&result.name);
-        let message = result.error_message.as_deref().unwrap_or_default();
-        let named = wanted.iter().find(|(name, _)| message.contains(name));
-        let Some((name, _)) = named.or_else(|| wanted.last()).filter(|_| is_about_configs) else {
+        let suspect = suspected_config(&self.wanted(&result.name), result);
+        let Some(name) = suspect.filter(|_| is_about_configs) else {
             // The configs were not the cause: the next attempt has all of them again.
             self.refused.remove(result.name.as_ref());
             return false;
@@ -163,4 +161,14 @@ impl Creation {
              without them: {names}"
         ))
     }
+}
+
+/// The config that a refusal names, or else the last. Kafka names it only in the message.
+fn suspected_config(
+    wanted: &[(&'static str, String)],
+    result: &CreatableTopicResult<'_>,
+) -> Option<&'static str> {
+    let message = result.error_message.as_deref().unwrap_or_default();
+    let named = wanted.iter().find(|(name, _)| message.contains(name));
+    named.or_else(|| wanted.last()).map(|(name, _)| *name)
 }

@@ -42,8 +42,51 @@ const BAD_REGION: &[&str] = &[
 pub(super) struct Document {
     pub(super) code: String,
     region: Option<String>,
-    /// In lower case.
-    message: String,
+    hints: Hints,
+}
+
+/// What some stores say only in the message, under a code that has other causes too.
+#[derive(Default)]
+struct Hints {
+    expected_region: Option<String>,
+    subjects: Vec<Subject>,
+}
+
+/// What a message mentions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Subject {
+    Region,
+    Lock,
+    Quota,
+    Credentials,
+}
+
+impl Hints {
+    /// The only code that reads a store's message.
+    fn of(message: &str) -> Self {
+        let message = message.to_ascii_lowercase();
+        let phrases = [
+            ("region", Subject::Region),
+            ("scope", Subject::Region),
+            ("object lock", Subject::Lock),
+            ("worm", Subject::Lock),
+            ("cap exceeded", Subject::Quota),
+            ("quota", Subject::Quota),
+            ("credential", Subject::Credentials),
+        ];
+        let found = phrases
+            .iter()
+            .filter(|(phrase, _)| message.contains(phrase));
+        let quoted = || message.split_once("expecting '")?.1.split('\'').next();
+        Self {
+            expected_region: quoted().map(str::to_owned),
+            subjects: found.map(|(_, subject)| *subject).collect(),
+        }
+    }
+
+    fn mention(&self, subject: Subject) -> bool {
+        self.subjects.contains(&subject)
+    }
 }
 
 fn is_name(text: &str) -> bool {
@@ -60,7 +103,7 @@ impl Document {
             match path {
                 [.., "Error", "Code"] if is_name(text) => text.clone_into(&mut document.code),
                 [.., "Error", "Region"] => document.region = Some(text.to_owned()),
-                [.., "Error", "Message"] => document.message = text.to_ascii_lowercase(),
+                [.., "Error", "Message"] => document.hints = Hints::of(text),
                 _ => {}
             }
             Some(())
@@ -92,12 +135,12 @@ impl Document {
 
     fn wrong_region(&self, reply: &Reply, region: &str) -> Option<String> {
         let code = self.code.as_str();
-        let quoted = || self.message.split_once("expecting '")?.1.split('\'').next();
+        let quoted = self.hints.expected_region.as_deref();
         let named = reply.bucket_region.as_deref().or(self.region.as_deref());
-        let expected = named.or_else(quoted).filter(|name| is_name(name));
+        let expected = named.or(quoted).filter(|name| is_name(name));
         let is_signature = BAD_SCOPE.contains(&code)
             || matches!(code, "InvalidArgument" | "SignatureDoesNotMatch");
-        let is_blamed = self.message.contains("region") || self.message.contains("scope");
+        let is_blamed = self.hints.mention(Subject::Region);
         let is_certain = BAD_REGION.contains(&code) || is_signature && is_blamed;
         let wrong = format!("tier.region \"{region}\" is wrong");
         match (expected, reply.status) {
@@ -114,12 +157,11 @@ impl Document {
     /// The remedy, if other requests may be allowed.
     fn denial(&self, status: u16) -> Option<&'static str> {
         let in_code = |parts: &[&str]| parts.iter().any(|part| self.code.contains(part));
-        let in_message = |parts: &[&str]| parts.iter().any(|part| self.message.contains(part));
-        if in_code(&["Locked", "Retention", "Hold"]) || in_message(&["object lock", "worm"]) {
+        if in_code(&["Locked", "Retention", "Hold"]) || self.hints.mention(Subject::Lock) {
             Some("a lock or a retention policy of the bucket protects the object")
         } else if in_code(&["KMS", "Kms"]) {
             Some("check the bucket's encryption key")
-        } else if in_code(&["Quota"]) || in_message(&["cap exceeded", "quota"]) {
+        } else if in_code(&["Quota"]) || self.hints.mention(Subject::Quota) {
             Some("raise the quota or the cap in the store")
         } else {
             (status == 403 && matches!(&*self.code, "AccessDenied" | "Forbidden" | ""))
@@ -141,7 +183,7 @@ impl Document {
             (_, "InvalidBucketName") => "correct tier.bucket",
             (300..=399, _) => "check tier.endpoint and tier.region; redirects are not followed",
             (401 | 403, _) => "check tier.credentials.file and tier.region",
-            (_, code) if BAD_SCOPE.contains(&code) || self.message.contains("credential") => {
+            (_, code) if BAD_SCOPE.contains(&code) || self.hints.mention(Subject::Credentials) => {
                 "check tier.credentials.file and tier.region"
             }
             _ => "check that tier.endpoint is an S3 endpoint",
