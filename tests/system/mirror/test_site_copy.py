@@ -8,9 +8,10 @@ import pytest
 
 from support import Broker, run_sluice, wait_until
 from support.bundled_site import BundledSite, admit, password_flags
+from support.mqtt_client import Client
 from support.ordered_modules import declaration, provide, variant
 from support.orders import Operator
-from support.producers import deliver, publish
+from support.producers import deliver, publish_in_turn
 from support.rules import findings
 from support.secure import MOSQUITTO_HASHES, Site, table
 from support.site_settings import apply, export
@@ -130,8 +131,13 @@ def test_a_new_card_keeps_the_readings_that_a_restored_rule_keeps_at_the_site(si
     replace_card(gateway)
     centre.stop()
     gateway.start()
-    early = [("plant/door/camera", "private"), ("plant/yard/camera", "yard")]
-    publish(gateway.mqtt_port, [*early, ("plant/tank/level", "tank"), ("other", "first")])
+    for topic, payload in (
+        ("plant/door/camera", "private"),
+        ("plant/yard/camera", "yard"),
+        ("plant/tank/level", "tank"),
+        ("other", "first"),
+    ):
+        publish_in_turn(Client(gateway.mqtt_port, "sensor", host=gateway.host), [topic], payload)
     centre.start()
     assert read_until(centre, f"{SITE}.mqtt", "first") == ["yard", "tank", "first"]
 
