@@ -141,7 +141,7 @@ def gateway(machine, centre):
 
 
 def expect_at_centre(centre, site, value):
-    centre.wait_for(f"sluice consume {site}.mqtt -o start:end | grep -F {value}")
+    centre.wait_for(f"sudo sluice consume {site}.mqtt -o start:end | grep -F {value}")
 
 
 def expect_members(one, count):
@@ -161,13 +161,16 @@ def expect_all_well(one):
 
 
 def use_local_commands(gateways):
-    gateways[0].type(f"sluice topic create sensors -p {len(gateways)}")
+    gateways[0].type(f"sudo sluice topic create sensors -p {len(gateways)}")
     for one in gateways:
         for partition in range(len(gateways)):
-            one.type(f"echo from-{one.name} | sluice produce sensors -p {partition}")
+            one.type(f"echo from-{one.name} | sudo sluice produce sensors -p {partition}")
     for one in gateways:
-        one.type("sluice topic describe sensors")
-        assert one.type("sluice consume sensors -o start:end").count("from-") == len(gateways) ** 2
+        one.type("sudo sluice topic describe sensors")
+        assert (
+            one.type("sudo sluice consume sensors -o start:end").count("from-")
+            == len(gateways) ** 2
+        )
 
 
 def test_three_gateways_then_a_replacement_and_a_fourth(gateway, centre):
@@ -205,7 +208,7 @@ def test_three_gateways_then_a_replacement_and_a_fourth(gateway, centre):
     expect_members(gw1, 4)
     gw1.type(PUBLISH.replace("21.5", "23.5").replace("gw2", "gw4"))
     expect_at_centre(centre, "plant-7", "23.5")
-    assert gw4.type("sluice consume sensors -o start:end").count("from-") == 9
+    assert gw4.type("sudo sluice consume sensors -o start:end").count("from-") == 9
     expect_all_well(gw4)
     assert [one.service("NRestarts") for one in (gw1, replacement, gw3, gw4)] == ["0"] * 4
 
@@ -241,19 +244,19 @@ def test_a_single_gateway_grows_and_keeps_its_records_and_users(gateway, centre)
     expect_at_centre(centre, "pump-2", "21.5")
 
     gw2, gw3 = gateway("gw2"), gateway("gw3")
-    gw3.type("echo only-here | sluice produce notes")
+    gw3.type("echo only-here | sudo sluice produce notes")
     gw1.type("sluice site init pump-2 --nodes gw2,gw3")
     for one in (gw2, gw1):
         one.join(gw1, "pump-2")
     expect_members(gw1, 2)
     gw1.type(publish.replace("21.5", "22.5"))
     expect_at_centre(centre, "pump-2", "22.5")
-    assert "21.5" in gw2.type("sluice consume mqtt -o start:end")
+    assert "21.5" in gw2.type("sudo sluice consume mqtt -o start:end")
 
     with pytest.raises(AssertionError, match="does not start: .* two clusters never merge"):
         gw3.join(gw1, "pump-2")
     gw3.run("rm /etc/sluice/conf.d/10-site*; systemctl restart sluice")
-    assert "only-here" in gw3.type("sluice consume notes -o start:end")
+    assert "only-here" in gw3.type("sudo sluice consume notes -o start:end")
 
 
 def test_the_cluster_guide(machine):
@@ -300,4 +303,4 @@ def test_the_security_guide(machine, tmp_path):
             one.wait_for(f"(timeout --signal INT 2 {block.strip()} || true) | grep login")
         else:
             one.type(block)
-    assert "21.5" in one.type("sluice consume mqtt -o start:end")
+    assert "21.5" in one.type("sudo sluice consume mqtt -o start:end")
