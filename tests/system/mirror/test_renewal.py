@@ -85,6 +85,16 @@ def test_no_secret_leaves_the_gateway(site, operator, tmp_path):
         assert secret.encode() not in seen
 
 
+def test_a_refused_renewal_names_a_faulty_line_without_its_value(site, operator):
+    [gateway] = site.gateways
+    (gateway.etc / "conf.d/assembly line east.toml").write_text('shards = "hunter2"\n')
+    site.init(*password_flags(operator, SECOND))
+    states, details = site.send()
+    assert states == {"refused"}
+    assert "shards in file /etc/sluice/conf.d/assembly line east.toml line 1" in details
+    assert "hunter2" not in details
+
+
 def test_a_wrong_authority_or_address_is_corrected(site, operator, tmp_path):
     with Site(tmp_path / "stranger") as stranger:
         admit(stranger, SITE, FIRST, SITE)

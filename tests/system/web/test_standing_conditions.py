@@ -9,6 +9,7 @@ import pytest
 from support import Broker, free_port, wait_until
 from support.mirror_tables import completed
 from support.mqtt_client import Client
+from support.site_settings import reload, reloadable
 
 
 def mirror(bootstrap, keys):
@@ -44,6 +45,22 @@ def test_a_configuration_that_the_next_start_would_refuse(tmp_path):
             assert "hunter2" not in warning(broker, "configuration")
         file.write_text(f'{good}\ncompression = "none"\n')
         assert not warning(broker, "configuration")
+
+
+@pytest.mark.default
+def test_other_machines_get_only_the_position_of_a_faulty_line(tmp_path):
+    good = mirror(f"127.0.0.1:{free_port()}", "")
+    # The directory's name has the words and signs that follow a position in a message.
+    with reloadable(Broker(tmp_path / "assembly line east; hall", tables=good)) as broker:
+        broker.tables = f'{good}batch.bytes = "hunter2"\n'
+        in_own_log = reload(broker)
+        line = broker.config_file.read_text().splitlines().index('batch.bytes = "hunter2"') + 1
+        position = f"mirror.batch.bytes in file {broker.config_file} line {line}"
+        assert f'reason="{position}: expected' in in_own_log and "hunter2" in in_own_log
+        kept = broker.admin_json("/log")
+        assert kept["lines"][-1]["text"].endswith(f'reason="{position} [redacted]"')
+        assert position in warning(broker, "configuration")
+        assert "hunter2" not in json.dumps([kept, broker.admin_json("/status")])
 
 
 @pytest.mark.default
