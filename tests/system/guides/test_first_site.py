@@ -103,6 +103,10 @@ def test_three_gateways(machine, laptop, empty_centre):
         gateways[0].step(step)
 
 
+def test_a_witness_gets_a_bundle(laptop):
+    laptop.follow("several-gateways", "Two gateways and a witness")
+
+
 def test_the_site_gets_the_rights_of_the_guide_and_no_secret_of_the_administrator(centre):
     centre.run(INIT.text.replace("plant-7", "plant-9"))
     by_guide = centre.run("sluice acl list --user plant-7")

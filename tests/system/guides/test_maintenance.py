@@ -165,6 +165,19 @@ def test_passwords_and_certificates_are_rotated(site, centre):
     publish(site, "23", "SECOND")
 
 
+def test_the_user_the_address_and_the_daily_key_are_renewed(site, centre):
+    change_by_orders(site, centre)
+    (centre.home / "plant-7").symlink_to(site.home / "plant-7")
+    for heading in ("The user at the centre", "The address or the proxy", "The daily key"):
+        for block in blocks(RENEWAL_GUIDE, "sh", heading):
+            centre.step(block)
+            assert "gw1: proven" in centre.follow("renew-a-site", "Send the bundles")
+    centre.follow("renew-a-site", "Delete the old user")
+    publish(site, "22")
+    arrives(centre, "21.5", "22")
+    centre.follow("fleet", "Ask a site")
+
+
 def test_the_cluster_secret_changes_while_the_site_runs(make_site, centre):
     gateways = make_site(*THREE)
     show = "cat /etc/sluice/site/cluster.secret"
