@@ -193,7 +193,8 @@ def test_missing_data_is_traced_and_sent_again(site, centre):
     assert verified.returncode == 1 and "MISSING-RANGES" in verified.stdout
     step("Send it again")
     arrives(centre, "21.5", '{"bar":2.4}')
-    step("Is it lost?")
+    denied = "...\nnot stored - 1 mqtt_user boiler denied ..."
+    site.follow("data-does-not-arrive", "Is it lost?", replace={"No losses are recorded.": denied})
 
 
 def test_current_values_get_a_topic_of_their_own(site, centre):
