@@ -57,7 +57,7 @@ def test_a_site_is_set_up_and_read_at_a_centre_without_logins(gateway):
     gateway.wait_for(read.text, READ.output)
 
     give_analyst_tools(gateway)
-    *_, table, program, query, _ = blocks(guides()["read-at-the-centre"], "sh")
+    *_, table, program, query = blocks(guides()["read-at-the-centre"], "sh")
     gateway.step(table)
     gateway.run(
         re.sub(r" +(security_protocol|sasl_).*\n", "", program.text.replace("9093", "9092"))
