@@ -402,6 +402,7 @@ def test_a_restart_does_not_hide_that_the_centre_has_deleted_an_old_backlog(stac
     uplink = Uplink(stack, tmp_path, True)
     gateway, clock = clocked_gateway(tmp_path, uplink)
     stack.enter_context(gateway)
+    uplink.centre.cli("topic", "create", "old")
     gateway.cli("topic", "create", "old", "-c", "retention.ms=-1")
     produce_at(gateway, "old", b"old", clock.now_ms() - 10 * DAY * 1000)
     uplink.mend(gateway)
