@@ -75,7 +75,7 @@ fn topic_row(config: &ConfigDefinition) -> String {
     }
     // A gateway's own clock may be wrong, so the broker ignores Kafka's default for this config.
     if config.name == "message.timestamp.after.max.ms" {
-        let years = UNCONFIRMED_LAG_MAX_MS / (365 * 86_400_000);
+        let years = UNCONFIRMED_LAG_MAX_MS.div_euclid(365 * 86_400_000);
         default = UNSET;
         meaning += &format!(
             " Unless you set it, the limit is {years} years, although admin clients show Kafka's \
