@@ -1,11 +1,14 @@
 """Later releases open a copy at the centre, its checkpoint and the key of hidden values (1.80).
 
-`record` made the archive. It is not run again: the point is that the bytes are old. Its keys and
-passwords were made for it, and protect nothing.
+They also keep the layout of `sluice.access` (1.85).
+
+`record` and `record_access` made the archives. They are not run again: the point is that the bytes
+are old. The keys and passwords were made for them, and protect nothing.
 """
 
 import os
 import shutil
+import struct
 import tarfile
 from pathlib import Path
 
@@ -19,6 +22,7 @@ from support.site_settings import apply, export
 from support.transforms import deploy_builtin, listed, read
 
 ARCHIVE = Path(__file__).parent / "site-copy.tar.xz"
+ACCESS_ARCHIVE = Path(__file__).parent / "site-access.tar.xz"
 # The stored settings name this address, so its port is fixed too.
 CENTRE = "127.19.80.2:19080"
 TOPIC = "plant-7.sluice-orders"
@@ -56,13 +60,54 @@ def record(directory):
         archive.add(gateway.root, "root")
 
 
+def old_card(directory):
+    gateway = Gateway(directory / "gw1", "127.19.80.1")
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(directory / "gw1", filter="tar")
+    gateway.settings |= stored.KEEP_FOREVER
+    return gateway
+
+
+def record_access(directory):
+    with old_card(directory) as gateway:
+        path = gateway.data_dir / "sluice.access"
+        wait_until(path.exists, "sluice.access")
+    with tarfile.open(ACCESS_ARCHIVE, "w:xz") as archive:
+        archive.add(path, path.name)
+
+
+def access_entries(data):
+    """The entries of `sluice.access`, without the one that names its directory."""
+    assert data.startswith(b"SLSETT01")
+    fields, position = [], 12
+    while position < len(data):
+        [length] = struct.unpack_from("<I", data, position)
+        fields.append(data[position + 4 : position + 4 + length])
+        position += 4 + length
+    entries = dict(zip(fields[::2], fields[1::2], strict=True))
+    assert len(entries.pop(b"directory")) == 16
+    return entries
+
+
+@pytest.mark.root
+@pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
+def test_a_restored_card_writes_its_stored_users_again_in_the_same_layout(tmp_path):
+    gateway = old_card(tmp_path)
+    with tarfile.open(ACCESS_ARCHIVE) as archive:
+        archive.extractall(gateway.data_dir, filter="tar")
+    path = gateway.data_dir / "sluice.access"
+    recorded = path.read_bytes()
+    assert any(b"boiler" in name for name in access_entries(recorded))
+    with gateway:
+        wait_until(lambda: path.read_bytes() != recorded, "a file that names this directory")
+        assert access_entries(path.read_bytes()) == access_entries(recorded)
+        assert gateway.admits("boiler", "secret")
+
+
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
 def test_the_old_card_and_a_new_one_agree_with_the_copy(tmp_path):
-    gateway = Gateway(tmp_path / "gw1", "127.19.80.1")
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(tmp_path / "gw1", filter="tar")
-    gateway.settings |= stored.KEEP_FOREVER
+    gateway = old_card(tmp_path)
     with new_centre(tmp_path) as centre:
         centre.cli("topic", "create", TOPIC)
         Operator(tmp_path, centre).inject("plant-7", "copy", (gateway.root / "copy").read_bytes())
