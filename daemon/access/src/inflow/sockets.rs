@@ -133,7 +133,7 @@ impl ClientSocket {
     /// Waits for the memory of [`Step::Reserve`]. It may be cancelled.
     pub async fn reserve(&self, shard: &Shard, buffered: Buffered) {
         let unread_bytes = receive_queue::unread_bytes(self.descriptor);
-        let _paused = Paused::new(shard, || unread_bytes);
+        let _paused = self.pause(shard);
         shard.watch_memory();
         let budgets = &shard.budgets().input;
         let reserving = self.input.borrow().reserve(budgets, buffered, unread_bytes);
@@ -158,9 +158,14 @@ impl ClientSocket {
         self.input.borrow_mut().release();
     }
 
-    /// The reader is going to wait for something else than the socket.
+    /// The reader is going to wait for something else than the socket. Its queue counts as full,
+    /// because the client goes on sending. The queues of few connections do not count.
     pub fn pause<'a>(&self, shard: &'a Shard) -> Paused<'a> {
-        Paused::new(shard, || receive_queue::unread_bytes(self.descriptor))
+        let is_shared = sockets(shard).queues.borrow().is_shared();
+        let bytes = u64::from(is_shared) * self.queue.borrow().bytes();
+        let total_bytes = &shard.budgets().unread_bytes;
+        total_bytes.update(|total| total + bytes);
+        Paused { total_bytes, bytes }
     }
 
     /// Whether the reader waits for the client now.
@@ -206,17 +211,6 @@ impl ClientSocket {
         if let Some(size) = queues.review(&mut self.queue.borrow_mut(), now_ms, measure) {
             self.resize_queue(size);
         }
-    }
-}
-
-impl<'a> Paused<'a> {
-    /// The queues of few connections are not measured, which spares fast producers a system call.
-    fn new(shard: &'a Shard, unread_bytes: impl FnOnce() -> usize) -> Self {
-        let is_shared = sockets(shard).queues.borrow().is_shared();
-        let bytes = if is_shared { unread_bytes() as u64 } else { 0 };
-        let total_bytes = &shard.budgets().unread_bytes;
-        total_bytes.update(|total| total + bytes);
-        Self { total_bytes, bytes }
     }
 }
 

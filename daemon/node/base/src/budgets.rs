@@ -35,7 +35,7 @@ pub struct ShardBudgets {
     pub backlog_turn: Rc<MemoryBudget>,
     /// Bytes that were read and are not requests or messages yet.
     pub input: InputBudgets,
-    /// What the kernel holds in the sockets that wait for any of these budgets.
+    /// What the kernel may hold in the sockets that wait for any of these budgets.
     pub unread_bytes: Cell<u64>,
     /// Fetch requests while half of `requests` is used: they wait for records, and must not keep
     /// the memory from those who bring them. Used up: the next fetch waits.

@@ -33,10 +33,11 @@ pub(super) struct Pressure {
 }
 
 impl Shard {
-    /// Looks at the memory of the process if this shard has much under way; called for each
-    /// request.
+    /// Looks at the memory of the process if this shard has much under way, or memory is tight;
+    /// called for each request.
     pub fn watch_memory(&self) {
-        if self.budgets.is_busy() && self.clock.now() >= self.pressure.next_look.get() {
+        let may_matter = self.budgets.is_tight() || self.budgets.is_busy();
+        if may_matter && self.clock.now() >= self.pressure.next_look.get() {
             self.look_at_memory();
         }
     }
