@@ -170,6 +170,9 @@ pub const SOCKET_UNSENT_BYTES_MAX: usize = 256 * 1024;
 /// The part of the largest window which each subscriber has. Those of a shard share the rest.
 pub const SEND_WINDOW_OWN: usize = 32;
 
+/// Places that an empty window keeps. One burst to all devices would otherwise leave 1.5 kB each.
+pub const SEND_WINDOW_IDLE_CAPACITY: usize = 4;
+
 /// Incomplete QoS 2 deliveries to an MQTT 3 client, which cannot state its limit. While Mosquitto
 /// has 20, it acknowledges and discards any further message with QoS 1 or 2.
 pub const SEND_WINDOW_QOS2_MQTT3: usize = 20;

@@ -15,7 +15,9 @@ use mqtt_mapping::partition::PartitionName;
 use mqtt_wire::message::Qos;
 
 use crate::lazy::{Empty, Lazy};
-use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3};
+use crate::limits::{
+    SEND_WINDOW_IDLE_CAPACITY, SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3,
+};
 use crate::session::{Cursor, ExactDeliveries, InFlight, SendWindow, Session};
 use crate::window_size::reserve_slot;
 
@@ -351,7 +353,9 @@ impl Outbound {
             self.handle_delivered(sent.name, sent.offset);
         }
         let needed = self.in_flight.len().max(SEND_WINDOW_OWN);
-        if self.in_flight.capacity() >= 4 * needed {
+        if self.in_flight.is_empty() {
+            self.in_flight.shrink_to(SEND_WINDOW_IDLE_CAPACITY);
+        } else if self.in_flight.capacity() >= 4 * needed {
             self.in_flight.shrink_to(needed);
         }
         removed.is_some()
@@ -438,6 +442,15 @@ mod tests {
             }
             outbound.handle_delivery(NAME, offset);
         }
+    }
+
+    #[test]
+    fn an_empty_window_gives_back_the_memory_of_a_burst() {
+        let mut outbound = Outbound::new(25, []);
+        for packet_id in fill(&mut outbound, (NAME, 0), Qos::AtLeastOnce) {
+            assert!(outbound.handle_acknowledged(packet_id));
+        }
+        assert!(outbound.in_flight().capacity() <= super::SEND_WINDOW_IDLE_CAPACITY);
     }
 
     /// Sends messages from an offset on until the window is full, and returns their identifiers.

@@ -24,8 +24,8 @@ mod tests;
 use std::collections::VecDeque;
 
 use crate::limits::{
-    SEND_WINDOW_BATCH_DIVISOR, SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QUEUE_MS,
-    SEND_WINDOW_REQUEST_GROUP,
+    SEND_WINDOW_BATCH_DIVISOR, SEND_WINDOW_IDLE_CAPACITY, SEND_WINDOW_MAX, SEND_WINDOW_OWN,
+    SEND_WINDOW_QUEUE_MS, SEND_WINDOW_REQUEST_GROUP,
 };
 
 /// Grows a full window by a quarter. Thousands may stay just above their own slots, where doubling
@@ -157,7 +157,7 @@ impl WindowSize {
         let index = self.sent.iter().position(|it| it.packet_id == packet_id)?;
         let sent = self.sent.remove(index);
         if self.sent.is_empty() {
-            self.sent.shrink_to(SEND_WINDOW_OWN);
+            self.sent.shrink_to(SEND_WINDOW_IDLE_CAPACITY);
         }
         sent
     }

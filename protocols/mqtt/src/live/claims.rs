@@ -179,7 +179,9 @@ impl Claims {
         if self.open.is_empty() && self.stored.is_empty() {
             debug_assert!(self.unsent.is_empty(), "each belongs to a claimed batch");
             self.open.shrink_to(LIVE_IDLE_CAPACITY);
+            // An emptied tree keeps its root node.
             self.stored.clear();
+            self.unsent.clear();
         }
     }
 
