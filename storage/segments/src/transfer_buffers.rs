@@ -26,6 +26,7 @@ thread_local! {
     static POOL: RefCell<BufferPool<TransferBuffers>> = RefCell::default();
     static PAIRS: PairCount = PairCount::default();
     static PAIRED_BYTES_MAX: Cell<usize> = const { Cell::new(TRANSFER_POOL_BYTES_MAX) };
+    static IS_MEMORY_CRITICAL: Cell<bool> = const { Cell::new(false) };
 }
 
 impl PoolKind for TransferBuffers {
@@ -62,7 +63,8 @@ pub fn take<D: Disk>(disk: &D, capacity_bytes: usize) -> AlignedBuffer {
     if fresh_bytes != PAIRED_BUFFER_BYTES {
         return AlignedBuffer::prepared(fresh_bytes, |memory| disk.prepare_memory(memory));
     }
-    if (PAIRS.with(PairCount::get) + 1) * 2 * PAIRED_BUFFER_BYTES > PAIRED_BYTES_MAX.get() {
+    let paired_bytes = (PAIRS.with(PairCount::get) + 1) * 2 * PAIRED_BUFFER_BYTES;
+    if paired_bytes > PAIRED_BYTES_MAX.get() || IS_MEMORY_CRITICAL.get() {
         return AlignedBuffer::with_capacity(fresh_bytes);
     }
     let prepare = |memory: &mut [u8]| disk.prepare_memory(memory);
@@ -78,6 +80,11 @@ pub fn limit_kept_buffers(kept_bytes: usize, cache_bytes: usize) {
     // A cache takes no range above a quarter of itself.
     let is_cached = cache_bytes >> 2 >= PAIRED_BUFFER_BYTES;
     PAIRED_BYTES_MAX.set(kept_bytes.saturating_add(usize::from(is_cached) * cache_bytes));
+}
+
+/// While memory is critical, this thread makes no pair: one buffer in use would take a huge page.
+pub fn set_memory_critical(is_critical: bool) {
+    IS_MEMORY_CRITICAL.set(is_critical);
 }
 
 /// Frees the transfer buffers that this thread keeps; whether there were any.

@@ -83,6 +83,7 @@ impl Shard {
     /// On a full site, even tight budgets and the append buffers exceed what is left.
     fn set_critical(&self, is_critical: bool) {
         self.budgets.set_critical(is_critical);
+        storage_segments::transfer_buffers::set_memory_critical(is_critical);
         if let Some(state) = self.state.get()
             && let Some(engine) = state.opened_engine()
         {
