@@ -167,7 +167,9 @@ impl ShardBudgets {
     pub fn set_tight(&self, is_tight: bool, shard_count: u16) {
         let floor_bytes = TIGHT_BUDGET_BYTES_MIN.div_euclid(u64::from(shard_count));
         let of_subscribers = [&self.mqtt_read_ahead, &self.mqtt_unsent, &self.mqtt_sockets];
-        for budget in self.elastic().into_iter().chain(of_subscribers) {
+        // With the smallest receive queues, a client with a backlog often counts as quiet.
+        let others = of_subscribers.into_iter().chain([&self.input.quiet]);
+        for budget in self.elastic().into_iter().chain(others) {
             budget.set_tight(is_tight, floor_bytes);
         }
     }

@@ -1,6 +1,7 @@
 //! When a connection is read, and how long it may take: backpressure, memory for its input,
 //! and timeouts.
 
+use std::pin::pin;
 use std::rc::Rc;
 
 use backpressure::input::{Buffered, Front, Step};
@@ -221,8 +222,9 @@ impl MqttConnection {
         let bytes = needed * (1 + usize::from(is_retained));
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX) + REQUEST_OVERHEAD_BYTES;
         let _paused = self.socket.pause(shard);
-        let reserved = self.unless_closed(reserve_packet(shard, needed, bytes));
-        let Some((reservation, is_transit)) = reserved.await else {
+        // Thousands may wait here, and a future that is passed by value is stored several times.
+        let reserving = pin!(reserve_packet(shard, needed, bytes));
+        let Some((reservation, is_transit)) = self.unless_closed(reserving).await else {
             return;
         };
         let mut pending = self.pending.borrow_mut();
