@@ -50,7 +50,7 @@ pub const QUEUE_GROWTH_FACTOR: u64 = 4;
 
 /// Bytes that the fast senders of a process can borrow even if the pool is full. Without them, a
 /// full site would slow a local producer to 40 kB/s.
-pub const SPARE_BYTES_MIN: u64 = 4 * 1024 * 1024;
+pub const SPARE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Time in ms for which a sender counts as fast. After it, others may take what it has borrowed.
 pub const FAST_SENDER_MS: u64 = 4_000;
