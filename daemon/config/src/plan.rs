@@ -23,7 +23,7 @@ const FIXED_PROCESS_BYTES: u64 = 20 * 1024 * 1024;
 const FIXED_SHARD_BYTES: u64 = 6 * 1024 * 1024;
 
 /// The part of [`FIXED_PROCESS_BYTES`] that a full pool leaves. The kernel can reclaim the rest.
-const OUTSIDE_POOL_BYTES: u64 = 2 * 1024 * 1024;
+const OUTSIDE_POOL_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Least bytes for the budgets of a shard. Fewer: the start is refused.
 const SHARD_BUDGETS_BYTES_MIN: u64 = 16 * 1024 * 1024;
