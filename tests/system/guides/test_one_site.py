@@ -77,7 +77,9 @@ def maintain(site):
     site.follow("upgrade")
     site.follow("renew-a-site", "A sensor's password")
     site.run("echo PASSWORD > new.password")
-    site.step(blocks(guides()["renew-a-site"], "sh", "The password at the centre")[0])
+    make_bundles = blocks(guides()["renew-a-site"], "sh", "The password at the centre")[0]
+    # The password stays the same here, so its file is not written again.
+    site.step(make_bundles.replaced({"created  plant-7/centre.password\n": ""}))
     site.follow("renew-a-site", "Install the bundles")
     # That guide asks for the topics of commands and their ACLs at the new centre.
     create_topics = blocks("docs/guides/send-commands.md", "sh")[0].text
