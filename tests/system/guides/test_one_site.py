@@ -17,7 +17,13 @@ from support.guide_start import ALLOW, CREATE_USER, INIT, JOIN, PUBLISH, with_gi
 from support.machine import Machine
 
 # These guides set up other machines than this site's, and have tests of their own.
-LEFT_OUT = {"replace-a-card", "from-an-mqtt-connector", "run-a-centre", "send-summaries"}
+LEFT_OUT = {
+    "replace-a-card",
+    "run-in-a-container",
+    "from-an-mqtt-connector",
+    "run-a-centre",
+    "send-summaries",
+}
 
 
 def begin_with_mosquitto(gateway, centre):
