@@ -5,6 +5,7 @@ use std::time::Duration;
 use admin_api::mirror_status::{Lane, Mirror, Mirrors};
 use admin_api::mirrors::{Replayed, ReplayedPartition};
 use clap::Args;
+use health::text::count;
 use serde_json::json;
 
 use super::admin_client::AdminOptions;
@@ -129,7 +130,7 @@ impl ReplayArguments {
         let partitions = response.partitions.as_slice();
         let records: u64 = partitions.iter().map(|row| row.records).sum();
         let bytes = size(partitions.iter().map(|row| row.bytes).sum());
-        let amount = format!("{records} records ({bytes})");
+        let amount = format!("{} ({bytes})", count(records, "record"));
         let summary = match (records, self.dry_run, self.wait) {
             (0, ..) => "nothing to replay: no stored record from there on has been sent".to_owned(),
             (_, true, _) => format!("{amount} would be sent again"),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use admin_api::bridges::{Resent, ResentPartition};
 use clap::Args;
+use health::text::count;
 use serde_json::json;
 
 use super::admin_client::AdminOptions;
@@ -126,12 +127,13 @@ impl ReplayArguments {
         let query = super::mirror_replay::query(&self.from, self.partition, self.dry_run);
         let queued = self.bridge.post("replay", &query)?;
         let total = show(&queued, self.bridge.output)?;
+        let records = count(total, "record");
         write_to_terminal(&match (total, self.dry_run) {
             (0, _) => {
                 "nothing to replay: no stored record from there on has been sent\n".to_owned()
             }
-            (_, true) => format!("the matching messages of {total} records would be sent again\n"),
-            (_, false) => format!("replaying the matching messages of {total} records\n"),
+            (_, true) => format!("the matching messages of {records} would be sent again\n"),
+            (_, false) => format!("replaying the matching messages of {records}\n"),
         });
         let mut shown = total;
         while self.wait && shown > 0 {

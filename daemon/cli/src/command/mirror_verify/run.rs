@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use daemon_console::terminal::confirm;
+use health::text::count;
 use kafka_lite::order::StableSort;
 use mirror::verify::{
     Allowance, Comparison, Download, Findings, Pass, Plan, Request, Response, SourceId, Subject,
@@ -139,9 +140,9 @@ impl<'a> Run<'a> {
             false => "",
         };
         format!(
-            "comparing {records} offsets of {} partitions will download about {} from the \
-             centre{bucket}\n",
-            self.sources.len(),
+            "comparing {} of {} will download about {} from the centre{bucket}\n",
+            count(records, "offset"),
+            count(self.sources.len() as u64, "partition"),
             size(self.estimated_bytes)
         )
     }

@@ -8,6 +8,7 @@ use daemon_client::ClientError;
 use daemon_config::transform::{new_processor, run_blocking};
 use daemon_console::terminal;
 use daemon_console::terminal::complain;
+use health::text::count;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record, RecordHeader};
 use transform::state::Checkpoint;
 use transform::stateful::{Action, PartitionState};
@@ -94,7 +95,8 @@ impl TrialArguments {
         }
         let counters = processor.counters();
         let (written, rejected) = (counters.written_records, counters.rejected_records);
-        let summary = format!("{offset} records read, {written} written, {rejected} rejected");
+        let read = count(offset.unsigned_abs(), "record");
+        let summary = format!("{read} read, {written} written, {rejected} rejected");
         if rejected > 0 {
             return Err(failed(summary));
         }
