@@ -8,7 +8,8 @@
 //! Invariants:
 //! 1. A queue counts as its share and its loan. A new loan never exceeds what is left of the spare.
 //! 2. If a sender is refused, the next review ends the loans of slow senders, and divides the spare
-//!    equally among the fast ones.
+//!    equally among the fast ones, as far as each gets the default size. A smaller part could be
+//!    less than the segment that a local sender uses by then, which would stall it.
 //! 3. A lower cap frees no memory, so a loan lasts while its queue still holds those bytes.
 
 #[cfg(test)]
@@ -235,6 +236,7 @@ impl Queues {
     /// The next larger size, or else what is available, and the bytes that it counts as.
     fn grow(&mut self, queue: &Queue, share_bytes: u64, may_borrow: bool) -> (Size, u64) {
         let fair_bytes = self.spare_bytes.div_euclid(self.fast_count.max(1));
+        let fair_bytes = fair_bytes.max(QUEUE_BYTES_DEFAULT - QUEUE_BYTES_MIN);
         let free_bytes = self.spare_bytes.saturating_sub(self.lent_bytes);
         let available_bytes = share_bytes + u64::from(may_borrow) * free_bytes.min(fair_bytes);
         let bytes = queue.bytes.max(QUEUE_BYTES_DEFAULT);

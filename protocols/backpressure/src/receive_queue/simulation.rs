@@ -216,6 +216,19 @@ fn long_backlogs_stay_within_the_unused_memory_and_borrow_nothing_while_clients_
 }
 
 #[test]
+fn a_fast_sender_keeps_the_default_size_however_many_others_are_fast() {
+    let mut shard = Shard::new(0);
+    shard.accept(200, 0);
+    shard.accept(1, 10 << 20);
+    shard.run(10);
+    shard.accept(500, 10 << 20);
+    for _ in 0..100 {
+        shard.run(1);
+        assert!(shard.sockets[200].kernel_bytes >= QUEUE_BYTES_DEFAULT);
+    }
+}
+
+#[test]
 fn queues_stay_within_the_unused_memory_and_fast_senders_get_equal_parts() {
     for seed in test_seeds::shifted(0..20) {
         let mut random = Random(seed);
