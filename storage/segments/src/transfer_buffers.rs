@@ -26,7 +26,7 @@ thread_local! {
     static POOL: RefCell<BufferPool<TransferBuffers>> = RefCell::default();
     static PAIRS: PairCount = PairCount::default();
     static PAIRED_BYTES_MAX: Cell<usize> = const { Cell::new(TRANSFER_POOL_BYTES_MAX) };
-    static IS_MEMORY_CRITICAL: Cell<bool> = const { Cell::new(false) };
+    static IS_MEMORY_TIGHT: Cell<bool> = const { Cell::new(false) };
 }
 
 impl PoolKind for TransferBuffers {
@@ -64,7 +64,7 @@ pub fn take<D: Disk>(disk: &D, capacity_bytes: usize) -> AlignedBuffer {
         return AlignedBuffer::prepared(fresh_bytes, |memory| disk.prepare_memory(memory));
     }
     let paired_bytes = (PAIRS.with(PairCount::get) + 1) * 2 * PAIRED_BUFFER_BYTES;
-    if paired_bytes > PAIRED_BYTES_MAX.get() || IS_MEMORY_CRITICAL.get() {
+    if paired_bytes > PAIRED_BYTES_MAX.get() || IS_MEMORY_TIGHT.get() {
         return AlignedBuffer::with_capacity(fresh_bytes);
     }
     let prepare = |memory: &mut [u8]| disk.prepare_memory(memory);
@@ -82,9 +82,9 @@ pub fn limit_kept_buffers(kept_bytes: usize, cache_bytes: usize) {
     PAIRED_BYTES_MAX.set(kept_bytes.saturating_add(usize::from(is_cached) * cache_bytes));
 }
 
-/// While memory is critical, this thread makes no pair: one buffer in use would take a huge page.
-pub fn set_memory_critical(is_critical: bool) {
-    IS_MEMORY_CRITICAL.set(is_critical);
+/// While memory is tight, this thread makes no pair: one buffer in use would take a huge page.
+pub fn set_memory_tight(is_tight: bool) {
+    IS_MEMORY_TIGHT.set(is_tight);
 }
 
 /// Frees the transfer buffers that this thread keeps; whether there were any.

@@ -55,6 +55,7 @@ impl Shard {
         let resident_bytes = pressure.resident.bytes();
         let is_near = resident_bytes > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
+        storage_segments::transfer_buffers::set_memory_tight(is_near);
         let critical_bytes = beside_sockets.saturating_sub(children_bytes);
         self.set_critical(is_near && pressure.resident.anonymous_bytes() > Some(critical_bytes));
         let cached_bytes = match is_near {
@@ -83,7 +84,6 @@ impl Shard {
     /// On a full site, even tight budgets and the append buffers exceed what is left.
     fn set_critical(&self, is_critical: bool) {
         self.budgets.set_critical(is_critical);
-        storage_segments::transfer_buffers::set_memory_critical(is_critical);
         if let Some(state) = self.state.get()
             && let Some(engine) = state.opened_engine()
         {
