@@ -127,7 +127,7 @@ impl ReplayArguments {
         let query = super::mirror_replay::query(&self.from, self.partition, self.dry_run);
         let queued = self.bridge.post("replay", &query)?;
         let total = show(&queued, self.bridge.output)?;
-        let records = count(total, "record");
+        let records = count(total.unsigned_abs(), "record");
         write_to_terminal(&match (total, self.dry_run) {
             (0, _) => {
                 "nothing to replay: no stored record from there on has been sent\n".to_owned()
