@@ -29,7 +29,7 @@ use storage_segments::disk::Clock;
 use transform::delivery::{Delivery, Source, Stream};
 use transform::progress::DEPLOYMENTS;
 use transform::state::{Checkpoint, StateKey};
-use transform::stateful::PartitionState;
+use transform::stateful::{PartitionState, skip_to};
 use transform::{Builtin, Output, Pass, PassOptions};
 
 use super::births::BirthLog;
@@ -179,12 +179,15 @@ impl Lane {
     /// Reads the checkpoint. A new transform that must not act on history stores its start first.
     async fn first_checkpoint(&self) -> Result<Checkpoint, Stopped> {
         let empty = Checkpoint::default();
-        let stored = self.retry(async || self.commit(&empty).await).await?;
-        let start = self.start_after(&stored);
-        match start.map(Checkpoint::at) {
-            Some(start) => self.retry(async || self.commit(&start).await).await,
-            None => Ok(stored),
+        let mut stored = self.retry(async || self.commit(&empty).await).await?;
+        // The store refuses a state if another leader's came first.
+        while let Some(start) = self.start_after(&stored)
+            && start > stored.next_offset
+        {
+            let skipped = skip_to(&stored, start);
+            stored = self.retry(async || self.commit(&skipped).await).await?;
         }
+        Ok(stored)
     }
 
     /// The offset at which a new transform begins instead of at this checkpoint.

@@ -50,6 +50,28 @@ pub struct UnknownState;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Superseded;
 
+/// The checkpoint that continues `stored` at a later offset, without the input in between.
+///
+/// The raised keys of an alarm stay, so that later readings clear them. Its waits begin again,
+/// because the condition may not have held meanwhile.
+#[must_use]
+pub fn skip_to(stored: &Checkpoint, offset: i64) -> Checkpoint {
+    let mut state = (stored.state.clone()).filter(|state| state.bytes.first() != Some(&SUMMARY));
+    if let Some(state) = &mut state {
+        state.number = state.number.wrapping_add(1);
+        let table = state.bytes.strip_prefix(&[ALARM]);
+        if let Some(mut keys) = table.and_then(AlarmKeys::decode) {
+            keys.remove_waiting();
+            state.bytes = vec![ALARM];
+            keys.encode(&mut state.bytes);
+        }
+    }
+    Checkpoint {
+        state,
+        ..Checkpoint::at(offset)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Tables {
     Summary(Box<Summarizer>),

@@ -2,7 +2,7 @@
 
 use kafka_lite::record_batch::{RecordHeader, decode_payload, encode_payload};
 use transform::state::{Checkpoint, STATE_HEADER, State};
-use transform::stateful::{PartitionState, UnknownState};
+use transform::stateful::{PartitionState, UnknownState, skip_to};
 use transform::{Builtin, ModuleHash};
 
 use crate::world::{Lane, Message, START_MS, World, defined};
@@ -31,6 +31,17 @@ fn a_state_is_accepted_only_under_the_next_number() {
         merged.merge(&written);
         assert_eq!(&merged, if is_accepted { &written } else { &stored });
     }
+}
+
+#[test]
+fn skipping_input_keeps_only_the_raised_keys_of_an_alarm() {
+    let key = |hash: u8, state: u8| [&[hash; 16][..], &[state, 0], &[0; 8]].concat();
+    let (waiting, raised) = (key(1, 0), key(2, 1));
+    let mut stored = with_state(10, 3, &[&[1][..], &waiting, &raised].concat());
+    stored.merge(&skip_to(&stored, 20));
+    assert_eq!(stored, with_state(20, 4, &[&[1][..], &raised].concat()));
+    assert_eq!(skip_to(&with_state(10, 3, &[0]), 20), Checkpoint::at(20));
+    assert_eq!(skip_to(&Checkpoint::at(10), 20), Checkpoint::at(20));
 }
 
 #[test]

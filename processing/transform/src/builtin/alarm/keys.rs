@@ -124,6 +124,13 @@ impl AlarmKeys {
         change
     }
 
+    /// Forgets the keys that are not raised yet.
+    pub(crate) fn remove_waiting(&mut self) {
+        self.entries.retain(|_, entry| entry.is_raised);
+        let entries = &self.entries;
+        self.by_age.retain(|(_, hash)| entries.contains_key(hash));
+    }
+
     fn remove(&mut self, hash: KeyHash) {
         if let Some(entry) = self.entries.remove(&hash) {
             self.by_age.remove(&(entry.since_ms, hash));
