@@ -132,6 +132,19 @@ impl Definition {
         self.input_topic == ALL_TOPICS && !self.reads_all_topics()
     }
 
+    /// For an `alarm`, a hash of its variables, by which it is recognised under another name.
+    /// It is stored, so this must never change.
+    #[must_use]
+    pub fn alarm_hash(&self) -> Option<u64> {
+        (self.builtin == Some(Builtin::Alarm)).then(|| {
+            let mut text = String::new();
+            for (name, value) in &self.variables {
+                text.extend([name.as_str(), "=", value.as_str(), "\0"]);
+            }
+            ModuleHash::of(text.as_bytes()).prefix()
+        })
+    }
+
     /// The topic for records that the module keeps failing on.
     #[must_use]
     pub fn dead_letter_topic(&self) -> String {

@@ -71,6 +71,57 @@ def test_summaries_and_alarms_are_exact_through_kills(tmp_path, kills, seeded):
         wait_until(lambda: changes_of_alarms(read(gateway, "alarms")) == changes, "the alarms")
 
 
+def named_alarm(name, condition):
+    return declared("alarm", "alarms", WHERE=condition).replace('"alarm"', f'"{name}"', 1)
+
+
+@pytest.mark.parametrize("way", ["files", pytest.param("apply", marks=pytest.mark.default)])
+def test_raised_keys_stay_with_the_alarm_that_raised_them(tmp_path, way):
+    def declare(tables):
+        if way == "apply":
+            apply(gateway, tables)
+        else:
+            gateway.stop()
+            gateway.tables = tables
+            gateway.start()
+
+    def changes():
+        records = read(gateway, "alarms")
+        return [(it.key, *json.loads(it.value)["alarm"].values()) for it in records]
+
+    def assert_change(key, values, name, state):
+        produce(gateway, "raw", values, key=key)
+        expected.append((key, name, state))
+        wait_until(lambda: len(changes()) >= len(expected), "the change")
+        assert changes() == expected
+
+    expected = []
+    high, low = named_alarm("high", "> 8"), named_alarm("low", "< 2")
+    with Broker(tmp_path) as gateway:
+        gateway.cli("topic", "create", "raw")
+        declare(high)
+        for key in (b"a", b"b", b"c"):
+            assert_change(key, ["9"], "high", "raised")
+        # Removed and restored: the readings in between are skipped.
+        declare("")
+        produce(gateway, "raw", ["9", "5"], key=b"history")
+        declare(high)
+        assert_change(b"a", ["5"], "high", "cleared")
+        # Replaced by another alarm, and restored in its place.
+        declare(low)
+        produce(gateway, "raw", ["9", "5"], key=b"history")
+        assert_change(b"b", ["1"], "low", "raised")
+        declare(high)
+        assert_change(b"b", ["5"], "high", "cleared")
+        # One threshold changes, and then both are renamed against the order of their names.
+        declare(named_alarm("high", "> 7") + low)
+        assert_change(b"d", ["8"], "high", "raised")
+        assert_change(b"e", ["1"], "low", "raised")
+        declare(named_alarm("z-high", "> 7") + named_alarm("a-low", "< 2"))
+        assert_change(b"c", ["9", "5"], "z-high", "cleared")
+        assert_change(b"b", ["1", "5"], "a-low", "cleared")
+
+
 def test_a_restart_closes_no_interval(tmp_path):
     def wait_until_read(count):
         wait_until(lambda: listed(gateway)["summary"]["read_records"] == count, "the readings")

@@ -25,6 +25,7 @@ use storage_policy::readers::omitted::OmittedEnd;
 use storage_policy::readers::{Reader, ReaderKind, omitted};
 use storage_segments::log_key::LogKey;
 use tracing::{info, warn};
+use transform::progress::{IDS, Registry};
 
 use super::load::{StoreRequest, call_store};
 use super::store_of;
@@ -125,14 +126,24 @@ fn is_added(shard: &Shard, next: &Config, reader: &Reader) -> bool {
         let mut stored = catalog
             .entries(SPACE)
             .filter_map(|(key, _)| transform_of(key));
-        let is_renamed = stored.any(|(name, input)| input == own.input_topic && !is_kept(name));
+        let mut registry = Registry::default();
+        for (key, value) in catalog.entries(IDS) {
+            registry.add_entry(IDS, key, value);
+        }
+        let is_renamed = stored.any(|(name, input)| {
+            input == own.input_topic
+                && !is_kept(name)
+                && registry.may_continue(registry.former_id(name), own)
+        });
         let removal = catalog.entry(SPACE, &removal_key(&own.input_topic));
         return removal.is_some() && !is_renamed;
     }
     let is_continued = |TransformConfig { definition, .. }: &TransformConfig| {
         let mut outputs = definition.output_topics.iter();
         let shares_output = outputs.any(|topic| own.output_topics.contains(topic));
-        let is_renamed = shares_output && !is_kept(&definition.name);
+        let is_renamed = shares_output
+            && !is_kept(&definition.name)
+            && definition.alarm_hash() == own.alarm_hash();
         definition.input_topic == own.input_topic && (definition.name == own.name || is_renamed)
     };
     !previous.transforms.iter().any(is_continued)

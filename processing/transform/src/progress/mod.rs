@@ -60,6 +60,9 @@ struct IdEntry {
     state: State,
     /// Rises with each id that ends, so that the oldest entries can be dropped.
     sequence: u64,
+    /// [`Definition::alarm_hash`] of the declared transform that had the id last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    alarm: Option<u64>,
 }
 
 type IdEntries = BTreeMap<u64, IdEntry>;
@@ -228,10 +231,18 @@ impl Registry {
         self.state(id).is_some() && !self.is_in_use(id)
     }
 
+    /// Whether a transform with another name may continue this id. Raised keys are true only for
+    /// the alarm that raised them, so it must have the same variables.
+    #[must_use]
+    pub fn may_continue(&self, id: u64, definition: &Definition) -> bool {
+        self.ids.get(&id).and_then(|entry| entry.alarm) == definition.alarm_hash()
+    }
+
     /// The id of a removed transform that wrote the same input to one of the same outputs.
-    fn predecessor(&self, positions: &Positions) -> Option<u64> {
+    fn predecessor(&self, definition: &Definition, positions: &Positions) -> Option<u64> {
         let writers = positions.writers().into_iter();
-        let available = writers.filter(|id| self.is_available(*id));
+        let available =
+            writers.filter(|id| self.is_available(*id) && self.may_continue(*id, definition));
         available.max_by_key(|id| self.recency(*id, positions))
     }
 
@@ -249,9 +260,10 @@ impl Registry {
     /// removed transform with the same input and output, which has probably been renamed.
     #[must_use]
     pub fn claim(&self, name: &str, positions: &Positions) -> Vec<EntryChange> {
-        let Some(mut id) = self.all().get(name).map(|transform| transform.id) else {
+        let Some(transform) = self.all().remove(name) else {
             return Vec::new();
         };
+        let (mut id, definition) = (transform.id, &transform.definition);
         let progress = |id: u64| {
             let is_current = self.is_deployed(id) || self.holds_input(id);
             positions.progress(id).filter(|_| is_current)
@@ -266,7 +278,8 @@ impl Registry {
         if progress(id).is_none() {
             let is_later =
                 |other: &u64| self.recency(*other, positions) > self.recency(id, positions);
-            id = self.predecessor(positions).filter(is_later).unwrap_or(id);
+            let predecessor = self.predecessor(definition, positions);
+            id = predecessor.filter(is_later).unwrap_or(id);
         }
         // Using an ended id for another input would bring back its outdated positions.
         while self.state(id) == Some(State::Ended) && positions.progress(id).is_none() {
@@ -274,8 +287,10 @@ impl Registry {
         }
         let mut ids = self.ids.clone();
         let is_implied = id == derived_id(name) && self.bound_id(name).is_none();
-        if !is_implied || ids.contains_key(&id) || hidden.is_some() {
+        let alarm = definition.alarm_hash();
+        if !is_implied || ids.contains_key(&id) || hidden.is_some() || alarm.is_some() {
             bind(&mut ids, id, name);
+            ids.entry(id).or_default().alarm = alarm;
         }
         self.changes_to(&ids)
     }
