@@ -9,6 +9,8 @@
 //!                      same rights to the same users.
 //!                   2. every address in a response is one that works on the client's machine,
 //!                      whichever node responds.
+//!                   3. the client's node decides whether it gets in, so a node whose own
+//!                      `kafka.listen` is off still serves the clients of the other members.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -153,12 +155,13 @@ pub(crate) fn advertised(shard: &Shard, node_id: i32) -> Option<HostPort> {
     })
 }
 
-/// The address at which a client on this machine reaches a node.
+/// The address at which a client on this machine reaches a node. A loopback listener relays to all
+/// nodes, because one without `kafka.listen` registers the address of a listener with a login.
 fn local_address(shard: &Shard, node_id: i32) -> Option<HostPort> {
     let advertised = advertised(shard, node_id)?;
     let cluster = shard.config().cluster.as_ref();
     let needs_relay = node_id != shard.node_id()
-        && advertised.is_loopback()
+        && (advertised.is_loopback() || shard.process().advertised.is_loopback())
         && cluster.is_some_and(|cluster| !cluster.is_local())
         && !shard.catalog().is_witness(node_id);
     if !needs_relay {
@@ -260,8 +263,9 @@ async fn serve_relayed(shard: Rc<Shard>, client: RelayedClient, mut tunnel: Tunn
     let Some(_ticket) = ConnectionTicket::for_relayed(&shard, peer.ip(), way).await else {
         return;
     };
+    let is_local = client.is_owner || peer.ip().to_canonical().is_loopback();
     let config = shard.config();
-    let is_served = !config.is_witness && (client.is_owner || config.kafka_listen.is_some());
+    let is_served = !config.is_witness && (is_local || config.kafka_listen.is_some());
     if shard.is_stopping() || !is_served || tunnel.accept().await.is_err() {
         return;
     }

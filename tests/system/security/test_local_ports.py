@@ -242,6 +242,29 @@ def test_a_cluster_without_any_kafka_listener_serves_only_its_owner(machines):
     assert ":0 " not in gateways[0].run("sluice cluster members")
 
 
+@pytest.mark.default
+def test_a_local_program_reaches_the_nodes_that_have_closed_their_own_port(machines):
+    first, second, third = gateways = machines(3)
+    keys = {"name": "apps", "protocol": "kafka", "listen": "0.0.0.0:9093", "authentication": "sasl"}
+    for gateway in gateways:
+        configure(gateway, "apps", table("listener", keys))
+    configure(second, "open", 'kafka.listen = "127.0.0.1:9092"')
+    join_cluster(gateways)
+    first.run("sluice topic create t -p 3 -r 3")
+    for number in range(3):
+        command = f"sluice produce t -p {number} <<< {number}"
+        as_nobody(second, command).check_returncode()
+    assert sorted(as_nobody(second, "sluice consume t -e -g g -f %v").stdout) == list("012")
+    assert as_nobody(second, "sluice user create eve <<< secret").returncode != 0
+    assert "eve" not in first.run("sluice user list")
+    for gateway in (first, third):
+        assert open_ports(gateway) == set()
+        assert_needs_sudo(gateway, "consume t -e")
+    for gateway in gateways:
+        exposed = re.findall(r"(?:0\.0\.0\.0|\*|\[::\]):(\d+) ", gateway.run("ss -ltn"))
+        assert set(exposed) <= {"2883", "9093", "33145"}
+
+
 def test_a_cluster_keeps_its_ports_through_an_upgrade_a_rollback_and_a_rebuild(machines):
     def install(gateway, is_old):
         """The old binary covers the new one."""
