@@ -34,6 +34,7 @@ pub struct BundleProblems {
     pub(crate) renewal: Mutex<Renewal>,
     pub(crate) cluster_secret: Mutex<Option<String>>,
     pub(crate) copy: Mutex<Option<health::copy::CopyState>>,
+    pub(crate) missing_ports: Mutex<Vec<&'static str>>,
     import: Mutex<Option<String>>,
 }
 

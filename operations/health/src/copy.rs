@@ -93,6 +93,18 @@ impl CopyState {
     }
 }
 
+/// A port without a login that an upgrade had kept on the previous card.
+pub(crate) fn missing_port(key: &str) -> Finding {
+    let port = if key == "kafka.listen" { 9092 } else { 1883 };
+    let detail = format!(
+        "{key} is off, but the previous card had it; local programs without a login are refused"
+    );
+    Finding::warning("local port", detail).advise(format!(
+        "set `{key} = \"127.0.0.1:{port}\"` if a program needs it, or else `{key} = \"off\"`, and \
+         restart"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{CentreError, CopyState};

@@ -37,6 +37,8 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     findings.extend(forwarding::examine(facts).into_iter().map(on_host));
     findings.extend(orders(false));
     findings.extend(copy(false));
+    let ports = facts.process.missing_ports.iter();
+    findings.extend(ports.map(|key| on_host(crate::copy::missing_port(key))));
     let bundle = crate::bundle::examine(&facts.process.bundle);
     findings.extend(bundle.into_iter().map(on_host));
     findings.extend(facts.watch.examine(facts).into_iter().map(on_host));

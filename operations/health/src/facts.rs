@@ -63,6 +63,8 @@ pub struct Process {
     pub orders: Option<crate::orders::Orders>,
     /// The copy of its settings at the centre, if it keeps one.
     pub copy: Option<crate::copy::CopyState>,
+    /// The keys of the ports without a login that the copy names, and that are off and not set.
+    pub missing_ports: Vec<&'static str>,
     /// What is wrong with the node's bundle or its renewal.
     pub bundle: crate::bundle::Problems,
     /// The keys of the listeners whose address the machine lacks.

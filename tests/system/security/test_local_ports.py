@@ -218,6 +218,39 @@ def test_a_lost_marker_changes_nothing_and_a_new_card_has_only_the_ports_that_ar
     assert status == "ok" and 'mqtt.listen = "off"' in text
 
 
+@pytest.mark.default
+def test_a_new_card_warns_of_each_kept_port_until_its_key_is_set(machines):
+    def replace_card():
+        gateway.run("systemctl stop sluice; rm -r /var/lib/sluice/*")
+        restart(gateway)
+
+    def missing_ports():
+        gateway.wait_for("sluice status || true", "the centre has the settings")
+        checks = json.loads(gateway.run("curl -s 127.0.0.1:9644/status"))["checks"]
+        ports = [check for check in checks if check["name"] == "local port"]
+        assert all(check["status"] == "warning" for check in ports)
+        return [check["detail"].split()[0] for check in ports]
+
+    gateway, centre = machines(2)
+    configure(centre, "centre", 'kafka.listen = "0.0.0.0:9092"\nkafka.advertise = "gw2:9092"')
+    restart(centre)
+    gateway.run("sluice site init s --nodes gw1 --centre gw2:9092 --centre-plaintext")
+    gateway.run("sluice site join s/gw1.tar")
+    make_older(gateway)
+    restart(gateway)
+    assert missing_ports() == [] and open_ports(gateway) == BOTH
+
+    replace_card()
+    assert missing_ports() == ["kafka.listen", "mqtt.listen"] and open_ports(gateway) == set()
+    gateway.run("sluice user create boiler")
+    gateway.wait_for("journalctl | tac | sed '/restoring the users/q'", "wrote the site's copy")
+    replace_card()
+    assert missing_ports() == ["kafka.listen", "mqtt.listen"], "the next copy still names them"
+    configure(gateway, "ports", 'kafka.listen = "off"\nmqtt.listen = "127.0.0.1:1883"')
+    restart(gateway)
+    assert missing_ports() == [] and open_ports(gateway) == {"1883"}
+
+
 @pytest.mark.parametrize("host", ["0.0.0.0", "127.0.0.1"])
 def test_the_line_of_an_older_image_counts_only_on_older_data(gateway, host):
     """`site join` of release 0.8.0 has moved it to loopback."""

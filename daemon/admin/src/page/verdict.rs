@@ -224,6 +224,7 @@ fn describe_process(admin: &Admin) -> Process {
         settings_problem: admin.process.settings_problem(),
         orders: admin.orders.facts(is_awaiting_orders),
         copy: lock(&admin.bundle_problems.copy).clone(),
+        missing_ports: lock(&admin.bundle_problems.missing_ports).clone(),
         bundle: admin.bundle_problems.facts(),
         open_admin: open_admin(&admin.process.config),
         discards_records: admin.discards_records,

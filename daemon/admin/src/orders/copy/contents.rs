@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use daemon_config::local_ports::LocalPorts;
 use daemon_config::site::history::History;
 use daemon_config::site::{edits, hidden, recorded_keys};
 use daemon_node::shard::Shard;
@@ -21,6 +22,9 @@ use transform::{Definition, Deployment, Place};
 /// The spaces of the applied settings. The ledger and the recorded keys belong to them too.
 const SETTINGS_SPACES: [&str; 3] = [SITE_SPACE, edits::SPACE, hidden::SPACE];
 
+/// The entry in [`SPACE`] that names the ports without a login which an upgrade has kept.
+const PORTS_KEY: &str = "ports";
+
 /// What a shard knows at one moment.
 pub(super) struct Snapshot {
     pub(super) catalog: Arc<CatalogSnapshot>,
@@ -28,6 +32,7 @@ pub(super) struct Snapshot {
     transforms: Vec<Deployment>,
     /// The settings in force are those of an order.
     is_ordered: bool,
+    local_ports: LocalPorts,
 }
 
 /// Changes whenever the entries of a copy do, or an apply ends a restore.
@@ -84,7 +89,27 @@ impl Snapshot {
             catalog,
             transforms: transforms.into_values().collect(),
             is_ordered: ledger::unchanged_order(shard).is_some(),
+            local_ports: shard.config().local_ports.clone(),
         }
+    }
+
+    /// The keys of the ports that an earlier card had kept, and that are off here and not set.
+    pub(super) fn missing_ports(&self) -> Vec<&'static str> {
+        let restored = self.catalog.entry(SPACE, PORTS_KEY).unwrap_or_default();
+        let restored = String::from_utf8_lossy(restored);
+        let mut keys = self.local_ports.closed.clone();
+        keys.retain(|key| restored.split(' ').any(|kept| kept == *key));
+        keys
+    }
+
+    /// The missing ports stay in the copy, so that the next card reports them too.
+    fn settings_with_ports(&self) -> Entries {
+        let mut entries = settings(&self.catalog);
+        let keys = [self.local_ports.kept.clone(), self.missing_ports()].concat();
+        if !keys.is_empty() {
+            entries.insert(name(SPACE, PORTS_KEY), keys.join(" ").into_bytes());
+        }
+        entries
     }
 
     /// `of_bundle` are the transforms of the node's bundle.
@@ -95,7 +120,7 @@ impl Snapshot {
         let applied = history.and_then(|history| history.applied());
         Card {
             contents: Contents {
-                settings: settings(catalog),
+                settings: self.settings_with_ports(),
                 transforms: transforms(catalog),
                 access: Some(access::export(catalog)),
                 redactions: self.transforms.iter().filter_map(redaction).collect(),
@@ -188,6 +213,12 @@ impl Change {
         let saved = copy.settings.get(&name(ledger::SPACE, ledger::KEY));
         let merged = ledger::with_settings(&self.catalog, saved.map(Vec::as_slice));
         self.set(ledger::SPACE, ledger::KEY, merged);
+    }
+
+    /// Only for the status. A copy opens no port, because the centre can return an older one.
+    pub(super) fn record_ports(&mut self, copy: &Contents) {
+        let keys = copy.settings.get(&name(SPACE, PORTS_KEY));
+        self.set(SPACE, PORTS_KEY, keys.cloned());
     }
 
     pub(super) fn restore_transforms(&mut self, copy: &Contents, keeps_own: bool) {

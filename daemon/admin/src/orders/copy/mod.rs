@@ -128,6 +128,7 @@ impl Copier {
     async fn card(&self) -> Result<(Snapshot, Card), Problem> {
         let taken = self.admin.control.execute(0, |shard| Snapshot::take(shard));
         let snapshot = taken.await.map_err(local_problem)?;
+        *lock(&self.admin.bundle_problems.missing_ports) = snapshot.missing_ports();
         let card = snapshot.card(&self.of_bundle, self.admin.process.config.takes_orders());
         Ok((snapshot, card))
     }
@@ -271,6 +272,7 @@ impl Copier {
         change: &mut Change,
     ) {
         info!("restoring the users and the deployed transforms of the copy at the centre");
+        change.record_ports(copy);
         change.restore_transforms(copy, merge.keeps_transforms);
         if let Some(saved) = &copy.access {
             change.restore_access(&access::Restore {
