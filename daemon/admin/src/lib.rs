@@ -220,6 +220,7 @@ fn api_routes() -> Router<Arc<Admin>> {
         .merge(page::command_routes())
         .merge(bridges::routes())
         .route("/mirrors", get(mirrors::status))
+        .route("/time", get(mirror_replay::corrected_time))
         .route("/readers", get(readers::list))
         .route("/readers/{kind}/{name}/forget", post(readers::forget))
         .merge(mirror_verify::routes())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use admin_api::mirrors::{Replayed, ReplayedPartition};
+use admin_api::mirrors::{CorrectedTime, Replayed, ReplayedPartition};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -49,6 +49,18 @@ impl Parameters {
             partition,
             is_dry_run: dry_run == Some(true),
         })
+    }
+}
+
+/// `GET /time`, from which the commands count a relative time such as `-2h`.
+pub(super) async fn corrected_time(State(admin): State<Arc<Admin>>) -> Response {
+    let asked = admin.control.ask(0, |shard| {
+        let shift_ms = shard.clock_status().shift_ms;
+        shard.wall_clock_ms().saturating_add(shift_ms)
+    });
+    match asked.await {
+        Ok(now_ms) => axum_json(&json!(CorrectedTime { now_ms })),
+        Err(no_answer) => failed(&no_answer),
     }
 }
 

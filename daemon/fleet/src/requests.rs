@@ -14,6 +14,7 @@ use daemon_cli::command::forget::reader_name;
 use daemon_cli::command::mirror_commands::CommandsRequest;
 use daemon_cli::command::mirror_request::RequestedRecords;
 use daemon_cli::command::names::topic_name;
+use daemon_cli::command::time::now_ms;
 use daemon_cli::command::{forget, mirror, mirror_replay, mqtt_resend, site};
 use daemon_console::output::Format;
 
@@ -111,7 +112,7 @@ pub struct ReplayArguments {
         allow_hyphen_values = true,
         value_parser = mirror_replay::start
     )]
-    from: String,
+    from: mirror_replay::Start,
     /// Only this partition
     #[arg(long, value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
@@ -212,7 +213,7 @@ impl RetryArguments {
 impl ReplayArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let (target, topic) = (&self.target, segment(self.topic.as_deref()));
-        let query = mirror_replay::query(&self.from, self.partition, self.dry_run);
+        let query = mirror_replay::query(self.from, now_ms(), self.partition, self.dry_run);
         let route = format!("{}/replay{topic}{query}", target.name);
         if is_bridge(&self.kind) {
             let resent = target.post(&format!("/mqtt/bridges/{route}"))?;
@@ -229,8 +230,10 @@ impl ReplayArguments {
 
 impl RequestArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let result = self.target.post(&self.records.path(&self.target.name)?)?;
-        self.records.show(&result, self.target.output())
+        let now_ms = now_ms();
+        let path = self.records.path(&self.target.name, now_ms)?;
+        let result = self.target.post(&path)?;
+        self.records.show(&result, now_ms, self.target.output())
     }
 }
 

@@ -88,3 +88,10 @@ pub struct HeldPartition {
     /// Their number.
     pub commands: u64,
 }
+
+/// The response to `GET /time`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CorrectedTime {
+    /// The time that a mirror would send for a reading that arrives now, in ms since 1970.
+    pub now_ms: i64,
+}

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support import Broker, free_port, wait_until
+from support import Broker, free_port, run_sluice, wait_until
 from support.kafka import Connection, Record, batch, checked
 from support.leadership import wait_for_version
 from support.mqtt_client import Client
@@ -129,6 +129,32 @@ def test_the_times_of_a_gateway_with_a_wrong_clock_count_as_the_centre_sees_them
             read_until(centre, "raw.requested", "slow")
             [arrived] = read(centre, "raw.requested")
             assert abs(arrived.timestamp / 1000 - time.time()) < 600
+
+
+@pytest.mark.parametrize("clock_error", [pytest.param(-10_800, marks=pytest.mark.default), 1800])
+def test_relative_times_count_from_the_corrected_clock(tmp_path, clock_error):
+    clock = WallClock(tmp_path)
+    clock.boot(clock_error)
+    with Broker(tmp_path / "centre") as centre:
+        settings = {"mqtt.rules": ["raw -> raw", "sent -> sent"]}
+        gateway = Broker(tmp_path / "gateway", settings, mirror(centre.bootstrap))
+        gateway.environment.update(clock.environment)
+
+        def count(command, *flags):
+            """The command runs on the gateway, so it has the wrong clock too."""
+            variables = gateway.client_variables() | clock.environment
+            flags = (*flags, "--dry-run", "--output=json")
+            done = run_sluice("mirror", command, "hq", *flags, variables=variables)
+            return sum(row["records"] for row in json.loads(done.stdout))
+
+        with gateway:
+            publish(gateway.mqtt_port, [("raw", b"1"), ("sent", b"2")])
+            true_times = ["--topic=raw", *(f"--{flag}=@{int(time.time()) + seconds}"
+                                           for flag, seconds in [("from", -600), ("to", 600)])]
+            wait_until(lambda: count("request", *true_times) == 1, "the correction")
+            assert count("request", "--topic=raw", "--from=-10m", "--to=now") == 1
+            assert count("request", "--topic=raw", "--from=-4h", "--to=-10m") == 0
+            wait_until(lambda: count("replay", "--topic=sent", "--from=-10m") == 1, "the replay")
 
 
 def test_the_copies_keep_their_times_on_a_gateway_that_stamps_new_records(gateway):

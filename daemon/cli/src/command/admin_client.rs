@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use admin_api::mirrors::CorrectedTime;
 use clap::Args;
 use daemon_client::ClientError;
 use daemon_client::connection::dial;
@@ -25,6 +26,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::client::CommandError;
+use super::time::{self, GivenTime};
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -92,6 +94,16 @@ impl AdminOptions {
         body: &[u8],
     ) -> Result<T, CommandError> {
         parse(&self.admin, &send(&self.admin, method, path, body)?)
+    }
+
+    /// The time from which the relative ones among `times` count. The broker compares them with
+    /// corrected timestamps, so it is the broker's corrected time, which release 0.8 does not give.
+    pub(super) fn now_ms(&self, times: &[GivenTime]) -> Result<i64, CommandError> {
+        let is_relative = times.iter().any(|time| matches!(time, GivenTime::Ago(_)));
+        if is_relative && let Some(body) = get_if_present(&self.admin, "/time")? {
+            return Ok(parse::<CorrectedTime>(&self.admin, &body)?.now_ms);
+        }
+        Ok(time::now_ms())
     }
 
     /// The address of the admin listener, for messages.

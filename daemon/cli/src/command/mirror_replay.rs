@@ -13,7 +13,7 @@ use super::client::CommandError;
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Table};
 use super::progress::{size, write_to_terminal};
-use super::time::{now_ms, parse_time};
+use super::time::{GivenTime, now_ms, parse_given_time};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -51,7 +51,7 @@ pub struct ReplayArguments {
     /// Where to start: an offset, `start`, a time such as -2h or 2026-11-23T10:00:00Z, or `lost`
     /// for only the records that the remote cluster is known to have lost
     #[arg(long, value_name = "TIME|OFFSET", allow_hyphen_values = true, value_parser = start)]
-    from: String,
+    from: Start,
     /// Only this partition
     #[arg(long, value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
@@ -66,37 +66,59 @@ pub struct ReplayArguments {
     output: Format,
 }
 
-/// The query parameter for `--from`.
+/// The value of `--from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// This offset.
+    Offset(i64),
+    /// The records that the remote cluster is known to have lost.
+    Lost,
+    /// The first record of this time or later.
+    Time(GivenTime),
+}
+
+impl Start {
+    /// The time from which it counts on this broker.
+    pub(super) fn now_ms(self, admin: &AdminOptions) -> Result<i64, CommandError> {
+        match self {
+            Self::Time(time) => admin.now_ms(&[time]),
+            Self::Offset(_) | Self::Lost => Ok(now_ms()),
+        }
+    }
+}
+
+/// Reads `--from`.
 ///
 /// # Errors
 /// The text is neither a time nor an offset.
-pub fn start(text: &str) -> Result<String, String> {
+pub fn start(text: &str) -> Result<Start, String> {
     let text = text.trim();
     if ["start", "earliest", "beginning"].contains(&text) {
-        return Ok("offset=0".to_owned());
+        return Ok(Start::Offset(0));
     }
     if text == "lost" {
-        return Ok("offset=lost".to_owned());
+        return Ok(Start::Lost);
     }
     if let Some(offset) = text.strip_prefix("offset:") {
         let offset = offset.parse::<i64>().ok().filter(|offset| *offset >= 0);
-        return Ok(format!(
-            "offset={}",
-            offset.ok_or("expected offset:NUMBER")?
-        ));
+        return Ok(Start::Offset(offset.ok_or("expected offset:NUMBER")?));
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return match text.len() < TIMESTAMP_DIGITS {
-            true => Ok(format!("offset={text}")),
-            false => Err(format!("write @{text} for a time, or offset:{text}")),
+        return match text.parse::<i64>() {
+            Ok(offset) if text.len() < TIMESTAMP_DIGITS => Ok(Start::Offset(offset)),
+            _ => Err(format!("write @{text} for a time, or offset:{text}")),
         };
     }
-    let timestamp = parse_time(text.strip_prefix('@').unwrap_or(text), now_ms())?;
-    Ok(format!("timestamp={timestamp}"))
+    parse_given_time(text.strip_prefix('@').unwrap_or(text), now_ms()).map(Start::Time)
 }
 
-/// The query of a replay. `from` is the result of [`start`].
-pub fn query(from: &str, partition: Option<i32>, is_dry_run: bool) -> String {
+/// The query of a replay. A relative time counts from `now_ms`.
+pub fn query(from: Start, now_ms: i64, partition: Option<i32>, is_dry_run: bool) -> String {
+    let from = match from {
+        Start::Offset(offset) => format!("offset={offset}"),
+        Start::Lost => "offset=lost".to_owned(),
+        Start::Time(time) => format!("timestamp={}", time.resolve(now_ms)),
+    };
     let partition = partition.map(|index| format!("&partition={index}"));
     let dry_run = if is_dry_run { "&dry_run=true" } else { "" };
     format!("?{from}{}{dry_run}", partition.unwrap_or_default())
@@ -123,7 +145,8 @@ pub fn show(response: &Replayed, output: Format) -> Result<(), CommandError> {
 
 impl ReplayArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let query = query(&self.from, self.partition, self.dry_run);
+        let now_ms = self.from.now_ms(&self.admin)?;
+        let query = query(self.from, now_ms, self.partition, self.dry_run);
         let path = format!("/mirrors/{}/replay/{}{query}", self.name, self.topic);
         let response: Replayed = self.admin.call("POST", &path, &[])?;
         show(&response, self.output)?;
@@ -190,18 +213,20 @@ impl ReplayArguments {
 
 #[cfg(test)]
 mod tests {
-    use super::start;
+    use super::{query, start};
 
     #[test]
     fn a_number_is_an_offset_unless_it_could_be_a_time() {
-        for (text, query) in [
+        for (text, parameter) in [
             ("15000", "offset=15000"),
             ("start", "offset=0"),
+            ("-2s", "timestamp=7000"),
             ("offset:1795428000", "offset=1795428000"),
             ("@1795428000", "timestamp=1795428000000"),
             ("2026-11-23T10:00:00Z", "timestamp=1795428000000"),
         ] {
-            assert_eq!(start(text).as_deref(), Ok(query), "{text}");
+            let found = query(start(text).unwrap(), 9000, None, false);
+            assert_eq!(found, format!("?{parameter}"), "{text}");
         }
         for (text, cause) in [("1795428000", "@1795428000"), ("-5", "unit"), ("", "time")] {
             assert!(start(text).unwrap_err().contains(cause), "{text}");

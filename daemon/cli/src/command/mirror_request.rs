@@ -12,7 +12,7 @@ use super::consume::warn_of_pattern;
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Table};
 use super::progress::{size, write_to_terminal};
-use super::time::{now_ms, parse_time, rfc3339};
+use super::time::{GivenTime, now_ms, parse_given_time, rfc3339};
 
 const EXAMPLES: &str = "\
 The records are copied into the local topic TOPIC.requested, which the mirror must forward.
@@ -45,11 +45,11 @@ pub struct RequestedRecords {
     #[arg(long, value_parser = topic_name)]
     topic: String,
     /// The start of the interval: a time such as -2h or 2026-11-23T10:00:00Z
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time_ms)]
-    from: i64,
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time)]
+    from: GivenTime,
     /// Its end, which is exclusive
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time_ms)]
-    to: i64,
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time)]
+    to: GivenTime,
     /// Only records with this key; an MQTT filter such as plant/# selects several
     #[arg(long, value_name = "KEY")]
     record_key: Option<String>,
@@ -62,23 +62,24 @@ pub struct RequestedRecords {
 }
 
 /// Reads a time as `replay` does, for which a bare number is an offset.
-fn time_ms(text: &str) -> Result<i64, String> {
+fn time(text: &str) -> Result<GivenTime, String> {
     let text = text.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!(
             "write @{text} for a time; a request takes no offsets"
         ));
     }
-    parse_time(text.strip_prefix('@').unwrap_or(text), now_ms())
+    parse_given_time(text.strip_prefix('@').unwrap_or(text), now_ms())
 }
 
 impl RequestedRecords {
-    /// The path and the query of the admin route.
+    /// The path and the query of the admin route. Relative times count from `now_ms`.
     ///
     /// # Errors
     /// The interval is empty.
-    pub fn path(&self, mirror: &str) -> Result<String, CommandError> {
-        let (topic, from, to) = (&self.topic, self.from, self.to);
+    pub fn path(&self, mirror: &str, now_ms: i64) -> Result<String, CommandError> {
+        let topic = &self.topic;
+        let (from, to) = (self.from.resolve(now_ms), self.to.resolve(now_ms));
         if to <= from {
             return Err(CommandError::Usage(format!(
                 "--to ({}) must be later than --from ({})",
@@ -101,15 +102,21 @@ impl RequestedRecords {
     }
 
     /// The flags with which a repeat copies nothing twice. A relative time would have moved.
-    fn absolute_times(&self) -> String {
-        format!("--from {} --to {}", rfc3339(self.from), rfc3339(self.to))
+    fn absolute_times(&self, now_ms: i64) -> String {
+        let (from, to) = (self.from.resolve(now_ms), self.to.resolve(now_ms));
+        format!("--from {} --to {}", rfc3339(from), rfc3339(to))
     }
 
     /// Prints the result.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub fn show(&self, result: &Requested, output: Format) -> Result<(), CommandError> {
+    pub fn show(
+        &self,
+        result: &Requested,
+        now_ms: i64,
+        output: Format,
+    ) -> Result<(), CommandError> {
         let mut table = Table::new(&["PARTITION", "RECORDS", "BYTES"]);
         for row in &result.partitions {
             let cells = [json!(row.partition), json!(row.records), json!(row.bytes)];
@@ -131,7 +138,10 @@ impl RequestedRecords {
         }
         let amount = format!("{records} records ({})", size(result.bytes()));
         write_to_terminal(&match (records, self.dry_run) {
-            (0, _) => format!("no record of {topic} matches {}\n", self.absolute_times()),
+            (0, _) => format!(
+                "no record of {topic} matches {}\n",
+                self.absolute_times(now_ms)
+            ),
             (_, true) => format!("{amount} would be copied to {target}\n"),
             (_, false) => format!("{amount} are in {target}, which the mirror forwards\n"),
         });
@@ -141,10 +151,11 @@ impl RequestedRecords {
 
 impl RequestArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let path = self.records.path(&self.name)?;
+        let now_ms = self.admin.now_ms(&[self.records.from, self.records.to])?;
+        let path = self.records.path(&self.name, now_ms)?;
         let mut state: Requested = self.admin.call("POST", &path, &[])?;
         if state.stage != Stage::Done {
-            let times = self.records.absolute_times();
+            let times = self.records.absolute_times(now_ms);
             write_to_terminal(&format!("reading the log for {times}\n"));
         }
         while state.stage != Stage::Done {
@@ -153,6 +164,6 @@ impl RequestArguments {
             let body = admin_api::to_json(&state);
             state = self.admin.call("POST", &path, body.as_bytes())?;
         }
-        self.records.show(&state, self.output)
+        self.records.show(&state, now_ms, self.output)
     }
 }

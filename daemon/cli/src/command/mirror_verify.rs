@@ -13,7 +13,7 @@ use self::run::Run;
 use self::session::{Session, Source, failure};
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
-use super::mirror_replay::start;
+use super::mirror_replay::{Start, start};
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Report, Table};
 use super::progress::write_to_terminal;
@@ -83,8 +83,8 @@ pub struct VerifyArguments {
     topic: Option<String>,
     /// Where to start: a time such as -2h or 2026-11-23T10:00:00Z, an offset, or `start`
     #[arg(long, value_name = "TIME|OFFSET", default_value = "start")]
-    #[arg(allow_hyphen_values = true, value_parser = plan_request)]
-    from: Request,
+    #[arg(allow_hyphen_values = true, value_parser = start_of_check)]
+    from: Start,
     /// Only say how much would be downloaded
     #[arg(long)]
     dry_run: bool,
@@ -96,21 +96,23 @@ pub struct VerifyArguments {
     output: Format,
 }
 
-fn plan_request(text: &str) -> Result<Request, String> {
-    match start(text)?
-        .split_once('=')
-        .map(|(name, value)| (name, value.parse()))
-    {
-        Some(("offset", Ok(offset))) => Ok(Request::Plan(offset, None)),
-        Some((_, Ok(timestamp))) => Ok(Request::Plan(0, Some(timestamp))),
-        Some(_) | None => Err("expected a time, an offset or `start`".to_owned()),
+fn start_of_check(text: &str) -> Result<Start, String> {
+    match start(text)? {
+        Start::Lost => Err("expected a time, an offset or `start`".to_owned()),
+        from => Ok(from),
     }
 }
 
 impl VerifyArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let session = Session::new(&self.admin, &self.name);
-        let mut run = Run::plan(&session, self.topic.as_deref(), &self.from)?;
+        let now_ms = self.from.now_ms(&self.admin)?;
+        let plan = match self.from {
+            Start::Offset(offset) => Request::Plan(offset, None),
+            Start::Time(time) => Request::Plan(0, Some(time.resolve(now_ms))),
+            Start::Lost => unreachable!("the parser refuses it"),
+        };
+        let mut run = Run::plan(&session, self.topic.as_deref(), &plan)?;
         if !run.has_results() {
             return fail_with(&run, None);
         }

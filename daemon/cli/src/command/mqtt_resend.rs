@@ -10,6 +10,7 @@ use serde_json::json;
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
 use super::forget::reader_name;
+use super::mirror_replay::Start;
 use super::names::topic_name;
 use super::output::{Format, Output, Table};
 use super::progress::write_to_terminal;
@@ -48,7 +49,7 @@ pub struct ReplayArguments {
     /// Where to start: `start`, a time such as -2h or 2026-11-23T10:00:00Z, or with --topic an
     /// offset
     #[arg(long, value_name = "TIME|OFFSET", allow_hyphen_values = true, value_parser = start)]
-    from: String,
+    from: Start,
     /// Only this partition
     #[arg(long, requires = "topic", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
@@ -60,7 +61,7 @@ pub struct ReplayArguments {
     wait: bool,
 }
 
-fn start(text: &str) -> Result<String, String> {
+fn start(text: &str) -> Result<Start, String> {
     match text.trim() {
         "lost" => Err("a bridge cannot know what its broker has lost; give a time".to_owned()),
         text => super::mirror_replay::start(text),
@@ -116,15 +117,13 @@ impl RetryArguments {
 
 impl ReplayArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        if self.bridge.topic.is_none()
-            && self.from.starts_with("offset=")
-            && self.from != "offset=0"
-        {
+        if self.bridge.topic.is_none() && matches!(self.from, Start::Offset(1..)) {
             return Err(CommandError::Usage(
                 "an offset in --from needs --topic".to_owned(),
             ));
         }
-        let query = super::mirror_replay::query(&self.from, self.partition, self.dry_run);
+        let now_ms = self.from.now_ms(&self.bridge.admin)?;
+        let query = super::mirror_replay::query(self.from, now_ms, self.partition, self.dry_run);
         let queued = self.bridge.post("replay", &query)?;
         let total = show(&queued, self.bridge.output)?;
         let records = count(total.unsigned_abs(), "record");

@@ -23,9 +23,34 @@ pub fn now_ms() -> i64 {
     })
 }
 
-/// Reads a time as ms since 1970: `1732352400` (seconds), `1732352400000` (ms; also µs and ns),
-/// `2026-11-23T10:00:00Z`, `2026-11-23`, `-1h30m`, `2 days ago`, `now`.
+/// A time as a user has given it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GivenTime {
+    /// Milliseconds since 1970.
+    At(i64),
+    /// Milliseconds before now.
+    Ago(u64),
+}
+
+impl GivenTime {
+    /// The time in ms since 1970.
+    pub(super) fn resolve(self, now_ms: i64) -> i64 {
+        match self {
+            Self::At(time_ms) => time_ms,
+            // The protocol gives negative timestamps other meanings: -1 is the end of the log.
+            Self::Ago(ms) => now_ms.saturating_sub_unsigned(ms).max(0),
+        }
+    }
+}
+
+/// Reads a time as ms since 1970. See [`parse_given_time`].
 pub(super) fn parse_time(text: &str, now: i64) -> Result<i64, String> {
+    parse_given_time(text, now).map(|time| time.resolve(now))
+}
+
+/// Reads `1732352400` (seconds), `1732352400000` (ms; also µs and ns), `2026-11-23T10:00:00Z`,
+/// `2026-11-23`, `-1h30m`, `2 days ago` or `now`.
+pub(super) fn parse_given_time(text: &str, now: i64) -> Result<GivenTime, String> {
     let text = clean(text);
     let ago = text
         .strip_prefix("now")
@@ -33,17 +58,17 @@ pub(super) fn parse_time(text: &str, now: i64) -> Result<i64, String> {
         .trim_start()
         .strip_prefix('-');
     let parsed = if text.eq_ignore_ascii_case("now") {
-        Ok(now)
+        Ok(GivenTime::Ago(0))
     } else if let Some(ago) = ago.or_else(|| text.strip_suffix("ago")) {
-        before_now(ago.trim(), now)
+        before_now(ago.trim())
     } else if !text.is_empty()
         && text
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'.')
     {
-        since_1970(text, now)
+        since_1970(text, now).map(GivenTime::At)
     } else {
-        calendar_time(text)
+        calendar_time(text).map(GivenTime::At)
     };
     parsed.map_err(|cause| {
         let cause = cause.or_else(|| placeholder(text).map(str::to_owned));
@@ -61,13 +86,12 @@ pub fn rfc3339(ms: i64) -> String {
 /// A time in ms since 1970, or the cause if there is a more specific one than a wrong form.
 type Parsed = Result<i64, Option<String>>;
 
-fn before_now(ago: &str, now: i64) -> Parsed {
+fn before_now(ago: &str) -> Result<GivenTime, Option<String>> {
     if ago.parse::<f64>().is_ok() {
         return Err(Some("the unit is missing, as in -90s or -1h".to_owned()));
     }
     let ms = milliseconds(ago, 0, i64::MAX.unsigned_abs())?;
-    // The protocol gives negative timestamps other meanings: -1 is the end of the log.
-    Ok(now.saturating_sub_unsigned(ms).max(0))
+    Ok(GivenTime::Ago(ms))
 }
 
 /// From 2001 to 2286, seconds have 10 digits, ms 13, µs 16 and ns 19. Fewer than 13 digits are
