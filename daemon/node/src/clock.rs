@@ -19,6 +19,7 @@ use cluster::time::{LocalTime, SKEW_MAX_MS, in_words};
 use daemon_node_base::limits::TIMELINE_SAVE_INTERVAL;
 use daemon_runtime::clock_files;
 use daemon_runtime::lock::lock;
+use daemon_runtime::sys::clock::boot_ms;
 use daemon_runtime::task;
 use kafka_lite::wall_clock::ClockStatus;
 use storage::RecoveredLog;
@@ -68,6 +69,10 @@ pub struct NodeClock {
     /// Held during a save.
     files: Mutex<()>,
     has_save_failed: AtomicBool,
+    /// This process is the first on the data directory since the machine has booted.
+    is_first_in_boot: AtomicBool,
+    /// The monotonic clock when the last shard had noted the records that it found at the start.
+    opened_at_ms: AtomicI64,
     opened_shards: AtomicU16,
     closed_shards: AtomicU16,
 }
@@ -157,9 +162,12 @@ fn decode(copies: &[Vec<u8>]) -> Option<Ages> {
     Ages::decode(copies.iter().map(Vec::as_slice))
 }
 
+fn monotonic_ms(now: LocalTime) -> i64 {
+    i64::try_from(now.monotonic.as_millis()).unwrap_or(0)
+}
+
 fn sample(now: LocalTime) -> Sample {
-    let monotonic_ms = i64::try_from(now.monotonic.as_millis()).unwrap_or(0);
-    Sample::new(monotonic_ms, now.wall_ms)
+    Sample::new(monotonic_ms(now), now.wall_ms)
 }
 
 /// The site's time, ms since 1970. The history learns of every reading that is used.
@@ -200,6 +208,23 @@ pub fn stored_for_ms(shard: &Shard, key: LogKey, offset: i64) -> i64 {
         ages.logs.get(&key)?.running_age_ms(&ages.history, offset)
     });
     age_ms.flatten().unwrap_or(0)
+}
+
+/// Whether a record was stored before the machine booted, although by the clock its timestamp is
+/// from after that. The clock has then not counted the time without power. In a cluster, another
+/// node may have stayed up, so this is false there.
+pub fn predates_uncounted_outage(
+    shard: &Shard,
+    (key, offset): (LogKey, i64),
+    timestamp_ms: i64,
+) -> bool {
+    let clock = &shard.process().clock;
+    if shard.is_clustered() || !clock.is_first_in_boot.load(SeqCst) {
+        return false;
+    }
+    let open_for_ms = monotonic_ms(shard.local_time()) - clock.opened_at_ms.load(SeqCst);
+    stored_for_ms(shard, key, offset) >= open_for_ms.max(1)
+        && shard.wall_clock_ms().saturating_sub(timestamp_ms) < boot_ms()
 }
 
 /// Loads the state on the first shard, before anything is stamped.
@@ -271,7 +296,11 @@ fn timestamps(shard: &Shard, logs: &[RecoveredLog]) -> impl Iterator<Item = i64>
 
 /// The shard's partitions are open, and no client has written to them yet.
 pub(crate) async fn handle_opened(shard: &Shard) {
-    save_after_last_shard(shard, &shard.process().clock.opened_shards).await;
+    let clock = &shard.process().clock;
+    note_arrivals(shard);
+    let now_ms = monotonic_ms(shard.local_time());
+    clock.opened_at_ms.fetch_max(now_ms, SeqCst);
+    save_after_last_shard(shard, &clock.opened_shards).await;
 }
 
 /// The shard has closed its logs.
@@ -279,13 +308,13 @@ pub(crate) async fn handle_opened(shard: &Shard) {
 pub fn handle_closed(shard: &Shard) -> impl Future<Output = ()> {
     task::boxed(async move {
         if shard.state().is_open() {
+            note_arrivals(shard);
             save_after_last_shard(shard, &shard.process().clock.closed_shards).await;
         }
     })
 }
 
 async fn save_after_last_shard(shard: &Shard, count: &AtomicU16) {
-    note_arrivals(shard);
     if count.fetch_add(1, SeqCst) + 1 == shard.shard_count() {
         timeline::refresh(shard);
         save(shard).await;

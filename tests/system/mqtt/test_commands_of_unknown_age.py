@@ -81,6 +81,37 @@ def test_local_control_goes_on_meanwhile(stack, tmp_path, topic_filter, clock_er
     assert not site.is_waiting()
 
 
+@pytest.mark.parametrize(
+    ("expiry", "error_after_boot", "is_delivered"),
+    [
+        pytest.param("60s", -600, False, marks=pytest.mark.default),
+        pytest.param("60s", None, True, marks=pytest.mark.default, id="restart"),
+        ("60s", -50 * 365 * 86_400, False),
+        ("1h", -600, True),
+    ],
+)
+def test_only_a_short_local_command_expires_in_a_power_cut(
+    tmp_path, expiry, error_after_boot, is_delivered
+):
+    """The site never has a time source."""
+    clock = WallClock(tmp_path)
+    clock.boot(0)
+    settings = {"mqtt.publish.rules": f"{RULE} topic=rule expiry={expiry}"}
+    gateway = Broker(tmp_path / "gateway", settings)
+    gateway.environment |= clock.environment
+    with gateway:
+        gateway.cli("topic", "create", TOPIC, "-c", "message.timestamp.type=LogAppendTime")
+        session(gateway, "valve", "cmd/valve").disconnect()
+        send(gateway, "old")
+        gateway.stop()
+        if error_after_boot is not None:
+            clock.boot(error_after_boot)
+        gateway.start()
+        send(gateway, "new")
+        valve = Client(gateway.mqtt_port, "valve", clean=False)
+        assert commands_until(valve, "new") == (["old", "new"] if is_delivered else ["new"])
+
+
 def test_uptime_ends_the_wait(stack, tmp_path):
     site = Site(stack, tmp_path, "5s")
     valve = site.reboot_with_waiting_command(clock_error=-600)

@@ -173,11 +173,14 @@ pub(super) fn start(shard: &Shard, sections: &[Vec<u8>]) {
     let mut timeline = decode(sections).unwrap_or_default();
     let (_, first_id) = uuid::Uuid::new_v4().as_u64_pair();
     timeline.handle_start(boot_id().unwrap_or(0), sample(shard), first_id);
+    let is_first_in_boot = boot_id().is_some() && !timeline.has_own_period();
+    let clock = &shard.process().clock;
+    clock.is_first_in_boot.store(is_first_in_boot, SeqCst);
     if has_time_service() {
         timeline.expect_time_service();
     }
     publish(shard, &mut timeline);
-    *lock(&shard.process().clock.timeline) = Some(timeline);
+    *lock(&clock.timeline) = Some(timeline);
 }
 
 /// Advances the timeline if the clock has stepped. Returns whether it should be saved.

@@ -18,6 +18,9 @@ use crate::log::LogState;
 /// The pause after the catalog has refused the list of held commands.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
+/// A command of the site with at most this expiry does not outlast a power cut of unknown length.
+const SHORT_EXPIRY_SECONDS: u32 = 60;
+
 /// The changes to the held commands that the catalog does not have yet, on one shard.
 #[derive(Default)]
 pub struct Withheld {
@@ -50,7 +53,10 @@ pub fn admit(
     position: (PartitionName, i64),
     stored: &StoredMessage,
 ) -> Result<Option<u32>, Expired> {
-    let expiry = stored.expiry_left(shard.expiry_clock());
+    let expiry = match has_expired_in_power_cut(shard, position, stored) {
+        true => Err(Expired),
+        false => stored.expiry_left(shard.expiry_clock()),
+    };
     if expiry.is_err() {
         BaseState::of(shard).metrics.count_expired();
         report_expired(shard, stored);
@@ -59,6 +65,23 @@ pub fn admit(
         return Err(Expired);
     }
     expiry
+}
+
+/// Such a command does not wait for the time, because the site's new commands would wait behind it.
+fn has_expired_in_power_cut(
+    shard: &Shard,
+    (name, offset): (PartitionName, i64),
+    stored: &StoredMessage,
+) -> bool {
+    let key = LogKey {
+        topic_id: name.topic_id,
+        partition: name.partition,
+    };
+    let is_local_command = stored.provenance == Provenance::Local && stored.client_id.is_none();
+    let is_short = |seconds| seconds <= SHORT_EXPIRY_SECONDS;
+    is_local_command
+        && stored.expiry_seconds().is_some_and(is_short)
+        && daemon_node::clock::predates_uncounted_outage(shard, (key, offset), stored.timestamp_ms)
 }
 
 /// The expiry that an MQTT client has chosen for its own message is no warning.
