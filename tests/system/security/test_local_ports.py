@@ -229,7 +229,7 @@ def test_a_new_card_warns_of_each_kept_port_until_its_key_is_set(machines):
         checks = json.loads(gateway.run("curl -s 127.0.0.1:9644/status"))["checks"]
         ports = [check for check in checks if check["name"] == "local port"]
         assert all(check["status"] == "warning" for check in ports)
-        return [check["detail"].split()[0] for check in ports]
+        return re.findall(r"\w+\.listen", " ".join(check["detail"] for check in ports))
 
     gateway, centre = machines(2)
     configure(centre, "centre", 'kafka.listen = "0.0.0.0:9092"\nkafka.advertise = "gw2:9092"')
