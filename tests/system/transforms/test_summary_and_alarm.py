@@ -103,7 +103,7 @@ def test_raised_keys_stay_with_the_alarm_that_raised_them(tmp_path, way):
         for key in (b"a", b"b", b"c"):
             assert_change(key, ["9"], "high", "raised")
         # Removed and restored: the readings in between are skipped.
-        declare("")
+        declare(summary("1s"))
         produce(gateway, "raw", ["9", "5"], key=b"history")
         declare(high)
         assert_change(b"a", ["5"], "high", "cleared")
