@@ -505,6 +505,7 @@ async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> 
         // Other clients are served until no shard leads what another node can take.
         control.run_on_all(daemon_node::peers::hand_over).await?;
         control.run_on_all(shard_thread::drain).await?;
+        control.run_on_all(daemon_transform::store_alarms).await?;
         control.run_on_all(shard_thread::stop).await
     });
     tokio::select! {

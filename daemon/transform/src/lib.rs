@@ -103,6 +103,22 @@ pub struct TransformService {
     modules: Modules,
 }
 
+/// Lets the alarms of a stopping shard store their last checkpoints. The next start may skip their
+/// input or judge it by other variables, and would then not find their last changes again.
+pub async fn store_alarms(shard: Rc<Shard>) {
+    let service = shard.service::<TransformService>();
+    let is_alarm =
+        |lane: &&Rc<Lane>| lane.running.definition().builtin == Some(transform::Builtin::Alarm);
+    for lane in service.lanes.borrow().values().filter(is_alarm) {
+        lane.stop();
+    }
+    let is_running = || service.lanes.borrow().values().any(|lane| is_alarm(&lane));
+    let deadline = shard.clock().now() + limits::LAST_CHECKPOINT_TIMEOUT;
+    while is_running() && shard.clock().now() < deadline {
+        task::sleep(limits::BACKOFF.0).await;
+    }
+}
+
 impl Service for TransformService {
     fn start(&self, shard: &Rc<Shard>) {
         self.is_current.set(false);
@@ -119,7 +135,9 @@ impl Service for TransformService {
             loop {
                 service.refresh(&shard);
                 service.take_memory(&shard);
-                service.start_lanes(&shard);
+                if !shard.is_stopping() {
+                    service.start_lanes(&shard);
+                }
                 for running in service.all() {
                     positions::register(&shard, &running);
                 }

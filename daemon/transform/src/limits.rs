@@ -54,3 +54,6 @@ pub(super) const STORED_STATE_VERSION: u16 = 4;
 
 /// How often a lane with open summaries checks whether their readings were deleted for space.
 pub(super) const LOG_START_CHECK: Duration = Duration::from_secs(1);
+
+/// How long a stop waits for the last checkpoints of alarms.
+pub(super) const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
