@@ -6,9 +6,12 @@ use std::time::Duration;
 /// tight. The rest is for what was let in already.
 pub const PRESSURE_PERCENT: u64 = 70;
 
-/// The same for resident memory and the kernel's memory for sockets together. If they pass it even
-/// without the pages of the binary, memory is critical.
+/// The same for resident memory and the kernel's memory for sockets together.
 pub const PRESSURE_WITH_SOCKETS_PERCENT: u64 = 85;
+
+/// Above this, with the sockets but without the pages of the binary, tight memory is critical. The
+/// rest is for a burst, which adds about 25 MB to a gateway even then.
+pub const CRITICAL_PERCENT: u64 = 80;
 
 /// Bytes below which a tight budget does not shrink, summed over all shards: a batch of the default
 /// size. As much per shard would keep the small budgets of many shards from shrinking.

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use daemon_config::pool::{Kind, prices};
 use daemon_node_base::limits::{
-    CACHED_BLOCKS_BYTES_MAX, CACHED_BLOCKS_PERCENT, IDLE_SWEEP_INTERVAL, PRESSURE_LOOK_INTERVAL,
-    PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL, PRESSURE_WITH_SOCKETS_PERCENT,
+    CACHED_BLOCKS_BYTES_MAX, CACHED_BLOCKS_PERCENT, CRITICAL_PERCENT, IDLE_SWEEP_INTERVAL,
+    PRESSURE_LOOK_INTERVAL, PRESSURE_PERCENT, PRESSURE_RELIEF_INTERVAL,
+    PRESSURE_WITH_SOCKETS_PERCENT,
 };
 use daemon_runtime::frame_pool::free_kept_frames;
 use daemon_runtime::sys::cached_system::review_cached_blocks;
@@ -46,17 +47,17 @@ impl Shard {
     pub fn look_at_memory(&self) {
         let (pressure, now) = (&self.pressure, self.clock.now());
         pressure.next_look.set(now + PRESSURE_LOOK_INTERVAL);
-        let share = |percent| self.process.memory_bytes.div_euclid(100) * percent;
-        let beside_sockets =
-            share(PRESSURE_WITH_SOCKETS_PERCENT).saturating_sub(self.socket_bytes());
-        let mark_bytes = share(PRESSURE_PERCENT).min(beside_sockets);
+        let share = |percent: u64| self.process.memory_bytes.div_euclid(100) * percent;
+        let socket_bytes = self.socket_bytes();
+        let beside_sockets = |percent| share(percent).saturating_sub(socket_bytes);
+        let mark_bytes = share(PRESSURE_PERCENT).min(beside_sockets(PRESSURE_WITH_SOCKETS_PERCENT));
         let children_bytes = daemon_runtime::sandbox::resident_bytes();
         let mark_bytes = mark_bytes.saturating_sub(children_bytes);
         let resident_bytes = pressure.resident.bytes();
         let is_near = resident_bytes > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
         storage_segments::transfer_buffers::set_memory_tight(is_near);
-        let critical_bytes = beside_sockets.saturating_sub(children_bytes);
+        let critical_bytes = beside_sockets(CRITICAL_PERCENT).saturating_sub(children_bytes);
         self.set_critical(is_near && pressure.resident.anonymous_bytes() > Some(critical_bytes));
         let cached_bytes = match is_near {
             true => 0,
