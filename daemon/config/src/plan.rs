@@ -22,8 +22,9 @@ const FIXED_PROCESS_BYTES: u64 = 20 * 1024 * 1024;
 /// Bytes for each shard's thread, ring, journal buffers and helper threads.
 const FIXED_SHARD_BYTES: u64 = 6 * 1024 * 1024;
 
-/// The part of [`FIXED_PROCESS_BYTES`] that a full pool leaves. The kernel can reclaim the rest.
-const OUTSIDE_POOL_BYTES: u64 = 4 * 1024 * 1024;
+/// A full pool leaves a sixteenth of the memory, up to this, to the process itself and the receive
+/// queues of a burst. The kernel can reclaim the rest of [`FIXED_PROCESS_BYTES`].
+const OUTSIDE_POOL_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// Least bytes for the budgets of a shard. Fewer: the start is refused.
 const SHARD_BUDGETS_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -80,7 +81,8 @@ pub fn pool_bytes(process_bytes: u64, shards: u16) -> u64 {
     let more_cache_bytes =
         plan.batch_cache_bytes - percent_of(plan.shard_bytes, BATCH_CACHE_PERCENT);
     let shard_bytes = FIXED_SHARD_BYTES + plan.append_buffers_bytes + more_cache_bytes;
-    process_bytes.saturating_sub(OUTSIDE_POOL_BYTES + u64::from(shards) * shard_bytes)
+    let outside_bytes = (process_bytes >> 4).min(OUTSIDE_POOL_BYTES_MAX);
+    process_bytes.saturating_sub(outside_bytes + u64::from(shards) * shard_bytes)
 }
 
 /// Bytes of each budget of one shard.

@@ -272,14 +272,15 @@ def test_the_documented_number_of_mqtt_connections_fits(tmp_path, cgroup):
     broker.prefix = cgroup.prefix()
     with broker:
         names = [f"device-{number}" for number in range(count - 1)]
-        devices = pool.connect_devices(broker, names[::2], ["cmd/all"], clean=False)
-        devices |= pool.connect_devices(broker, names[1::2], [])
+        subscribers, publishers = names[:4_000], names[4_000:]
+        devices = pool.connect_devices(broker, subscribers, ["cmd/all"], clean=False)
+        devices |= pool.connect_devices(broker, publishers, [])
         assert len(devices) == len(names)
         print(pool.finding(broker))
         with within_limit(cgroup, "a command"):
             server = Client(broker.mqtt_port, "server")
             server.publish("cmd/all", "on", 1, 1)
-            assert all(devices[name].message()[1] == b"on" for name in names[::2])
+            assert all(devices[name].message()[1] == b"on" for name in subscribers)
 
 
 def device_names(count):

@@ -253,5 +253,5 @@ def cost_of_starting(directory, count, is_downlink):
 @pytest.mark.parametrize("is_downlink", [False, True], ids=["uplink", "downlink"])
 def test_all_partitions_that_fit_are_copied_at_a_linear_cost(tmp_path, is_downlink):
     few, _ = cost_of_starting(tmp_path / "few", 257, is_downlink)
-    many, peak = cost_of_starting(tmp_path / "many", 7700, is_downlink)
+    many, peak = cost_of_starting(tmp_path / "many", 7500, is_downlink)
     assert many <= 45 * few and peak * 1024 < 130_000_000

@@ -36,10 +36,10 @@ fn each_documented_capacity_fits_on_its_own() {
     let mirrored_bytes = partition_bytes + MIRRORED_PARTITION_BYTES;
     let kafka_bytes = SOCKET_BYTES + KAFKA_CONNECTION_BYTES;
     assert!(count(Kind::Partitions, partition_bytes, 0) >= 10_000);
-    assert!(count(Kind::Partitions, mirrored_bytes, kept_bytes) >= 7_700);
-    let two_connections_bytes = MQTT_DEVICE_BYTES + SOCKET_BYTES + MQTT_CONNECTION_BYTES;
-    assert!(count(Kind::MqttClients, two_connections_bytes, 0) >= 5_000);
-    assert!(count(Kind::MqttClients, MQTT_DEVICE_BYTES + 250, 0) >= 8_000);
+    assert!(count(Kind::Partitions, mirrored_bytes, kept_bytes) >= 7_500);
+    let five_connections_bytes = 2 * MQTT_DEVICE_BYTES + 3 * (SOCKET_BYTES + MQTT_CONNECTION_BYTES);
+    assert!(count(Kind::MqttClients, five_connections_bytes, 0) >= 2_000);
+    assert!(count(Kind::MqttClients, MQTT_DEVICE_BYTES + 250, 0) >= 7_700);
     assert!(count(Kind::KafkaConnections, kafka_bytes, 0) >= 2_200);
     let ledger = Ledger::new(pool_bytes(130 * MB, 1));
     assert!(ledger.free_bytes_for_new(Kind::Retained) >= 100_000 * 500);
