@@ -32,6 +32,10 @@ pub const UNCAPPED_CONNECTIONS_MAX: u64 = 100;
 /// Bytes of a receive queue however little memory is unused: a few segments of TCP.
 pub const QUEUE_BYTES_MIN: u64 = 8 * 1024;
 
+/// Bytes of a TCP segment from a client that connects while queues are capped. It fits the window
+/// of the smallest queue, and is more than Ethernet carries.
+pub const CAPPED_SEGMENT_BYTES_MAX: u64 = QUEUE_BYTES_MIN >> 2;
+
 /// Bytes of a share that is too small for the kernel's automatic sizing. On loopback the kernel
 /// underestimates its overhead by some per cent. If that exceeds a segment, it drops what the
 /// window of a capped queue has allowed, and the sender stalls in TCP's backoff.

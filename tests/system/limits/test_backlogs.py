@@ -236,6 +236,22 @@ def test_a_backlog_fills_its_queue_without_exceeding_it(tmp_path):
 
 
 @pytest.mark.default
+def test_a_local_client_gets_segments_that_fit_a_capped_queue(tmp_path):
+    """With larger ones, it would stall once a loan has ended."""
+
+    def segment_bytes():
+        with socket.create_connection((broker.host, broker.kafka_port)) as link:
+            return link.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
+
+    with Broker(tmp_path, SMALL) as broker:
+        assert segment_bytes() > 2_048
+        devices = pool.connect_devices(broker, [f"device-{n}" for n in range(200)], [])
+        assert segment_bytes() <= 2_048
+        pool.close_all(devices.values())
+        wait_until(lambda: segment_bytes() > 2_048, "the segments of loopback")
+
+
+@pytest.mark.default
 def test_many_connections_share_the_unused_pool_and_a_fast_producer_gets_more(tmp_path):
     if reason := installed.why_not("ss"):
         pytest.skip(reason)

@@ -111,7 +111,13 @@ impl Sockets {
             unused_bytes: shard.pool().ledger().unused_bytes(),
             shard_count: shard.shard_count().into(),
         };
-        queues.handle_load(load, may_rise)
+        let is_changed = queues.handle_load(load, may_rise);
+        if is_changed {
+            for listener in shard.listener_descriptors() {
+                receive_queue::limit_segments(listener, queues.is_capped());
+            }
+        }
+        is_changed
     }
 
     fn review_queues(&self, now_ms: u64) {

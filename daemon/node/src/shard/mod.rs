@@ -518,6 +518,11 @@ impl Shard {
         self.listeners.borrow_mut().push(descriptor);
     }
 
+    /// The listening sockets that are open now.
+    pub fn listener_descriptors(&self) -> Vec<RawFd> {
+        self.listeners.borrow().clone()
+    }
+
     /// Forgets a listening socket before its task closes it.
     pub fn remove_listener(&self, descriptor: RawFd) {
         let mut listeners = self.listeners.borrow_mut();

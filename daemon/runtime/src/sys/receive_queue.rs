@@ -5,7 +5,9 @@
 use std::io;
 use std::os::fd::{BorrowedFd, RawFd};
 
-use backpressure::limits::{QUEUE_BYTES_DEFAULT, QUEUE_BYTES_INITIAL, QUEUE_GROWTH_FACTOR};
+use backpressure::limits::{
+    CAPPED_SEGMENT_BYTES_MAX, QUEUE_BYTES_DEFAULT, QUEUE_BYTES_INITIAL, QUEUE_GROWTH_FACTOR,
+};
 use backpressure::receive_queue::{Measured, Size};
 use monoio::io::OwnedReadHalf;
 use monoio::net::TcpStream;
@@ -140,6 +142,13 @@ pub fn start_small(listener: RawFd) {
         set_size(listener, QUEUE_BYTES_INITIAL);
         set_locks(listener, 0);
     }
+}
+
+/// Has a listener ask its next clients for small segments, or for those of their link again. A
+/// sender whose segment exceeds the window of a capped queue sends only when TCP probes.
+pub fn limit_segments(listener: RawFd, is_limited: bool) {
+    let bytes = u64::from(is_limited) * CAPPED_SEGMENT_BYTES_MAX;
+    set_option(listener, libc::IPPROTO_TCP, libc::TCP_MAXSEG, bytes);
 }
 
 /// Gives the default size to a socket of such a listener that is not capped.

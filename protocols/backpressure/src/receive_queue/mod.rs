@@ -150,6 +150,12 @@ impl Queues {
         self.share_bytes.is_some()
     }
 
+    /// Whether the share is too small for the kernel's automatic sizing.
+    #[must_use]
+    pub const fn is_capped(&self) -> bool {
+        matches!(self.share_bytes, Some(..AUTOMATIC_BYTES_MIN))
+    }
+
     /// Whether the loans need a review.
     #[must_use]
     pub const fn is_short(&self) -> bool {
