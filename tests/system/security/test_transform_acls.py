@@ -43,7 +43,7 @@ def test_a_deployment_needs_every_right_that_the_transform_uses(site):
 
 def test_a_request_needs_the_rights_to_read_its_topic_and_to_write_the_copies(site):
     certificate, key = site.certificate("ada")
-    command = ["mirror", "request", "hq", "--topic=raw", "--from=-1h", "--to=now"]
+    command = ["mirror", "request", "hq", "--topic=raw", "--from=2020-01-01", "--to=2100-01-01"]
     command += ["--admin", site.address("admin-mtls"), "--tls-ca", site.authority]
     command += ["--tls-certificate", certificate, "--tls-key", key]
     for needed, operation, resource in [
