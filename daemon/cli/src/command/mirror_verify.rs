@@ -99,7 +99,7 @@ pub struct VerifyArguments {
 fn start_of_check(text: &str) -> Result<Start, String> {
     match start(text)? {
         Start::Lost => Err("expected a time, an offset or `start`".to_owned()),
-        from => Ok(from),
+        from @ (Start::Offset(_) | Start::Time(_)) => Ok(from),
     }
 }
 
