@@ -149,8 +149,13 @@ def test_relative_times_count_from_the_corrected_clock(tmp_path, clock_error):
 
         with gateway:
             publish(gateway.mqtt_port, [("raw", b"1"), ("sent", b"2")])
-            true_times = ["--topic=raw", *(f"--{flag}=@{int(time.time()) + seconds}"
-                                           for flag, seconds in [("from", -600), ("to", 600)])]
+            true_times = [
+                "--topic=raw",
+                *(
+                    f"--{flag}=@{int(time.time()) + seconds}"
+                    for flag, seconds in [("from", -600), ("to", 600)]
+                ),
+            ]
             wait_until(lambda: count("request", *true_times) == 1, "the correction")
             assert count("request", "--topic=raw", "--from=-10m", "--to=now") == 1
             assert count("request", "--topic=raw", "--from=-4h", "--to=-10m") == 0
