@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use admin_api::site::Change;
 use kafka_lite::order::CollectByInsert;
-use transform::Place;
+use transform::{Builtin, Place};
 
 use super::text::{BRIDGE, Entry, MIRROR, Section};
 use crate::Config;
@@ -228,6 +228,10 @@ fn of_transform(
                  those that wait to be forwarded."
             ),
             Place::Mirror => format!("It applies to the records of {topic} that are not yet sent."),
+            Place::Topic if definition.builtin == Some(Builtin::Alarm) => format!(
+                "It reads {topic} from the next new record, unless it replaces an alarm with the \
+                 same name, or with the same output and variables."
+            ),
             Place::Topic if starts_at_end => format!(
                 "It reads {topic} from the next new record, unless it replaces a transform with \
                  the same name or output."
