@@ -54,10 +54,7 @@ impl Parameters {
 
 /// `GET /time`, from which the commands count a relative time such as `-2h`.
 pub(super) async fn corrected_time(State(admin): State<Arc<Admin>>) -> Response {
-    let asked = admin.control.ask(0, |shard| {
-        let shift_ms = shard.clock_status().shift_ms;
-        shard.wall_clock_ms().saturating_add(shift_ms)
-    });
+    let asked = admin.control.ask(0, |shard| shard.corrected_now_ms());
     match asked.await {
         Ok(now_ms) => axum_json(&json!(CorrectedTime { now_ms })),
         Err(no_answer) => failed(&no_answer),

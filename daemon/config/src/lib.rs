@@ -12,6 +12,7 @@ pub mod bundle;
 pub mod check;
 pub mod client_listeners;
 pub mod cluster;
+pub mod corrected_time;
 pub mod downlink;
 pub mod engine_plan;
 pub mod environment;

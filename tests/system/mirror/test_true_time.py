@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from support import Broker, page, wait_until
+from support import Broker, page, run_sluice, wait_until
 from support.cluster import Cluster
 from support.http_ingest import Http, listen
 from support.kafka import EARLIEST, Connection, Record, batch
@@ -440,3 +440,23 @@ def test_the_export_the_page_and_a_replay_use_the_true_time(stack, tmp_path, hou
 
     gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", start, "--wait")
     assert uplink.errors(uplink.received(5))[3:] == [(b"wanted", 0, hours), (b"late", 0, None)]
+
+
+@pytest.mark.parametrize("hours", [-3, 3])
+def test_relative_times_of_the_export_and_the_page_count_from_the_true_time(stack, tmp_path, hours):
+    uplink = Uplink(stack, tmp_path, shows_clock=True)
+    gateway, clock = clocked_gateway(tmp_path, uplink, hours * HOUR)
+    stack.enter_context(gateway)
+    uplink.mend(gateway)
+    uplink.publish(gateway, b"21.5")
+    assert uplink.errors(uplink.received(1)) == [(b"21.5", 0, hours)]
+
+    def exported(times):
+        """The command runs on the gateway, so it has the wrong clock too."""
+        variables = gateway.client_variables() | clock.environment
+        done = run_sluice("consume", "mqtt", "--output=csv", "-o", times, variables=variables)
+        return [row["value"] for row in csv.DictReader(done.stdout.splitlines())]
+
+    assert (exported("@-10m:@now"), exported("@-4h:@-10m")) == (["21.5"], [])
+    plot = page.get(gateway, "/ui/records", topic="mqtt", field=".", range="hour").text
+    assert "in 1 record" in plot

@@ -328,6 +328,7 @@ impl Visit {
                 .ok()
                 .filter(|_| config.cluster.is_some()),
             now_ms: wall_clock_ms(),
+            corrected_now_ms: wall_clock_ms(),
             query: Query::parse(uri.query().unwrap_or_default().as_bytes()),
             may_act: !is_open && may_alter,
             exposure: Some(site.exposure),
@@ -361,6 +362,10 @@ impl Visit {
     async fn render(&mut self, view: View) -> Result<String, Refusal> {
         history::handle_visit();
         self.prepare_links().await;
+        let asked = self.admin.control.ask(0, |shard| shard.corrected_now_ms());
+        if let Ok(now_ms) = asked.await {
+            self.context.corrected_now_ms = now_ms;
+        }
         match view {
             View::Overview => health::overview(self).await,
             View::Topics => views::topics(self).await,

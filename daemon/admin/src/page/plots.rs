@@ -48,8 +48,9 @@ pub(super) async fn advance(
         filter: request.filter,
         range,
     };
-    let (mut plot, started) = (take(subject, visit.context.now_ms), Instant::now());
-    plot.handle_request(visit.context.now_ms);
+    let now_ms = visit.context.corrected_now_ms;
+    let (mut plot, started) = (take(subject, now_ms), Instant::now());
+    plot.handle_request(now_ms);
     while started.elapsed() < SEARCH_TIME_MAX {
         let Some((partition, start, filter)) = plot.poll_search() else {
             break;

@@ -367,7 +367,7 @@ async fn search(visit: &mut Visit, topic: &str, request: &Request) -> Result<Res
 fn parse_forms(context: &Context, topic: &Topic) -> Result<(Request, Option<TimeRange>), Refusal> {
     let request = Request::list(&context.query).map_err(invalid)?;
     selected_partitions(topic, request.partition)?;
-    let range = TimeRange::of(&context.query, context.now_ms).map_err(invalid)?;
+    let range = TimeRange::of(&context.query, context.corrected_now_ms).map_err(invalid)?;
     Ok((request, range))
 }
 

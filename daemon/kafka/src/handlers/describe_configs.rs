@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use daemon_config::corrected_time::CORRECTED_TIME_CONFIG;
 use daemon_config::password_stores::{PASSWORD_STORES_CONFIG, PasswordStores};
 use daemon_node::shard::Shard;
 use kafka_lite::api::describe_configs::{
@@ -83,6 +84,7 @@ fn unlisted_config<'a>(
     };
     let value = match &**key {
         CORRECTIONS_CONFIG => shard.clock_status().corrections.to_text(),
+        CORRECTED_TIME_CONFIG => shard.corrected_now_ms().to_string(),
         PASSWORD_STORES_CONFIG => PasswordStores::of(shard.config()).to_text(),
         _ => return None,
     };

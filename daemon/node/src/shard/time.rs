@@ -21,6 +21,13 @@ impl Shard {
         }
     }
 
+    /// The best known true time, ms since 1970. A relative time such as `-1h` counts from it
+    /// wherever it is compared with corrected timestamps.
+    pub fn corrected_now_ms(&self) -> i64 {
+        self.wall_clock_ms()
+            .saturating_add(self.clock_status().shift_ms)
+    }
+
     /// The clock by which messages, sessions, offsets and transactional ids expire.
     pub fn expiry_clock(&self) -> &dyn ExpiryClock {
         self
@@ -134,10 +141,7 @@ impl ExpiryClock for Shard {
                 .mirrors
                 .iter()
                 .any(|mirror| !mirror.downlink.topics.is_empty());
-            (!has_downlink || clock::plausible::is_noted(self)).then(|| {
-                self.wall_clock_ms()
-                    .saturating_add(self.clock_status().shift_ms)
-            })
+            (!has_downlink || clock::plausible::is_noted(self)).then(|| self.corrected_now_ms())
         })
     }
 

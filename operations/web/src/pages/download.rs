@@ -26,7 +26,7 @@ pub(super) fn form_for_rows(
 ) -> Html {
     let mut times = Vec::from_iter(times);
     let is_tail = request.start == Start::Before(i64::MAX);
-    times.extend(is_tail.then_some(context.now_ms - DAY_MS));
+    times.extend(is_tail.then_some(context.corrected_now_ms - DAY_MS));
     let (first_ms, last_ms) = (times.iter().min(), times.iter().max().filter(|_| !is_tail));
     let end_ms = last_ms.map(|last_ms| last_ms.saturating_add(1));
     form(&context.query, first_ms.copied(), end_ms, PART_OF_KEY)

@@ -86,6 +86,8 @@ pub struct Context {
     pub node: Option<i32>,
     /// The wall clock.
     pub now_ms: i64,
+    /// The gateway's corrected time, from which the time ranges of records count.
+    pub corrected_now_ms: i64,
     /// The parameters of the URL.
     pub query: Query,
     /// Whether the listener and the user's rights allow actions.

@@ -228,7 +228,7 @@ pub fn range_page(context: &Context, plot: &RangePlot) -> String {
     let (query, title) = (&context.query, title(&context.query));
     let seconds = match plot.progress() {
         Some(_) => 1,
-        None if *plot.times.end() >= context.now_ms => REFRESH_SECONDS,
+        None if *plot.times.end() >= context.corrected_now_ms => REFRESH_SECONDS,
         None => 0,
     };
     let content = html! {

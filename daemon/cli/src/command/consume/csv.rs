@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Write};
 
 use daemon_client::ClientError;
+use daemon_config::corrected_time::CORRECTED_TIME_CONFIG;
 use daemon_console::terminal;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
@@ -34,12 +35,14 @@ struct Reader<'a> {
 /// A signal ends the process at once, so that a partial file does not pass for a success.
 pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
     let mut cluster = arguments.brokers.connect()?;
-    let (partitions, range) = (arguments.wanted_partitions(&mut cluster)?, arguments.offset);
+    let partitions = arguments.wanted_partitions(&mut cluster)?;
+    let range = corrected_range(&mut cluster, arguments)?;
     let stop = match range.stop {
         StopAt::Offset(_) => range.stop,
         StopAt::Never | StopAt::End | StopAt::Time(_) => StopAt::End,
     };
-    let corrections = fetch_corrections(&mut cluster, &arguments.topics);
+    let corrections = describe_clock(&mut cluster, &arguments.topics, CORRECTIONS_CONFIG)
+        .and_then(|text| Corrections::from_text(&text));
     let start = match (range.start_time(), &corrections) {
         (Some(time_ms), Some(known)) => StartAt::Time(known.lowest_stored_ms(time_ms)),
         _ => range.start,
@@ -103,21 +106,33 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
     Ok(sheet.finish().map_err(ClientError::Other)?)
 }
 
-/// What the broker knows about the errors of its clock. It is the same for all topics.
-fn fetch_corrections(cluster: &mut Cluster, topics: &[String]) -> Option<Corrections> {
+/// The rows have corrected times, so a relative time counts from the broker's corrected time.
+fn corrected_range(
+    cluster: &mut Cluster,
+    arguments: &ConsumeArguments,
+) -> Result<OffsetRange, CommandError> {
+    let time = describe_clock(cluster, &arguments.topics, CORRECTED_TIME_CONFIG);
+    match time.and_then(|text| text.parse().ok()) {
+        Some(now_ms) => arguments.offset.at(now_ms),
+        None => Ok(arguments.offset.range),
+    }
+}
+
+/// A fact about the broker's clock. It is the same for all topics.
+fn describe_clock(cluster: &mut Cluster, topics: &[String], name: &str) -> Option<String> {
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: TOPIC_RESOURCE,
             resource_name: topics.first()?.as_str().into(),
-            configuration_keys: Some(vec![CORRECTIONS_CONFIG.into()]),
+            configuration_keys: Some(vec![name.into()]),
         }],
         ..DescribeConfigsRequest::default()
     };
     let answer = cluster.any().ok()?.call(&request).ok()?;
     let response: DescribeConfigsResponse<'_> = answer.read().ok()?;
     let mut configs = response.results.iter().flat_map(|result| &result.configs);
-    let config = configs.find(|config| config.name == CORRECTIONS_CONFIG)?;
-    Corrections::from_text(config.value.as_deref()?)
+    let config = configs.find(|config| config.name == name)?;
+    config.value.as_deref().map(str::to_owned)
 }
 
 impl Reader<'_> {

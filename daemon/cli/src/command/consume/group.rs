@@ -198,7 +198,7 @@ impl<'a> GroupReader<'a> {
         fetcher: &mut Fetcher,
         partitions: &[TopicPartition],
     ) -> Result<(), ClientError> {
-        let (range, isolation) = (self.arguments.offset, self.arguments.isolation);
+        let (range, isolation) = (self.arguments.offset.range, self.arguments.isolation);
         let mut positions = range.positions(cluster, partitions, isolation)?;
         let committed = committed_offsets(cluster, self.group)?;
         for (one, position) in &mut positions {

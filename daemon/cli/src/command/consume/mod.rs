@@ -30,7 +30,7 @@ use self::format::RecordFormat;
 pub(super) use self::format::write_record_json;
 use self::group::GroupReader;
 pub(super) use self::key::warn_of_pattern;
-use self::range::{OffsetRange, StartAt};
+use self::range::{GivenRange, OffsetRange, StartAt};
 use self::writer::Writer;
 use super::client::{BrokerOptions, CommandError, no_partition, partition_number, topic_name};
 use super::interrupt::Interrupt;
@@ -110,9 +110,9 @@ pub struct ConsumeArguments {
         value_name = "START[:STOP]",
         default_value = "start",
         allow_hyphen_values = true,
-        value_parser = OffsetRange::parse
+        value_parser = GivenRange::parse
     )]
-    offset: OffsetRange,
+    offset: GivenRange,
     /// Kafka's flag for what is the default here
     #[arg(long = "from-beginning", hide = true, conflicts_with = "offset")]
     _from_beginning: bool,
@@ -181,6 +181,7 @@ impl ConsumeArguments {
         }
         let positions = self
             .offset
+            .range
             .positions(&mut cluster, &partitions, self.isolation)?;
         report_if_above_the_end(&positions);
         fetcher.assign(positions);
@@ -215,7 +216,7 @@ impl ConsumeArguments {
             let start = StartAt::Start;
             let range = OffsetRange {
                 start,
-                ..self.offset
+                ..self.offset.range
             };
             fetcher.add(range.positions(cluster, &added, self.isolation)?);
             known.extend(added);
@@ -282,7 +283,7 @@ impl<'a> Printer<'a> {
             writer: Writer::default(),
             printed: 0,
             wanted: arguments.num,
-            stop_time: arguments.offset.stop_time(),
+            stop_time: arguments.offset.range.stop_time(),
             progress: Progress::new(true),
         }
     }

@@ -13,6 +13,7 @@ use daemon_config::value::{LogEnd, clean, log_end, number};
 use kafka_lite::order::CollectByInsert;
 use web::csv::LATE_RECORDS_MAX;
 
+use crate::command::client::CommandError;
 use crate::command::time::{now_ms, parse_time};
 
 /// Where reading starts.
@@ -52,12 +53,29 @@ pub(super) struct OffsetRange {
     pub(super) stop: StopAt,
 }
 
-impl OffsetRange {
-    /// Reads the option with the clock of the machine.
+/// The option as the user has given it.
+#[derive(Clone, Debug)]
+pub(super) struct GivenRange {
+    text: String,
+    /// With relative times counted from the clock of the machine.
+    pub(super) range: OffsetRange,
+}
+
+impl GivenRange {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_at(text, now_ms())
+        Ok(Self {
+            text: text.to_owned(),
+            range: OffsetRange::parse_at(text, now_ms())?,
+        })
     }
 
+    /// With relative times counted from another time.
+    pub(super) fn at(&self, now_ms: i64) -> Result<OffsetRange, CommandError> {
+        OffsetRange::parse_at(&self.text, now_ms).map_err(CommandError::Usage)
+    }
+}
+
+impl OffsetRange {
     fn parse_at(text: &str, now: i64) -> Result<Self, String> {
         let text = clean(text);
         // kcat writes a start time as `s@` and a stop time as `e@`.
