@@ -1,6 +1,7 @@
-"""The state of `summary` and `alarm`, and the start of a transform (format 1.81).
+"""The state of `summary` and `alarm`, and the start of a transform (formats 1.81 and 1.87).
 
-`record` made the archive. It is not run again: the point is that the bytes are old.
+`record` and `record_clocks` made the archives. They are not run again: the point is that the bytes
+are old.
 """
 
 import json
@@ -10,11 +11,13 @@ from pathlib import Path
 
 from support import Broker, stored, wait_until
 from support.kafka import Connection, Record, batch
+from support.producers import publish
 from support.site_settings import apply
 from support.summaries import declared
 from support.transforms import read, read_until
 
 ARCHIVE = Path(__file__).parent / "summary-alarm.tar.xz"
+CLOCKS_ARCHIVE = Path(__file__).parent / "alarm-clocks.tar.xz"
 SUMMARY = declared("summary", "summaries", INTERVAL="1s")
 ALARM = declared("alarm", "alarms", WHERE="> 8", RAISED="up", CLEARED="down")
 
@@ -60,3 +63,33 @@ def test_a_raised_alarm_clears_and_each_reading_is_summarised_once(tmp_path):
         wait_until(lambda: counts(gateway) == expected, "the summaries")
         apply(gateway, declared("filter", "copies", WHERE="> 8"))
         assert "summary-alarm" not in marker.read_text()
+
+
+TIMED = stored.KEEP_FOREVER | {"mqtt.rules": "+ -> raw time={json:ts}"}
+TIMED_ALARM = declared("alarm", "alarms", WHERE="bar > 8", RAISED="up", CLEARED="down")
+
+
+def send_timed(gateway, *readings):
+    now_ms = int(time.time() * 1000)
+    payloads = ({"bar": bar, "ts": now_ms - age_ms} for bar, age_ms in readings)
+    publish(gateway.mqtt_port, [("pump", json.dumps(one).encode()) for one in payloads])
+
+
+def record_clocks(directory):
+    """A raised key, whose last reading was outdated."""
+    with Broker(directory, TIMED, TIMED_ALARM) as gateway:
+        send_timed(gateway, (9, 0), (1, 60_000))
+        read_until(gateway, "alarms", "up")
+        time.sleep(2)
+        gateway.stop()
+    with tarfile.open(CLOCKS_ARCHIVE, "w:xz") as archive:
+        archive.add(gateway.data_dir, "data")
+
+
+def test_a_raised_key_with_a_clock_of_its_own_clears(tmp_path):
+    with tarfile.open(CLOCKS_ARCHIVE) as archive:
+        archive.extractall(tmp_path, filter="tar")
+    with Broker(tmp_path, TIMED, TIMED_ALARM) as gateway:
+        # If this machine's clock is behind the recording, the first readings are outdated.
+        wait_until(lambda: send_timed(gateway, (1, 0)) or read(gateway, "alarms")[1:], "a change")
+        assert read_until(gateway, "alarms", "down") == ["up", "down"]

@@ -133,9 +133,23 @@ pub const KEY_ENTRY_BYTES: usize = 128;
 /// node that is half full, and the rounding of its allocations.
 pub const SUMMARY_ENTRY_BYTES: usize = 112;
 
-/// Keys of a partition for which an alarm is raised or waits. A checkpoint has 26 bytes for each.
-/// Beyond it the oldest is forgotten.
+/// Keys of a partition that an alarm remembers. A checkpoint has 26 to 66 bytes for each. Beyond
+/// it, a normal key is forgotten, or else the oldest that is raised or waiting.
 pub const ALARM_KEYS_MAX: usize = 10_000;
+
+/// Memory charged for such a key: 128 bytes in two B-trees whose nodes are half full.
+pub const ALARM_KEY_BYTES: usize = 256;
+
+/// By how much a reading with a sensor's own time may take longer to arrive than the previous one.
+/// Beyond it, the reading is late, and causes no command.
+pub const ALARM_LATE_MS: i64 = 5000;
+
+/// The time between the two readings, divided by this, is added for the drift of that clock.
+pub const ALARM_DRIFT_DIVISOR: i64 = 100;
+
+/// For how long a sensor must send only old times, until an alarm concludes that its clock is
+/// wrong. A backlog that is sent at over twice the usual rate gains more than [`ALARM_LATE_MS`].
+pub const ALARM_CLOCK_WAIT_MS: i64 = 10_000;
 
 /// With more keys than this, an alarm's checkpoints follow [`ALARM_MANY_KEYS_CHECKPOINT`].
 pub const ALARM_KEYS_MANY: usize = 100;

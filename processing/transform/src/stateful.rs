@@ -24,7 +24,8 @@ use crate::state::{Checkpoint, State};
 
 /// The first byte of a state.
 const SUMMARY: u8 = 0;
-const ALARM: u8 = 1;
+const ALARM_ENTRIES: u8 = 1;
+const ALARM: u8 = 2;
 
 /// What the caller does next.
 #[derive(Debug)]
@@ -59,8 +60,7 @@ pub fn skip_to(stored: &Checkpoint, offset: i64) -> Checkpoint {
     let mut state = (stored.state.clone()).filter(|state| state.bytes.first() != Some(&SUMMARY));
     if let Some(state) = &mut state {
         state.number = state.number.wrapping_add(1);
-        let table = state.bytes.strip_prefix(&[ALARM]);
-        if let Some(mut keys) = table.and_then(AlarmKeys::decode) {
+        if let Some(mut keys) = alarm_keys(&state.bytes) {
             keys.remove_waiting();
             state.bytes = vec![ALARM];
             keys.encode(&mut state.bytes);
@@ -69,6 +69,15 @@ pub fn skip_to(stored: &Checkpoint, offset: i64) -> Checkpoint {
     Checkpoint {
         state,
         ..Checkpoint::at(offset)
+    }
+}
+
+/// `None` unless it is a readable state of an alarm.
+fn alarm_keys(state: &[u8]) -> Option<AlarmKeys> {
+    match state {
+        [ALARM_ENTRIES, rest @ ..] => AlarmKeys::decode_entries(rest),
+        [ALARM, rest @ ..] => AlarmKeys::decode(rest),
+        _ => None,
     }
 }
 
@@ -106,17 +115,16 @@ impl PartitionState {
     ) -> Result<Self, UnknownState> {
         let state = checkpoint.state.as_ref();
         let (summary, alarm) = match state.map(|state| state.bytes.as_slice()) {
-            None => (None, &[][..]),
-            Some([SUMMARY, rest @ ..]) => (Some(rest), &[][..]),
-            Some([ALARM, rest @ ..]) => (None, rest),
-            Some(_) => return Err(UnknownState),
+            None => (None, None),
+            Some([SUMMARY, rest @ ..]) => (Some(rest), None),
+            Some(bytes) => (None, Some(alarm_keys(bytes).ok_or(UnknownState)?)),
         };
         let tables = if definition.builtin == Some(Builtin::Summary) {
             let summarizer = Summarizer::restore(definition, pool, summary, log);
             Tables::Summary(Box::new(summarizer.ok_or(UnknownState)?))
         } else {
             Tables::Alarm {
-                keys: AlarmKeys::decode(alarm).ok_or(UnknownState)?,
+                keys: alarm.unwrap_or_default(),
                 next_offset: log.start,
                 charge: Charge::new(pool),
             }
@@ -148,6 +156,17 @@ impl PartitionState {
     pub fn handle_log_start(&mut self, offset: i64) {
         if let Tables::Summary(summarizer) = &mut self.tables {
             summarizer.log_start_offset = offset;
+        }
+    }
+
+    /// Says where it runs, before each action. `directory_id` is that of a single gateway's data
+    /// directory, or else zero. With `has_predecessor`, the transform has run on an earlier card.
+    ///
+    /// On such a card, or in a copy of the directory, an alarm does not know what was last written
+    /// for a key. So each key states its condition once more.
+    pub fn handle_gateway(&mut self, directory_id: [u64; 2], has_predecessor: bool) {
+        if let Tables::Alarm { keys, .. } = &mut self.tables {
+            keys.handle_gateway(directory_id, has_predecessor);
         }
     }
 

@@ -15,6 +15,7 @@ from support.producers import deliver, publish_in_turn
 from support.rules import findings
 from support.secure import MOSQUITTO_HASHES, Site, table
 from support.site_settings import apply, export
+from support.summaries import changes_of_alarms, declared
 from support.transforms import deploy, deploy_builtin, listed, read, read_until, texts
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
@@ -119,6 +120,31 @@ def test_a_new_card_has_the_settings_builtins_users_and_acls(site, operator):
     assert (export(gateway), gateway.cli("acl", "list").stdout) == (settings, acls)
     wait_for_copy(gateway)
     assert copies(centre) == written
+
+
+def test_a_new_card_clears_the_alarms_that_the_old_one_has_raised(site, operator):
+    def states():
+        alarms = changes_of_alarms(read(operator.centre, f"{SITE}.alarms"))
+        return [(key, state) for key, _, state in alarms]
+
+    def send_and_count(key, value):
+        deliver(gateway, "raw", [value], key=key)
+        return len(states())
+
+    [gateway] = site.gateways
+    apply(gateway, export(gateway) + declared("alarm", "alarms", WHERE="> 8"))
+    deliver(gateway, "raw", ["1", "9"], key=b"pump")
+    wait_until(states, "the alarm")
+    wait_for_copy(gateway)
+    replace_card(gateway)
+    gateway.start()
+    wait_for_copy(gateway)
+    wait_until(lambda: send_and_count(b"pump", "1") > 1, "the state of the pump")
+    gateway.stop()
+    gateway.start()
+    deliver(gateway, "raw", ["1", "9"], key=b"pump")
+    expected = [(b"pump", state) for state in ("raised", "cleared", "raised")]
+    wait_until(lambda: states() == expected, "the next alarm")
 
 
 @pytest.mark.default

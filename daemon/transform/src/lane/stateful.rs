@@ -8,6 +8,7 @@ use std::time::Duration;
 use daemon_node::partition::Isolation;
 use daemon_runtime::task;
 use transform::delivery::{Delivery, Stream};
+use transform::progress::RESTORED;
 use transform::state::Checkpoint;
 use transform::stateful::{Action, PartitionState};
 use transform::{Output, Unavailable};
@@ -46,6 +47,7 @@ impl Lane {
             let due = self.prepare_action(state).await?;
             let end = self.partition.readable_end(Isolation::ReadCommitted);
             state.handle_log_start(self.partition.first_offset());
+            self.describe_gateway(state);
             let action = match due == Some(Duration::ZERO) || state.needs_first_checkpoint() {
                 true => Action::Store(state.checkpoint()),
                 false => state.poll(self.shard.wall_clock_ms(), end),
@@ -73,6 +75,17 @@ impl Lane {
                 }
             }
         }
+    }
+
+    fn describe_gateway(&self, state: &mut PartitionState) {
+        // The members of a cluster continue each other's state in their own directories.
+        let directory_id = match self.shard.is_clustered() {
+            true => [0; 2],
+            false => self.shard.process().directory_id,
+        };
+        let catalog = self.shard.catalog();
+        let has_predecessor = catalog.entry(RESTORED, self.running.name()).is_some();
+        state.handle_gateway(directory_id, has_predecessor);
     }
 
     /// Settles the memory, reports the position, and stores the last checkpoint after a stop.

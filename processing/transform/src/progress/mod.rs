@@ -31,6 +31,9 @@ pub const DEPLOYMENTS: &str = "transforms";
 /// The catalog space with an empty entry for each paused transform.
 pub const PAUSED: &str = "transforms.paused";
 
+/// The catalog space with an empty entry for each alarm that has run on an earlier card.
+pub const RESTORED: &str = "transforms.restored";
+
 /// The catalog space of the ids that have changed hands or ended.
 pub const IDS: &str = "transforms.ids";
 

@@ -39,7 +39,8 @@ fn skipping_input_keeps_only_the_raised_keys_of_an_alarm() {
     let (waiting, raised) = (key(1, 0), key(2, 1));
     let mut stored = with_state(10, 3, &[&[1][..], &waiting, &raised].concat());
     stored.merge(&skip_to(&stored, 20));
-    assert_eq!(stored, with_state(20, 4, &[&[1][..], &raised].concat()));
+    let kept = [&[2][..], &[0; 17], &raised].concat();
+    assert_eq!(stored, with_state(20, 4, &kept));
     assert_eq!(skip_to(&with_state(10, 3, &[0]), 20), Checkpoint::at(20));
     assert_eq!(skip_to(&Checkpoint::at(10), 20), Checkpoint::at(20));
 }
@@ -78,23 +79,28 @@ fn stored_states_are_those_of_the_format_page() {
     assert_eq!(world.checkpoint, with_state(0, 1, &bytes));
 
     let mut lane = Lane::start(&world, &defined(Builtin::Alarm, &["WHERE=> 8"]));
+    lane.state.handle_gateway([7, 8], true);
+    world.append(&Message::new("k", 6, "9").with_arrival(9006));
     lane.settle(&mut world);
     let hash = ModuleHash::of(b"\x02k\x01\0").0;
     let bytes = [
-        &[1][..],
+        &[2][..],
+        &[7, 8].map(u64::to_be_bytes).concat(),
+        &[1],
         &hash[..16],
-        &[1, 0],
-        &(START_MS + 5).to_be_bytes(),
+        &[1 + 8 + 16, 0],
+        &numbers([START_MS + 5, START_MS + 6, 0]),
+        &[START_MS + 6, 9000].map(i64::to_be_bytes).concat(),
     ]
     .concat();
-    assert_eq!(lane.state.checkpoint(), with_state(1, 2, &bytes));
+    assert_eq!(lane.state.checkpoint(), with_state(2, 2, &bytes));
 }
 
 #[test]
 fn a_state_that_cannot_be_read_is_not_taken_for_an_empty_one() {
     let summary = defined(Builtin::Summary, &["INTERVAL=10s"]);
     let alarm = defined(Builtin::Alarm, &["WHERE=> 8"]);
-    for (definition, bytes) in [(&summary, [0, 1]), (&alarm, [1, 1]), (&alarm, [2, 0])] {
+    for (definition, bytes) in [(&summary, [0, 1]), (&alarm, [1, 1]), (&alarm, [3, 0])] {
         let (pool, checkpoint) = (World::new().pool, with_state(0, 1, &bytes));
         let restored = PartitionState::restore(definition, &pool, &checkpoint, 0..0);
         assert_eq!(restored.unwrap_err(), UnknownState);

@@ -2,7 +2,9 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod alarm;
+mod backlogs;
 mod checkpoints;
+mod restores;
 mod simulation;
 mod summary;
 mod world;

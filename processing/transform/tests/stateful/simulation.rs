@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use transform::{Builtin, Definition};
 
-use crate::world::{Lane, Message, World, defined};
+use crate::world::{Lane, Message, World, defined, outputs_of};
 
 /// Every simulated interval divides it.
 const LONGEST_INTERVAL_MS: i64 = 4000;
@@ -28,15 +28,25 @@ impl Random {
     }
 }
 
-/// Runs readings and lanes in a random order, and then lets a last lane finish. With
-/// `has_bad_times`, the clock is stepped, and some timestamps are off. Returns the readings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Times {
+    Right,
+    /// The clock is stepped, and some timestamps are off.
+    Bad,
+    /// As `Bad`, and the readings have their arrival too.
+    OfDevices,
+}
+
+/// Runs readings and lanes in a random order, and then lets a last lane finish. Returns the
+/// readings.
 fn simulate(
     world: &mut World,
     random: &mut Random,
-    has_bad_times: bool,
+    times: Times,
     define: &dyn Fn(&mut Random) -> Definition,
 ) -> Vec<Message> {
     let (mut readings, mut lanes, mut tag) = (Vec::new(), Vec::<Lane>::new(), 1);
+    let has_bad_times = times != Times::Right;
     let lane_steps_max = 2 + random.below(12);
     for _ in 0..400 {
         world.now_ms += random.between(0, 150);
@@ -47,6 +57,9 @@ fn simulate(
                 let error_ms = i64::from(is_off) * random.between(-9000, 18_000);
                 let mut reading = Message::new(&key, world.now_ms + error_ms, &value);
                 reading.tag = tag;
+                if times == Times::OfDevices {
+                    reading = reading.with_arrival(world.now_ms);
+                }
                 world.append(&reading);
                 readings.push(reading);
             }
@@ -119,7 +132,7 @@ fn summaries_are_exact_through_kills() {
             // About ten open summaries fit, in all lanes together.
             world.pool = transform::MemoryPool::new(2500);
         }
-        let readings = simulate(&mut world, &mut random, true, &define);
+        let readings = simulate(&mut world, &mut random, Times::Bad, &define);
         assert!(readings.len() > 100, "seed {seed}");
         assert_exact(seed, &readings, &world.output);
     }
@@ -130,7 +143,7 @@ fn restarts_and_backlogs_split_no_interval() {
     for seed in test_seeds::choose("SUMMARY_SEEDS", 0..40, 1000) {
         let (mut world, mut random) = (World::new(), Random(seed));
         let define = |_: &mut Random| defined(Builtin::Summary, &["INTERVAL=2s"]);
-        let readings = simulate(&mut world, &mut random, false, &define);
+        let readings = simulate(&mut world, &mut random, Times::Right, &define);
         assert_exact(seed, &readings, &world.output);
         let intervals = world.output.iter();
         let intervals = BTreeSet::from_iter(intervals.map(|it| (&it.key, it.ms.div_euclid(2000))));
@@ -183,8 +196,29 @@ fn crashes_and_failovers_neither_repeat_nor_miss_a_change_of_an_alarm() {
     for seed in test_seeds::choose("ALARM_SEEDS", 0..40, 1000) {
         let (mut world, mut random) = (World::new(), Random(seed));
         let define = |_: &mut Random| defined(Builtin::Alarm, &variables);
-        let expected = expected_changes(&simulate(&mut world, &mut random, true, &define));
+        let expected = expected_changes(&simulate(&mut world, &mut random, Times::Bad, &define));
         assert!(expected.len() > 10, "seed {seed}");
         assert_eq!(world.output, expected, "seed {seed}");
     }
+}
+
+#[test]
+fn crashes_and_failovers_change_no_verdict_on_a_device_time() {
+    let mut counts = Vec::new();
+    for seed in test_seeds::choose("ALARM_SEEDS", 0..20, 1000) {
+        let variables = ["WHERE=> 400", "FOR=300ms", "RAISED=on", "CLEARED=off"];
+        let (variables, _) = variables.split_at(if seed % 2 == 0 { 2 } else { 4 });
+        let (mut world, mut random) = (World::new(), Random(seed));
+        let definition = defined(Builtin::Alarm, variables);
+        let define = |_: &mut Random| definition.clone();
+        let readings = simulate(&mut world, &mut random, Times::OfDevices, &define);
+        let expected = outputs_of(&definition, &readings);
+        assert_eq!(world.output, expected, "seed {seed}");
+        counts.push(expected.len());
+    }
+    // Times that jump every few seconds leave some seeds with few changes.
+    assert!(
+        counts.iter().sum::<usize>() > 5 * counts.len(),
+        "{counts:?}"
+    );
 }

@@ -55,6 +55,11 @@ impl Message {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
+
+    /// Makes its timestamp that of a device. It has arrived at this time after [`START_MS`].
+    pub(crate) fn with_arrival(self, ms: i64) -> Self {
+        self.with_header("mqtt.arrival", &(START_MS + ms).to_string())
+    }
 }
 
 fn text(bytes: Option<&[u8]>) -> String {

@@ -16,8 +16,8 @@ use fleet::copy::{
 };
 use kafka_lite::catalog::{Catalog, CatalogSnapshot, Command, SITE_SPACE};
 use security::kafka::management::copy as access;
-use transform::progress::{DEPLOYMENTS, PAUSED};
-use transform::{Definition, Deployment, Place};
+use transform::progress::{DEPLOYMENTS, PAUSED, RESTORED};
+use transform::{Builtin, Definition, Deployment, Place};
 
 /// The spaces of the applied settings. The ledger and the recorded keys belong to them too.
 const SETTINGS_SPACES: [&str; 3] = [SITE_SPACE, edits::SPACE, hidden::SPACE];
@@ -203,6 +203,16 @@ impl Change {
 
     pub(super) fn set_pending(&mut self, pending: Option<Pending>) {
         self.set(SPACE, PENDING_KEY, pending.map(Pending::encode));
+    }
+
+    /// Ends a restore. The alarms in force have lost what the earlier card has written.
+    pub(super) fn finish(&mut self, snapshot: &Snapshot) {
+        self.set_pending(None);
+        for Deployment { definition, .. } in &snapshot.transforms {
+            if definition.builtin == Some(Builtin::Alarm) {
+                self.set(RESTORED, &definition.name, Some(Vec::new()));
+            }
+        }
     }
 
     pub(super) fn restore_settings(&mut self, copy: &Contents) {

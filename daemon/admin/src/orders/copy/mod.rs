@@ -201,7 +201,7 @@ impl Copier {
                     cause,
                     holds_records,
                 } => return Ok(Some((cause.to_string(), holds_records))),
-                Step::Finish => change.set_pending(None),
+                Step::Finish => change.finish(&snapshot),
                 Step::Restore(restore) => {
                     change.set_checkpoint(restore.checkpoint);
                     if let Stored::Readable(_, copy) = &stored {

@@ -1,5 +1,7 @@
 //! `alarm`: writes a record when a condition has begun to hold for a key, and when it has ended.
 
+mod device_clock;
+mod entry;
 mod keys;
 
 use json_fields::members::Members;
@@ -7,8 +9,8 @@ use json_fields::reader::{Parsed, Reader, number_of, text_of, trimmed};
 use kafka_lite::record_batch::Record;
 use kafka_lite::wall_clock::ClockTag;
 
+use self::entry::{Change, Level, Policy};
 pub(crate) use self::keys::AlarmKeys;
-use self::keys::{Change, Level};
 use super::filter::Comparison;
 use super::summary::write_number;
 use super::variables::{Variables, delay_ms};
@@ -57,7 +59,11 @@ impl Alarm {
     ) -> Decision {
         let value = record.value.unwrap_or_default();
         let level = self.level_of(value, out);
-        let change = level.and_then(|level| keys.update((record, tag), level, self.delay_ms));
+        let policy = Policy {
+            delay_ms: self.delay_ms,
+            is_command: self.raised_payload.is_some() || self.cleared_payload.is_some(),
+        };
+        let change = level.and_then(|level| keys.update((record, tag), level, policy));
         let (state, payload) = match change {
             None => return Decision::Drop,
             Some(Change::Raised) => ("raised", &self.raised_payload),
