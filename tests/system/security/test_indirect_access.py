@@ -111,6 +111,23 @@ def test_a_producer_quota_holds_across_reconnects(site, protocol):
     assert time.monotonic() - start >= 7 * 120 / 200 - 1
 
 
+def test_a_connected_producer_gets_its_response_before_it_pauses_for_a_neighbour(site):
+    site.allow("ada", "write", "--topic", "t")
+    site.cli("topic", "create", "t")
+    set_quota(site, "producer_byte_rate", 10_000, user="ada")
+
+    def throttle_ms(connection, size):
+        partition = {"index": 0, "records": batch([Record(None, bytes(size), NOW_MS)])}
+        fields = {"transactional_id": None, "acks": 1, "timeout_ms": 30000}
+        data = [{"name": "t", "partition_data": [partition]}]
+        return connection.ask("Produce", 9, topic_data=data, **fields).throttle_time_ms
+
+    with site.kafka("ada") as quiet, site.kafka("ada") as neighbour:
+        assert throttle_ms(quiet, 10) == 0
+        assert throttle_ms(neighbour, 200_000) > 10_000
+        assert throttle_ms(quiet, 10) > 10_000
+
+
 def test_no_secret_of_a_refused_config_is_in_the_audit_trail(site):
     configs = [
         {"name": "ssl.keystore.password", "value": "canary-1"},

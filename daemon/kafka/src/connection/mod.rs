@@ -40,7 +40,6 @@ use daemon_runtime::sys::socket;
 use daemon_runtime::task;
 use kafka_lite::api::ApiKey;
 use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
-use security::quota::Direction;
 use tracing::debug;
 
 use crate::limits::REQUESTS_IN_FLIGHT_MAX;
@@ -63,8 +62,10 @@ pub struct Connection {
     pub(crate) committed_offsets: RefCell<BTreeMap<(Uuid, i32), i64>>,
     /// The client has exceeded a quota: no request is taken before this time.
     throttled_until: Cell<Option<Instant>>,
-    /// The quota for which its last transfer was throttled, if any.
-    throttled_for: Cell<Option<Direction>>,
+    /// Its last transfer was a fetch above the quota.
+    is_fetch_throttled: Cell<bool>,
+    /// A Produce request of it has been counted against the quota.
+    has_produced: Cell<bool>,
     descriptor: Cell<Option<RawFd>>,
     answers: RefCell<AnswerQueue>,
     frame_memory: RefCell<FrameMemory>,
@@ -140,7 +141,8 @@ impl Connection {
             cadence: WriteCadence::default(),
             committed_offsets: RefCell::default(),
             throttled_until: Cell::new(None),
-            throttled_for: Cell::new(None),
+            is_fetch_throttled: Cell::new(false),
+            has_produced: Cell::new(false),
             descriptor: Cell::new(Some(descriptor)),
             answers: RefCell::default(),
             frame_memory: RefCell::default(),

@@ -1,8 +1,8 @@
 //! The quotas of a connection.
 //!
 //! A client above its quota gets its response first and pauses afterwards (KIP-219). The debt
-//! belongs to the account, so a connection that has not paused for it does that before it transfers
-//! records: neither a reconnect nor further connections escape it.
+//! belongs to the account, so neither a reconnect nor further connections escape it: a connection's
+//! first Produce request waits for it, and a connection that has not paused fetches no records.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,8 @@ impl Connection {
     /// Counts bytes against the client's quota. Above it, the next request has to wait.
     pub(crate) fn charge(&self, shard: &Shard, direction: Direction, bytes: usize) {
         let pause = self.session.charge(shard, direction, bytes);
-        self.throttled_for
-            .set((!pause.is_zero()).then_some(direction));
+        self.is_fetch_throttled
+            .set(direction == Direction::Fetch && !pause.is_zero());
         if !pause.is_zero() {
             let until = Instant::now().checked_add(pause);
             self.throttled_until
@@ -28,12 +28,12 @@ impl Connection {
         }
     }
 
-    /// The pause that the account owes before this connection may transfer records. A connection
+    /// The pause that the account owes before this connection may fetch records. A connection
     /// that has just completed its own pause owes none, so clients that share a quota take turns.
-    pub(crate) fn quota_debt(&self, shard: &Shard, direction: Direction) -> Duration {
-        match self.throttled_for.get() == Some(direction) && self.throttle_time().is_zero() {
+    pub(crate) fn fetch_debt(&self, shard: &Shard) -> Duration {
+        match self.is_fetch_throttled.get() && self.throttle_time().is_zero() {
             true => Duration::ZERO,
-            false => self.session.charge(shard, direction, 0),
+            false => self.session.charge(shard, Direction::Fetch, 0),
         }
     }
 
@@ -47,7 +47,11 @@ impl Connection {
         let client_id = peek_client_id(head).unwrap_or_default();
         self.session
             .select_quota(shard, Direction::Produce, client_id);
-        let debt = self.quota_debt(shard, Direction::Produce);
+        // A client cannot tell a held request from a slow link, and would send more behind it.
+        let debt = match self.has_produced.replace(true) {
+            true => Duration::ZERO,
+            false => self.session.charge(shard, Direction::Produce, 0),
+        };
         self.charge(shard, Direction::Produce, bytes);
         (!debt.is_zero()).then(|| Instant::now().checked_add(debt))?
     }

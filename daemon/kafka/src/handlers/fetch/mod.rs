@@ -43,7 +43,6 @@ use kafka_lite::fetch_session::{
 };
 use kafka_lite::primitive::Uuid;
 use security::acl::Operation;
-use security::quota::Direction;
 use storage_segments::disk::Clock;
 
 use self::empty_batches::EmptyBatches;
@@ -275,12 +274,7 @@ impl Fetch {
                 return;
             };
             let is_empty = reads.iter().all(|read| read.pieces.is_empty());
-            if !is_empty
-                && !reply
-                    .connection()
-                    .quota_debt(&self.shard, Direction::Fetch)
-                    .is_zero()
-            {
+            if !is_empty && !reply.connection().fetch_debt(&self.shard).is_zero() {
                 // As in Kafka, the client gets its throttle time and no records.
                 for read in &mut reads {
                     read.pieces.clear();
