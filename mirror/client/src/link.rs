@@ -83,6 +83,8 @@ struct Connection<P> {
     sending_until: Duration,
     /// Until then the broker reads nothing from it.
     muted_until: Option<Duration>,
+    /// Until then another request is expected to cause another pause.
+    throttled_until: Duration,
     /// Bytes of the next answer that have come and are counted.
     arrived_bytes: u64,
     /// The last Fetch response had few records or none.
@@ -580,6 +582,7 @@ impl<P> Link<P> {
             deadline: Some(now.monotonic + CONNECT_TIMEOUT),
             sending_until: Duration::ZERO,
             muted_until: None,
+            throttled_until: Duration::ZERO,
             session: Session::default(),
             activity: Activity::default(),
         };

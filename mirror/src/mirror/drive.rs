@@ -356,8 +356,14 @@ impl Mirror {
         if lane.next_rebuild().is_none() && (!lane.may_read_new(now) || self.must_rekey(lane)) {
             return;
         }
-        let leader = self.leader(now, lane);
-        if leader.is_none_or(|id| self.awaits_centre_time(now, lane.key, id)) {
+        let Some(leader) = self.leader(now, lane) else {
+            return;
+        };
+        // A second batch needs a request of its own, so new records wait to share a later one.
+        let is_second = lane.next_rebuild().is_none() && !lane.batches.is_empty();
+        if self.awaits_centre_time(now, lane.key, leader)
+            || (is_second && self.link.is_throttled(now, leader))
+        {
             return;
         }
         match lane.shares_reads() {

@@ -5,6 +5,7 @@
 //!                   priority take turns. 3. a request has one batch of a lane and one of a target
 //!                   partition. 4. what is not urgent waits until what is on the link has
 //!                   nearly passed, and until it fits the bound of a broker that throttles.
+//!                   5. a throttled connection has one request with batches at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,7 +123,7 @@ impl Mirror {
             if self.lanes.get(&key).is_some_and(Lane::is_suspect) && self.link.is_busy(connection) {
                 return None;
             }
-            if self.link.room(connection) > 0 {
+            if self.link.room(connection) > 0 && !self.awaits_turn(now, connection) {
                 return Some((key, address, connection));
             }
         }

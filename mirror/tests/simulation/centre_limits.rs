@@ -133,6 +133,33 @@ fn a_site_keeps_up_while_a_neighbour_uses_up_the_quota() {
 }
 
 #[test]
+fn a_quiet_site_waits_at_most_two_long_throttle_times() {
+    const THROTTLE_MS: u16 = 20_000;
+    for (seed, partitions) in crate::seeds(0..6).zip([2, 2, 4, 4, 16, 16]) {
+        let mut world = World::with_brokers(seed, &vec![1; partitions]);
+        for partition in (0..).take(partitions) {
+            world.append(partition, 1);
+        }
+        world.finish(10_000);
+        world.broker(1).neighbours_throttle_ms = THROTTLE_MS;
+        // Five readings a second, in all partitions but the first.
+        let readings = (1..).take(partitions - 1).cycle();
+        for (partition, count) in readings.zip(0..3_000) {
+            world.append_large(partition, 100);
+            world.run_until(world.now_ms + 200);
+            let lanes = world.mirror.status().lanes;
+            let lag: u64 = lanes.iter().map(|lane| lane.lag_records()).sum();
+            // The send window needs a few requests to grow.
+            assert!(count < 1_000 || lag <= 210, "seed {seed}: {lag} at {count}");
+        }
+        assert!(alarm_delay_ms(&mut world) < u64::from(THROTTLE_MS) + 2_000);
+        world.finish(3 * u64::from(THROTTLE_MS));
+        assert_eq!(world.judge(&BTreeSet::new()), 3_001 + partitions);
+        assert_eq!(world.mirror.status().counters.retries, 0);
+    }
+}
+
+#[test]
 fn a_quota_at_one_broker_delays_nothing_at_another() {
     let mut world = World::with_brokers(1, &[2, 1]);
     world.broker(1).quota = Some(2_000);

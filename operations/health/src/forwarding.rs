@@ -287,7 +287,7 @@ fn late_readers(facts: &Facts) -> Vec<Finding> {
             let (closed_seconds, advice) = match kind {
                 ReaderKind::Mirror => (
                     shard.closed_seconds.get(name).copied().unwrap_or(0),
-                    "check the uplink, rate.bytes.per.second and windows",
+                    "check the uplink, the centre's quota, rate.bytes.per.second and windows",
                 ),
                 ReaderKind::Bridge => (0, "check the link to that broker"),
                 ReaderKind::Transform => (0, "see `sluice transform list`"),

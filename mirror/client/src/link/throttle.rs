@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use mirror_policy::brokers::Address;
+use mirror_policy::limits::QUOTA_WINDOW;
 use mirror_policy::time::Now;
 
 use super::Link;
@@ -18,7 +19,9 @@ impl<P> Link<P> {
         let Some(connection) = connection.filter(|_| !time.is_zero()) else {
             return;
         };
-        connection.muted_until = connection.muted_until.max(Some(now.monotonic + time));
+        let end = now.monotonic + time;
+        connection.muted_until = connection.muted_until.max(Some(end));
+        connection.throttled_until = connection.throttled_until.max(end + time.min(QUOTA_WINDOW));
         if !connection.pending.is_empty() {
             let connection = id;
             (self.outputs).push_back(LinkOutput::Throttled { connection, time });
@@ -29,6 +32,13 @@ impl<P> Link<P> {
     pub(super) fn mute_after_fetch(&mut self, now: &Now, id: ConnectionId, body: &[u8]) {
         let time_ms = body.first_chunk().copied().map_or(0, i32::from_be_bytes);
         self.mute(now, id, throttle_time(time_ms));
+    }
+
+    /// Whether a request on this connection is likely to cost a whole pause, however small it is.
+    /// That holds during a pause, and for as long again, up to [`QUOTA_WINDOW`].
+    pub fn is_throttled(&self, now: &Now, id: ConnectionId) -> bool {
+        let connection = self.connections.get(&id);
+        connection.is_some_and(|connection| now.monotonic < connection.throttled_until)
     }
 
     /// Whether some connection is in such a pause.

@@ -100,6 +100,11 @@ impl Mirror {
         unanswered == 0 || unanswered + bytes as u64 <= bytes_max as u64
     }
 
+    /// Whether a throttled connection has its one request, so that further batches share the next.
+    pub(in crate::mirror) fn awaits_turn(&self, now: &Now, connection: ConnectionId) -> bool {
+        self.link.is_throttled(now, connection) && self.unanswered_bytes(connection) > 0
+    }
+
     /// Gives the time of a response to the send window, unless a throttle time is part of it.
     pub(in crate::mirror) fn review_pace(
         &mut self,
