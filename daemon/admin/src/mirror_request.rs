@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use daemon_mirror::selection::{TopicSelection, select};
 use daemon_node::shard::Shard;
 use daemon_site::ledger::Ticket;
-use daemon_transform::request::{PartitionRequest, RequestError};
+use daemon_transform::request::{PartitionRequest, RequestError, Scanned};
 use kafka_lite::catalog::{Topic, is_internal};
 use mirror_policy::topic_names::{DEAD_LETTER_SUFFIX, REQUESTED_SUFFIX};
 use security::access::Resource;
@@ -218,11 +218,15 @@ impl Request {
     ) -> Result<(), RequestError> {
         let target = (is_copying && !self.is_dry_run).then(|| self.target());
         let scanned = request.scan(row.remaining.clone(), target.as_deref(), deadline);
-        let (found, next_offset) = scanned.await?;
+        let Scanned {
+            found,
+            copied_records,
+            next_offset,
+        } = scanned.await?;
         row.remaining.start = next_offset;
         row.may_lack_start &= !found.has_earlier_record;
         if is_copying {
-            row.copied_records = row.copied_records.saturating_add(found.records);
+            row.add_copied(found.records, copied_records);
         } else if let Some(offsets) = found.offsets {
             row.add_measured(offsets, found.records, found.bytes);
         }

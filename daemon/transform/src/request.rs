@@ -44,6 +44,17 @@ pub enum RequestError {
     Refused(i64, String),
 }
 
+/// The result of [`PartitionRequest::scan`].
+#[derive(Debug)]
+pub struct Scanned {
+    /// The selected records.
+    pub found: Found,
+    /// How many of them it has written. An equal request had passed the others.
+    pub copied_records: u64,
+    /// The offset from which to continue.
+    pub next_offset: i64,
+}
+
 /// One partition of a request.
 pub struct PartitionRequest<'a> {
     /// The shard that does the work.
@@ -71,7 +82,7 @@ impl PartitionRequest<'_> {
     }
 
     /// Scans `offsets` until the shard's clock reaches `deadline`, and copies the selected records
-    /// to `target`, if there is one. Returns them with the offset from which to continue.
+    /// to `target`, if there is one.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -80,10 +91,10 @@ impl PartitionRequest<'_> {
         offsets: Range<i64>,
         target: Option<&str>,
         deadline: Duration,
-    ) -> Result<(Found, i64), RequestError> {
+    ) -> Result<Scanned, RequestError> {
         let limits = super::lane::pass_options(self.shard).decompress_limits;
         let mut scan = Scan::new(self.selection, offsets.clone(), limits);
-        let mut next_offset = offsets.start;
+        let (mut next_offset, mut copied_records) = (offsets.start, 0);
         while next_offset < offsets.end && self.shard.clock().now() < deadline {
             let (batches, clock) = (self.read(next_offset).await?, self.shard.clock_status());
             if self.selection.ends_before(&batches, &clock.corrections) {
@@ -96,7 +107,7 @@ impl PartitionRequest<'_> {
             while has_more {
                 has_more = scan.run(&clock.corrections).map_err(corrupt)?;
                 if scan.output_bytes() >= PASS_OUTPUT_BYTES {
-                    self.copy(&scan.take_output(), target).await?;
+                    copied_records += self.copy(&scan.take_output(), target).await?;
                 }
                 self.shard.yield_if_due().await;
             }
@@ -106,8 +117,12 @@ impl PartitionRequest<'_> {
             }
             next_offset = scan.remaining().start;
         }
-        self.copy(&scan.take_output(), target).await?;
-        Ok((scan.finish(), next_offset))
+        copied_records += self.copy(&scan.take_output(), target).await?;
+        Ok(Scanned {
+            found: scan.finish(),
+            copied_records,
+            next_offset,
+        })
     }
 
     async fn offset_of(&self, place: StartOffset) -> Result<i64, RequestError> {
@@ -129,9 +144,10 @@ impl PartitionRequest<'_> {
             .await
     }
 
-    async fn copy(&self, records: &Output, target: Option<&str>) -> Result<(), RequestError> {
+    /// Returns the number of records that it has written.
+    async fn copy(&self, records: &Output, target: Option<&str>) -> Result<u64, RequestError> {
         let Some(name) = target.filter(|_| !records.is_empty()) else {
-            return Ok(());
+            return Ok(0);
         };
         let producer_id = (self.selection).producer_id(self.topic.topic_id, self.partition);
         let input = &self.topic.name;
@@ -145,7 +161,7 @@ impl PartitionRequest<'_> {
                 writer::send(self.shard, (&topic, partition), &mut delivery).await
             });
             let Some(reason) = sent.await? else {
-                return Ok(());
+                return Ok(u64::try_from(delivery.committed_inputs()).unwrap_or(u64::MAX));
             };
             // Smaller batches follow, until a single record is refused.
             if let Some(record) = delivery.take_refused().unwrap_or_default().first() {

@@ -42,8 +42,11 @@ pub struct RequestedPartition {
     pub records: u64,
     /// The size of their keys, values and headers.
     pub bytes: u64,
-    /// How many of them the target has, from this request or an equal one.
+    /// How many of them this request has written to the target.
     pub copied_records: u64,
+    /// How many it has not written, because an equal request had passed their offsets.
+    #[serde(default)]
+    pub skipped_records: u64,
     /// Whether the start of the interval may have been deleted.
     pub may_lack_start: bool,
     /// From the first of them to the offset after the last.
@@ -65,10 +68,16 @@ impl Requested {
         self.sum(|row| row.bytes)
     }
 
-    /// How many of them the target has.
+    /// How many of them this request has written to the target.
     #[must_use]
     pub fn copied_records(&self) -> u64 {
         self.sum(|row| row.copied_records)
+    }
+
+    /// How many of them an equal request had passed.
+    #[must_use]
+    pub fn skipped_records(&self) -> u64 {
+        self.sum(|row| row.skipped_records)
     }
 
     fn sum(&self, field: fn(&RequestedPartition) -> u64) -> u64 {
@@ -102,5 +111,12 @@ impl RequestedPartition {
         self.offsets.get_or_insert(offsets).end = end;
         self.records = self.records.saturating_add(records);
         self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    /// Counts the records that the copy has found, of which it has written `copied`.
+    pub const fn add_copied(&mut self, found: u64, copied: u64) {
+        let skipped = found.saturating_sub(copied);
+        self.copied_records = self.copied_records.saturating_add(copied);
+        self.skipped_records = self.skipped_records.saturating_add(skipped);
     }
 }

@@ -175,6 +175,8 @@ pub struct Delivery<'a> {
     inputs_max: usize,
     /// Number of inputs in the last offer, and the offset after them.
     offered: (usize, i64),
+    /// Inputs in the offers that the leader has appended.
+    committed_inputs: usize,
     stops_when_covered: bool,
     /// The watermark at which it has stopped.
     stopped_at: Option<i64>,
@@ -191,6 +193,7 @@ impl<'a> Delivery<'a> {
             next_offset: i64::MIN,
             inputs_max: usize::MAX,
             offered: (0, i64::MIN),
+            committed_inputs: 0,
             stops_when_covered: false,
             stopped_at: None,
         }
@@ -206,6 +209,12 @@ impl<'a> Delivery<'a> {
     #[must_use]
     pub fn stopped_at(&self) -> Option<i64> {
         self.stopped_at
+    }
+
+    /// The number of inputs whose records it has written, without those below the watermark.
+    #[must_use]
+    pub fn committed_inputs(&self) -> usize {
+        self.committed_inputs
     }
 
     fn undelivered(&self) -> impl Iterator<Item = Record<'a>> + use<'a> {
@@ -256,6 +265,7 @@ impl<'a> Delivery<'a> {
     /// The last offer is committed.
     pub fn handle_committed(&mut self) {
         self.next_offset = self.offered.1;
+        self.committed_inputs += self.offered.0;
         self.inputs_max = self.inputs_max.saturating_mul(2);
     }
 

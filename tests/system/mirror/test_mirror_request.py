@@ -108,8 +108,13 @@ def test_a_backlog_that_a_device_sends_late_is_found_and_a_repeat_adds_only_that
     for _ in range(4):
         store(gateway, [Record(b"fan", bytes(400_000), START_MS + 1_800_000)])
     store(gateway, readings([3]))
-    assert request(gateway, *interval(0, 10)) == [3]
-    assert texts(read(gateway, "raw.requested")) == ["1", "2", "3"]
+    for copied, skipped in (1, 2), (0, 3):
+        report = " ".join(gateway.cli("mirror", "request", "hq", *interval(0, 10)).stderr.split())
+        assert f"{copied} of 3 records" in report and "deleted" not in report
+        assert f"{skipped} of the records were skipped" in report
+        assert texts(read(gateway, "raw.requested")) == ["1", "2", "3"]
+    assert "skipped" not in gateway.cli("mirror", "request", "hq", *interval(0, 11)).stderr
+    assert texts(read(gateway, "raw.requested")) == ["1", "2", "3"] * 2
 
 
 def test_the_times_of_a_gateway_with_a_wrong_clock_count_as_the_centre_sees_them(tmp_path):

@@ -130,7 +130,14 @@ impl RequestedRecords {
                  from before it"
             ));
         }
-        let deleted = records.saturating_sub(result.copied_records());
+        let (copied, skipped) = (result.copied_records(), result.skipped_records());
+        if skipped > 0 {
+            complain(format_args!(
+                "{skipped} of the records were skipped, because a request with the same times and \
+                 key had already passed them; to copy them anyway, change --from or --to"
+            ));
+        }
+        let deleted = records.saturating_sub(copied).saturating_sub(skipped);
         if deleted > 0 && !self.dry_run {
             complain(format_args!(
                 "{deleted} of the records were deleted before they could be copied"
@@ -143,6 +150,7 @@ impl RequestedRecords {
                 self.absolute_times(now_ms)
             ),
             (_, true) => format!("{amount} would be copied to {target}\n"),
+            (_, false) if copied < records => format!("{copied} of {amount} were copied\n"),
             (_, false) => format!("{amount} are in {target}, which the mirror forwards\n"),
         });
         Ok(())
