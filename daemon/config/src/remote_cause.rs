@@ -30,6 +30,9 @@ pub const MODULE_NOT_STORED: &str = "the site does not have its module";
 pub const NO_COPY: &str = "only a gateway with a bundle keeps a copy of its settings at the \
                            centre, so put the transform into the configuration files too";
 
+/// A part of the refusal to replay lost records before the mirror knows which are lost.
+pub const STILL_CONFIRMING: &str = "the mirror is still confirming";
+
 /// What a refusal, a warning or the result of an order means to its receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoteCause {
@@ -43,6 +46,8 @@ pub enum RemoteCause {
     DownloadFailed,
     /// A new card would lack a redaction, because the centre has no copy of the settings.
     NoSettingsCopy,
+    /// A mirror does not know yet which records the centre lacks.
+    LossUnconfirmed,
     /// The text is only shown.
     Other,
 }
@@ -58,6 +63,8 @@ impl RemoteCause {
             Self::ChunkMissing
         } else if text.ends_with(NO_COPY) {
             Self::NoSettingsCopy
+        } else if text.contains(STILL_CONFIRMING) {
+            Self::LossUnconfirmed
         } else if text.contains(MODULE_NOT_STORED) {
             Self::ModuleMissing
         } else if [Fault::Missing, Fault::Corrupt]

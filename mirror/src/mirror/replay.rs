@@ -73,12 +73,16 @@ impl Mirror {
             .min()
     }
 
-    /// The target of a partition that the centre lacks, while its records do not count as lost yet.
+    /// The target of a partition whose records may be lost, but do not count as lost yet: the
+    /// centre lacks the target, or may be a new one.
     #[must_use]
-    pub fn missing_target(&self, key: SourceKey) -> Option<String> {
+    pub fn unconfirmed_target(&self, key: SourceKey) -> Option<String> {
+        let is_in_doubt = |lane: &Lane| {
+            let may_have_moved = !lane.has_reached_centre && lane.centre_lost().is_none();
+            may_have_moved || lane.receipt_state.absent_since.is_some()
+        };
         let mut lanes = self.lanes.range(lanes_of(key)).map(|(_, lane)| lane);
-        let lane = lanes
-            .find(|lane| lane.receipt_state.absent_since.is_some() && lane.is_unconfirmed())?;
+        let lane = lanes.find(|lane| lane.is_unconfirmed() && is_in_doubt(lane))?;
         Some(lane.target_topic.clone())
     }
 

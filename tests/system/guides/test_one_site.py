@@ -91,8 +91,6 @@ def maintain(site):
     create_topics = blocks("docs/guides/send-commands.md", "sh")[0].text
     site.run(create_topics.replace("centre.toml", "new-centre.toml"))
     site.follow("move-to-a-new-centre", "Move the site")
-    # Just after the move, the command asks its user to repeat it.
-    site.wait_for("sluice mirror replay headquarters --topic mqtt --from lost --dry-run", "RECORDS")
     site.follow("move-to-a-new-centre", "Send the history")
 
 

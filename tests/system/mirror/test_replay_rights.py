@@ -1,6 +1,7 @@
 """`replay --from lost` doubles nothing at a centre that does not describe the target."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -44,11 +45,12 @@ def test_it_sends_nothing_without_the_right_and_its_advice_works(tmp_path, remed
                 assert values(centre) == ["later", "lost", "later"]
 
 
-def test_it_fails_for_each_partition_while_a_missing_target_is_not_confirmed(tmp_path):
-    def mirror(centre):
-        keys = {"name": "hq", "bootstrap": centre.bootstrap, "linger.ms": 0}
-        return table("mirror", keys | {"site": "plant", "target": "{topic}"})
+def mirror(centre):
+    keys = {"name": "hq", "bootstrap": centre.bootstrap, "linger.ms": 0}
+    return table("mirror", keys | {"site": "plant", "target": "{topic}"})
 
+
+def test_it_fails_for_each_partition_while_a_missing_target_is_not_confirmed(tmp_path):
     def replay():
         command = ["mirror", "replay", "hq", "--topic", "events", "--from", "lost"]
         return " ".join(gateway.cli(*command, check=False).stderr.split())
@@ -69,3 +71,27 @@ def test_it_fails_for_each_partition_while_a_missing_target_is_not_confirmed(tmp
         assert "succeeded" not in replay()
         wait_until(lambda: "still confirming" not in replay(), "the end of the refusal")
         wait_until(lambda: len(values(new)) == 2, "the history")
+
+
+@pytest.mark.parametrize("has_target", [False, True])
+def test_with_wait_it_sends_the_history_to_a_centre_that_was_not_reached_yet(tmp_path, has_target):
+    with (
+        Broker(tmp_path / "old") as old,
+        Broker(tmp_path / "new") as new,
+        Broker(tmp_path / "gateway", tables=mirror(old)) as gateway,
+        ThreadPoolExecutor() as pool,
+    ):
+        gateway.cli("produce", "events", stdin="history\n")
+        wait_until(lambda: values(old), "the record")
+        if has_target:
+            new.cli("topic", "create", "events")
+        gateway.stop()
+        new.stop()
+        gateway.tables = mirror(new)
+        gateway.start()
+        command = ["mirror", "replay", "hq", "--topic", "events", "--from", "lost"]
+        assert "still confirming" in " ".join(gateway.cli(*command, check=False).stderr.split())
+        replay = pool.submit(gateway.cli, *command, "--wait")
+        new.start()
+        assert "1 of 1 records acknowledged" in replay.result().stderr
+        assert values(new) == ["history"]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use admin_api::mirror_status::{Lane, Mirror, Mirrors};
 use admin_api::mirrors::{Replayed, ReplayedPartition};
 use clap::Args;
+use daemon_config::remote_cause::RemoteCause;
 use health::text::count;
 use serde_json::json;
 
@@ -146,8 +147,10 @@ pub fn show(response: &Replayed, output: Format) -> Result<(), CommandError> {
 impl ReplayArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let now_ms = self.from.now_ms(&self.admin)?;
-        let query = query(self.from, now_ms, self.partition, self.dry_run);
-        let path = format!("/mirrors/{}/replay/{}{query}", self.name, self.topic);
+        if self.wait && self.from == Start::Lost {
+            self.wait_for_confirmation(&self.path(now_ms, true));
+        }
+        let path = self.path(now_ms, self.dry_run);
         let response: Replayed = self.admin.call("POST", &path, &[])?;
         show(&response, self.output)?;
         let partitions = response.partitions.as_slice();
@@ -164,6 +167,27 @@ impl ReplayArguments {
         match self.wait {
             true => self.follow(partitions),
             false => Ok(()),
+        }
+    }
+
+    fn path(&self, now_ms: i64, is_dry_run: bool) -> String {
+        let query = query(self.from, now_ms, self.partition, is_dry_run);
+        format!("/mirrors/{}/replay/{}{query}", self.name, self.topic)
+    }
+
+    /// Repeats a dry run until the mirror knows what the centre lacks, as after a move.
+    fn wait_for_confirmation(&self, dry_run_path: &str) {
+        let is_unconfirmed = || {
+            let refusal = self.admin.ask("POST", dry_run_path).err();
+            refusal.is_some_and(|refusal| {
+                RemoteCause::of(&refusal.to_string()) == RemoteCause::LossUnconfirmed
+            })
+        };
+        if is_unconfirmed() {
+            write_to_terminal("waiting until the mirror knows what the centre lacks\n");
+            while is_unconfirmed() {
+                std::thread::sleep(POLL_INTERVAL);
+            }
         }
     }
 

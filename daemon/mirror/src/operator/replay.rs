@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon_config::remote_cause::STILL_CONFIRMING;
 use daemon_node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
 use daemon_node::partition::Partition;
 use daemon_node::peers::Call;
@@ -137,10 +138,10 @@ impl Replay {
 /// Fails unless the centre says whether the target is compacted. Only then is it known whether the
 /// records after the lost ones must be sent again too.
 async fn check_target(shard: &Shard, runner: &Rc<Runner>, key: SourceKey) -> Result<(), String> {
-    if let Some(target) = runner.inspect(|mirror, _| mirror.missing_target(key)) {
+    if let Some(target) = runner.inspect(|mirror, _| mirror.unconfirmed_target(key)) {
         return Err(format!(
-            "nothing is sent, because the mirror is still confirming that the centre lacks topic \
-             {target}; repeat the command in 15 seconds"
+            "nothing is sent, because {STILL_CONFIRMING} what the centre has of topic {target}; \
+             repeat the command when the link has been up for 15 seconds"
         ));
     }
     let Some(target) = runner.inspect(|mirror, _| mirror.target_of_lost_records(key)) else {
