@@ -1,9 +1,9 @@
 """Later releases open a copy at the centre, its checkpoint and the key of hidden values (1.80).
 
-They also keep the layout of `sluice.access` (1.85).
+They also keep the layout of `sluice.access` (1.85), and obey the marker of a rollback (1.88).
 
-`record` and `record_access` made the archives. They are not run again: the point is that the bytes
-are old. The keys and passwords were made for them, and protect nothing.
+The functions `record*` made the archives. They are not run again: the point is that the bytes are
+old. The keys and passwords were made for them, and protect nothing.
 """
 
 import os
@@ -17,15 +17,18 @@ import pytest
 from support import Broker, stored, wait_until
 from support.bundled_site import BundledSite, Gateway
 from support.orders import Operator
+from support.producers import deliver
 from support.secure import table
 from support.site_settings import apply, export
 from support.transforms import deploy_builtin, listed, read
 
 ARCHIVE = Path(__file__).parent / "site-copy.tar.xz"
 ACCESS_ARCHIVE = Path(__file__).parent / "site-access.tar.xz"
+ROLLBACK_ARCHIVE = Path(__file__).parent / "site-rollback.tar.xz"
 # The stored settings name this address, so its port is fixed too.
 CENTRE = "127.19.80.2:19080"
 TOPIC = "plant-7.sluice-orders"
+MARKERS = "__sluice_rollback"
 BRIDGE = {"name": "cloud", "address": "ws://127.0.0.1:1/mqtt?token=old", "forward": ["a/#"]}
 
 
@@ -76,6 +79,26 @@ def record_access(directory):
         archive.add(path, path.name)
 
 
+def centre_with_copy(directory, gateway):
+    centre = new_centre(directory)
+    centre.start()
+    centre.cli("topic", "create", TOPIC)
+    Operator(directory, centre).inject("plant-7", "copy", (gateway.root / "copy").read_bytes())
+    centre.stop()
+    return centre
+
+
+def record_rollback(directory):
+    """A new card that has restored the stored copy."""
+    gateway = old_card(directory)
+    shutil.rmtree(gateway.data_dir)
+    with centre_with_copy(directory, gateway), gateway:
+        wait_for_copy(gateway)
+        gateway.stop()
+    with tarfile.open(ROLLBACK_ARCHIVE, "w:xz") as archive:
+        archive.add(gateway.data_dir, "data")
+
+
 def access_entries(data):
     """The entries of `sluice.access`, without the one that names its directory."""
     assert data.startswith(b"SLSETT01")
@@ -108,9 +131,7 @@ def test_a_restored_card_writes_its_stored_users_again_in_the_same_layout(tmp_pa
 @pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
 def test_the_old_card_and_a_new_one_agree_with_the_copy(tmp_path):
     gateway = old_card(tmp_path)
-    with new_centre(tmp_path) as centre:
-        centre.cli("topic", "create", TOPIC)
-        Operator(tmp_path, centre).inject("plant-7", "copy", (gateway.root / "copy").read_bytes())
+    with centre_with_copy(tmp_path, gateway) as centre:
         for is_new in (False, True):
             if is_new:
                 shutil.rmtree(gateway.data_dir)
@@ -120,3 +141,22 @@ def test_the_old_card_and_a_new_one_agree_with_the_copy(tmp_path):
                 assert export(gateway) == (gateway.root / "export.toml").read_text()
                 assert "private" in listed(gateway) and gateway.admits("boiler", "secret")
         assert len(read(centre, TOPIC)) == 1
+
+
+@pytest.mark.default
+@pytest.mark.root
+@pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
+def test_a_new_card_restores_no_copy_whose_marker_has_reached_the_centre(tmp_path):
+    gateway = old_card(tmp_path)
+    shutil.rmtree(gateway.data_dir)
+    with tarfile.open(ROLLBACK_ARCHIVE) as archive:
+        archive.extractall(gateway.data_dir.parent, filter="tar")
+    with centre_with_copy(tmp_path, gateway) as centre:
+        with gateway:
+            wait_for_copy(gateway)
+            [marker] = read(gateway, MARKERS)
+        deliver(centre, f"plant-7.{MARKERS}", [marker.value], key=marker.key)
+        shutil.rmtree(gateway.data_dir)
+        with gateway:
+            wait_until(lambda: "has run release 0.8.0" in gateway.status_text(), "the warning")
+            assert not gateway.admits("boiler", "secret")

@@ -232,6 +232,26 @@ impl OrderTopic {
         Ok(operations)
     }
 
+    /// A client for another topic of the same centre, after a successful [`Self::read`]. `None` if
+    /// that topic does not exist, or this login may not see it.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn find_other(&mut self, name: String) -> Result<Option<Self>, Problem> {
+        let mut connection = self.connection.take().ok_or_else(|| self.incomplete())?;
+        let names = std::slice::from_ref(&name);
+        let frame = connection.call(&metadata::request(Some(names), false))?;
+        let response: MetadataResponse<'_> = frame.decode()?;
+        let topic = response.topics.first().ok_or_else(|| self.incomplete())?;
+        let absent = [
+            ErrorCode::UnknownTopicOrPartition,
+            ErrorCode::TopicAuthorizationFailed,
+        ];
+        let exists = !absent.contains(&topic.error_code);
+        self.connection = Some(connection);
+        Ok(exists.then(|| Self::new(name, self.mirror.clone(), self.meter.clone())))
+    }
+
     /// Makes the next read log in again.
     pub fn disconnect(&mut self) {
         self.connection = None;

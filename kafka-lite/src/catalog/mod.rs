@@ -47,6 +47,6 @@ pub use tiers::{
 };
 pub use topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
-    OFFSETS_TOPIC, SCHEMA_REGISTRY_CONFIG, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC,
-    check_topic_name, collision_key, is_bookkeeping, is_internal,
+    OFFSETS_TOPIC, ROLLBACK_TOPIC, SCHEMA_REGISTRY_CONFIG, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC,
+    TRANSFORMS_TOPIC, check_topic_name, collision_key, is_bookkeeping, is_internal,
 };

@@ -32,6 +32,10 @@ pub const SCHEMA_REGISTRY_CONFIG: &str = "sluice.schema.registry.enable";
 /// The audit trail, with one partition. Unlike the other internal topics it is not compacted.
 pub const AUDIT_TOPIC: &str = "__sluice_audit";
 
+/// The marker of a gateway's copy at the centre, with one partition. Release 0.8.0 takes it for an
+/// ordinary topic, and forwards it.
+pub const ROLLBACK_TOPIC: &str = "__sluice_rollback";
+
 /// The topic of the transaction coordinator.
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
@@ -63,7 +67,7 @@ pub fn check_topic_name(name: &str) -> Result<(), String> {
 }
 
 /// The topics that belong to the broker.
-pub(super) const INTERNAL_TOPICS: [&str; 7] = [
+pub(super) const INTERNAL_TOPICS: [&str; 8] = [
     AUDIT_TOPIC,
     OFFSETS_TOPIC,
     TRANSACTIONS_TOPIC,
@@ -71,6 +75,7 @@ pub(super) const INTERNAL_TOPICS: [&str; 7] = [
     MQTT_SESSIONS_TOPIC,
     MQTT_RETAINED_TOPIC,
     TRANSFORMS_TOPIC,
+    ROLLBACK_TOPIC,
 ];
 
 /// Returns whether the topic belongs to the broker: clients do not create, delete or write it.
@@ -85,7 +90,12 @@ pub fn is_internal(name: &str) -> bool {
 pub fn is_bookkeeping(name: &str) -> bool {
     matches!(
         name,
-        OFFSETS_TOPIC | TRANSACTIONS_TOPIC | MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | TRANSFORMS_TOPIC
+        OFFSETS_TOPIC
+            | TRANSACTIONS_TOPIC
+            | MIRROR_TOPIC
+            | MQTT_SESSIONS_TOPIC
+            | TRANSFORMS_TOPIC
+            | ROLLBACK_TOPIC
     )
 }
 

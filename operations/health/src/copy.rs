@@ -17,6 +17,8 @@ pub enum CopyState {
     Current,
     /// The gateway has nothing that its bundle lacks.
     Unneeded,
+    /// A new gateway has not restored the copy, because a rollback has followed it.
+    RolledBack,
     /// The centre has the present settings, but the users and ACLs are too many.
     WithoutUsers,
     /// The centre refuses the copy, or the gateway cannot seal it.
@@ -54,6 +56,11 @@ impl CopyState {
                 .advise("the copy is written when the mirror can use its link to the centre again"),
             Self::Current => ok("the centre has the settings and users for a new card"),
             Self::Unneeded => ok("the bundle has all that a new card needs"),
+            Self::RolledBack => ok(
+                "the copy at the centre was not restored, because the site has run release 0.8.0 \
+                 since it was written",
+            )
+            .advise("apply the site's file, and create its users again"),
             Self::WithoutUsers => ok("the users and ACLs are too many for the copy at the centre")
                 .advise("put them into `users` and `acls` in the site's directory"),
             Self::NotKept(error) => ok(&format!(
@@ -126,6 +133,7 @@ mod tests {
             (CopyState::Outdated, false, true),
             (CopyState::Current, false, false),
             (CopyState::Unneeded, false, false),
+            (CopyState::RolledBack, false, true),
             (CopyState::WithoutUsers, false, true),
             (not_kept, false, true),
             (CopyState::Unread(text()), true, false),

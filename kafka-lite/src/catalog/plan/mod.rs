@@ -27,8 +27,8 @@ use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::{Catalog, CatalogFault, config_bytes};
 use super::topic_name::{
     AUDIT_TOPIC, METADATA_TOPIC, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC,
-    OFFSETS_TOPIC, SCHEMA_REGISTRY_CONFIG, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TRANSFORMS_TOPIC,
-    check_topic_name, collision_key, is_internal,
+    OFFSETS_TOPIC, ROLLBACK_TOPIC, SCHEMA_REGISTRY_CONFIG, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC,
+    TRANSFORMS_TOPIC, check_topic_name, collision_key, is_internal,
 };
 use crate::error_code::ErrorCode;
 use crate::limits;
@@ -267,7 +267,7 @@ impl<'a> Planner<'a> {
             OFFSETS_TOPIC => number("offsets.topic.num.partitions"),
             TRANSACTIONS_TOPIC => limits::TRANSACTION_PARTITION_COUNT.into(),
             MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | MQTT_RETAINED_TOPIC | TRANSFORMS_TOPIC => 1,
-            AUDIT_TOPIC | SCHEMAS_TOPIC => 1,
+            AUDIT_TOPIC | ROLLBACK_TOPIC | SCHEMAS_TOPIC => 1,
             _ => return Err(CatalogFault::unknown_topic()),
         };
         let count = usize::try_from(count).unwrap_or(1);

@@ -7,12 +7,14 @@
 //!                      takes its own copy for a newer one.
 //!                   3. a gateway that has caught up restores nothing until it starts again, so
 //!                      neither a spare card nor the centre can change or stop a running site.
+//!                   4. nothing is restored from a copy that a rollback has followed, and the next
+//!                      copy has a higher counter than the marker of that rollback.
 
 use std::time::Duration;
 
 use thiserror::Error;
 
-use super::{Checkpoint, Contents, Digests, Origin, Pending, Stored};
+use super::{Checkpoint, Contents, Digests, Header, Origin, Pending, Stored};
 use crate::limits::{COPY_DELAY, COPY_DELAY_MAX};
 
 /// What a gateway has now.
@@ -76,6 +78,9 @@ pub enum Unrestored {
     /// The seal does not open.
     #[error("the copy at the centre was sealed with another bundle's secret, or is damaged")]
     Unreadable,
+    /// The site may have revoked a login, or changed its settings, since the copy.
+    #[error("the site has run release 0.8.0 since it wrote the copy at the centre")]
+    Outdated,
     /// The checks of an apply have failed.
     #[error("this gateway refuses the settings of the copy at the centre: {0}")]
     Refused(String),
@@ -88,6 +93,8 @@ pub enum Unrestored {
 #[derive(Debug, Default)]
 pub struct Keeper {
     has_caught_up: bool,
+    /// The copies up to this counter were followed by a rollback; 0 if none was.
+    rollback_counter: u64,
 }
 
 impl Keeper {
@@ -96,7 +103,25 @@ impl Keeper {
         self.has_caught_up
     }
 
-    /// `refusal` is why the card has refused the copy's settings since the last read.
+    /// Takes the last [`Checkpoint::rollback_marker`] that the centre has.
+    pub fn handle_rollback_marker(&mut self, value: Option<&[u8]>) {
+        let header = value.and_then(Header::decode);
+        self.rollback_counter = header.map_or(0, Header::bounded_counter);
+    }
+
+    /// Withholds the contents of a copy that a rollback has followed.
+    pub fn check(&self, stored: Stored) -> Stored {
+        if let Stored::Readable(counter, copy) = &stored
+            && *counter <= self.rollback_counter
+        {
+            let (counter, origin) = (*counter, copy.origin());
+            return Stored::Outdated(Header { counter, origin });
+        }
+        stored
+    }
+
+    /// `stored` is a result of [`Self::check`]. `refusal` is why the card has refused the copy's
+    /// settings since the last read.
     pub fn poll(&mut self, card: &Card, stored: &Stored, refusal: Option<&str>) -> Step {
         if !self.has_caught_up {
             let step = card.begin_restore(stored).map(Step::Restore);
@@ -105,7 +130,8 @@ impl Keeper {
             }
             self.has_caught_up = true;
         }
-        card.next_write(stored).map_or(Step::Idle, Step::Write)
+        let write = card.next_write(stored, self.rollback_counter);
+        write.map_or(Step::Idle, Step::Write)
     }
 }
 
@@ -124,17 +150,20 @@ impl Card {
         if self.checkpoint.is_some_and(|own| own.counter >= counter) {
             return None;
         }
+        let without_contents = |origin| {
+            let digests = Digests::default();
+            self.may_lack_redaction(origin).then_some(Restore {
+                checkpoint: Checkpoint { counter, digests },
+                takes_settings: false,
+                merge: None,
+            })
+        };
         let copy = match stored {
             Stored::Missing => return None,
             Stored::Readable(_, copy) => copy,
-            Stored::Unreadable(header) => {
-                let origin = header.map_or(Origin::Site, |header| header.origin);
-                let digests = Digests::default();
-                return self.may_lack_redaction(origin).then_some(Restore {
-                    checkpoint: Checkpoint { counter, digests },
-                    takes_settings: false,
-                    merge: None,
-                });
+            Stored::Unreadable(None) => return without_contents(Origin::Site),
+            Stored::Unreadable(Some(header)) | Stored::Outdated(header) => {
+                return without_contents(header.origin);
             }
         };
         let own = self.contents.digests();
@@ -178,6 +207,7 @@ impl Card {
             // Deleting the topic asks for a fresh start.
             (Stored::Missing, _) | (_, None) => return Some(Step::Finish),
             (Stored::Unreadable(_), _) => return Some(hold(Unrestored::Unreadable)),
+            (Stored::Outdated(_), _) => return Some(hold(Unrestored::Outdated)),
             (Stored::Readable(_, copy), Some(checkpoint)) => (copy, checkpoint),
         };
         let missing = copy.redaction_missing_in(&self.contents);
@@ -199,15 +229,17 @@ impl Card {
         })
     }
 
-    fn next_write(&self, stored: &Stored) -> Option<Checkpoint> {
+    fn next_write(&self, stored: &Stored, rollback_counter: u64) -> Option<Checkpoint> {
         let digests = self.contents.digests();
+        let at_centre = stored.counter().max(rollback_counter);
         let after = |own: u64| Checkpoint {
-            counter: own.max(stored.counter()).saturating_add(1),
+            counter: own.max(at_centre).saturating_add(1),
             digests,
         };
         match self.checkpoint {
             None => (!self.contents.is_empty()).then(|| after(0)),
             Some(last) if last.digests != digests => Some(after(last.counter)),
+            Some(last) if last.counter <= rollback_counter => Some(after(last.counter)),
             Some(last) if last.counter > stored.counter() => Some(last),
             // A readable copy with a higher counter is that of a card which was changed later.
             Some(last) => matches!(stored, Stored::Unreadable(_)).then(|| after(last.counter)),

@@ -6,7 +6,7 @@ use flate2::read::GzDecoder;
 use kafka_lite::serialize::to_postcard;
 use ring::aead::NONCE_LEN;
 
-use super::{Contents, FORMAT, Origin};
+use super::{Checkpoint, Contents, FORMAT, Origin};
 use crate::limits::{COPY_BYTES_MAX, COPY_CONTENTS_BYTES_MAX};
 use crate::renewal::Secret;
 
@@ -34,6 +34,8 @@ pub enum Stored {
     Missing,
     /// One that has another secret or format, or was altered. Its header is not verified.
     Unreadable(Option<Header>),
+    /// A verified copy after which the site has run a release that does not update it.
+    Outdated(Header),
     /// A verified copy with its counter.
     Readable(u64, Contents),
 }
@@ -58,6 +60,20 @@ impl Header {
         };
         let counter = u64::from_be_bytes(*counter);
         Some(Self { counter, origin })
+    }
+
+    /// A counter that is not verified cannot use up the numbers.
+    pub(super) fn bounded_counter(self) -> u64 {
+        self.counter.min(u32::MAX.into())
+    }
+}
+
+impl Checkpoint {
+    /// The record that the gateway stores before this checkpoint, and that reaches the centre only
+    /// after a rollback. It is a copy without a body.
+    pub fn rollback_marker(&self) -> Vec<u8> {
+        let (counter, origin) = (self.counter, Origin::Bundle);
+        Header { counter, origin }.encode()
     }
 }
 
@@ -110,12 +126,12 @@ impl Stored {
         }
     }
 
-    /// Its counter; 0 if there is none. One that is not verified cannot use up the numbers.
+    /// Its counter; 0 if there is none.
     pub(super) fn counter(&self) -> u64 {
         match self {
             Self::Missing | Self::Unreadable(None) => 0,
-            Self::Unreadable(Some(header)) => header.counter.min(u32::MAX.into()),
-            Self::Readable(counter, _) => *counter,
+            Self::Unreadable(Some(header)) => header.bounded_counter(),
+            Self::Outdated(Header { counter, .. }) | Self::Readable(counter, _) => *counter,
         }
     }
 }

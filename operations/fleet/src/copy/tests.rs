@@ -87,7 +87,7 @@ impl Gateway {
     /// Reads the topic and takes all steps. Returns the last one.
     fn serve(&mut self, keeper: &mut Keeper, topic: &mut Option<Vec<u8>>) -> Step {
         let secret = secret(self.secret);
-        let stored = Stored::open(topic.as_deref(), SITE, Some(&secret));
+        let stored = keeper.check(Stored::open(topic.as_deref(), SITE, Some(&secret)));
         let mut refusal = None;
         for _ in 0..4 {
             let step = keeper.poll(&self.card, &stored, refusal);
@@ -108,6 +108,17 @@ impl Gateway {
 
     fn start(&mut self, topic: &mut Option<Vec<u8>>) -> Step {
         self.serve(&mut Keeper::default(), topic)
+    }
+
+    /// What release 0.8.0 would forward from this card.
+    fn marker(&self) -> Vec<u8> {
+        self.card.checkpoint.unwrap().rollback_marker()
+    }
+
+    fn start_after_rollback(&mut self, topic: &mut Option<Vec<u8>>, marker: &[u8]) -> Step {
+        let mut keeper = Keeper::default();
+        keeper.handle_rollback_marker(Some(marker));
+        self.serve(&mut keeper, topic)
     }
 }
 
@@ -338,6 +349,48 @@ fn each_card_or_backup_continues_with_what_the_centre_has_last_stored() {
             }
         }
     }
+}
+
+#[test]
+fn after_a_rollback_no_login_returns_and_a_redaction_holds_the_records() {
+    for (text, expected) in [("private", holds(Unrestored::Outdated)), ("", Step::Idle)] {
+        let (old, mut topic) = site_with(text);
+        let (mut new, marker) = (Gateway::new(), old.marker());
+        for _ in 0..2 {
+            assert_eq!(new.start_after_rollback(&mut topic, &marker), expected);
+            assert!(new.users().is_empty() && new.card.applied.is_none());
+        }
+        new.apply("stricter");
+        new.start_after_rollback(&mut topic, &marker);
+        let mut next = Gateway::new();
+        assert_eq!(next.start_after_rollback(&mut topic, &marker), Step::Idle);
+        assert_eq!(next.card.contents, new.card.contents);
+    }
+}
+
+#[test]
+fn a_second_upgrade_writes_one_copy_that_a_new_card_restores() {
+    let (mut gateway, mut topic) = site_with("private");
+    let marker = gateway.marker();
+    let step = gateway.start_after_rollback(&mut topic, &marker);
+    assert!(matches!(step, Step::Write(_)));
+    assert_eq!(
+        gateway.start_after_rollback(&mut topic, &marker),
+        Step::Idle
+    );
+    let mut new = Gateway::new();
+    assert_eq!(new.start_after_rollback(&mut topic, &marker), Step::Idle);
+    assert_eq!(new.card.contents, gateway.card.contents);
+}
+
+#[test]
+fn the_first_copy_of_a_fresh_start_outranks_an_earlier_rollback() {
+    let (marker, mut topic) = (site_with("").0.marker(), None);
+    let (mut fresh, mut new) = (Gateway::new(), Gateway::new());
+    fresh.users().insert(key("boiler"), b"hash".to_vec());
+    fresh.start_after_rollback(&mut topic, &marker);
+    new.start_after_rollback(&mut topic, &marker);
+    assert_eq!(new.card.contents, fresh.card.contents);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! without orders uses that connection only after a start or a change, and once a day.
 
 mod contents;
+mod rollback;
 mod without_orders;
 mod write;
 
@@ -136,7 +137,8 @@ impl Copier {
     /// What the last read has found.
     fn stored(&self, task: &Task) -> Stored {
         let link = lock(&task.link);
-        Stored::open(link.inbox.copy.as_deref(), &self.site, self.secret.as_ref())
+        let stored = Stored::open(link.inbox.copy.as_deref(), &self.site, self.secret.as_ref());
+        self.keeper.check(stored)
     }
 
     async fn commit(&self, change: Change) -> Result<(), Refusal> {
@@ -186,7 +188,11 @@ impl Copier {
 
     /// Returns why the restore is not complete, and whether that holds the records back.
     async fn take_steps(&mut self, task: &mut Task) -> Result<Option<(String, bool)>, Problem> {
+        self.read_marker(task).await?;
         let stored = self.stored(task);
+        if matches!(stored, Stored::Outdated(_)) {
+            info!("the copy at the centre is from before a return to 0.8.0, and is not restored");
+        }
         // The result of the import decides what a newer bundle overrules.
         let is_imported = bundle_users::import(&self.admin).await.is_ok();
         let mut refusal = None;
@@ -203,6 +209,9 @@ impl Copier {
                 } => return Ok(Some((cause.to_string(), holds_records))),
                 Step::Finish => change.finish(&snapshot),
                 Step::Restore(restore) => {
+                    if card.checkpoint != Some(restore.checkpoint) {
+                        self.store_marker(restore.checkpoint).await?;
+                    }
                     change.set_checkpoint(restore.checkpoint);
                     if let Stored::Readable(_, copy) = &stored {
                         refusal = self.plan_settings(task, restore, copy, &mut change).await?;

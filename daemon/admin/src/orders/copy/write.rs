@@ -86,6 +86,7 @@ impl Copier {
         let (snapshot, card) = self.card().await?;
         if let Step::Write(checkpoint) = self.keeper.poll(&card, &stored, None) {
             let value = self.seal(&card.contents, checkpoint)?;
+            self.store_marker(checkpoint).await?;
             let mut change = Change::new(&snapshot);
             change.set_checkpoint(checkpoint);
             if self.commit(change).await.is_err() {
@@ -101,8 +102,10 @@ impl Copier {
             info!(counter, bytes, "wrote the site's copy to the centre");
             stored = self.stored(task);
         }
-        let Stored::Readable(counter, copy) = stored else {
-            return Ok(CopyState::Unneeded);
+        let (counter, copy) = match stored {
+            Stored::Missing | Stored::Unreadable(_) => return Ok(CopyState::Unneeded),
+            Stored::Outdated(_) => return Ok(CopyState::RolledBack),
+            Stored::Readable(counter, copy) => (counter, copy),
         };
         self.copy_to_second_centre(task, counter).await?;
         Ok(match copy.access {
