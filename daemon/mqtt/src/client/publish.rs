@@ -12,8 +12,8 @@
 //! A *token* identifies a publish that needs an acknowledgement, so QoS 0 has none. If a step has
 //! to wait, for example for a new topic, `take` returns [`Taken::MustWait`] and the connection
 //! repeats the call later. While the disk *stalls* (it is full, or a flush takes too long), such a
-//! message is postponed instead, or with QoS 0 delivered without being stored. QoS 0 never waits
-//! for memory: without any, it is not stored.
+//! message is postponed instead, or with QoS 0 delivered without being stored. Otherwise QoS 0
+//! waits for memory like any message, and TCP slows its sender.
 //!
 //! Invariants:
 //! 1. Messages of one connection to one partition keep their order.
@@ -216,7 +216,8 @@ impl<'a> Intake<'a> {
         (place, target): (PartitionRef, &Target),
     ) -> Result<(), Obstacle> {
         let (shard, connection, client_id) = (self.shard, self.connection, &self.client_id);
-        let Some(memory) = self.reserve(&message, token.is_some()) else {
+        let may_wait = token.is_some() || !stall::is_stalled(shard);
+        let Some(memory) = self.reserve(&message, may_wait) else {
             return self.handle_no_memory(message, (place, target));
         };
         let now_ms = *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms());
@@ -287,16 +288,15 @@ impl<'a> Intake<'a> {
         message: MessageView<'_>,
         (place, target): (PartitionRef, &Target),
     ) -> Result<(), Obstacle> {
-        if message.qos == Qos::AtMostOnce {
-            // At most once: dropped under load, and counted.
+        if !stall::is_stalled(self.shard) {
+            Err(Obstacle::Wait)
+        } else if message.qos == Qos::AtMostOnce {
             self.base.metrics.count_dropped();
             refusals::BACKPRESSURE.reached(format_args!("client {:?}", self.client_id));
             self.deliver_unstored(message, place, target);
             Ok(())
-        } else if stall::is_stalled(self.shard) {
-            Err(Obstacle::DiskStalls)
         } else {
-            Err(Obstacle::Wait)
+            Err(Obstacle::DiskStalls)
         }
     }
 
@@ -353,7 +353,7 @@ impl<'a> Intake<'a> {
             let is_quiet = !may_wait || connection.is_quiet(length);
             (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_as_guest(bytes, is_quiet))?
         });
-        if memory.is_none() && may_wait && !stall::is_stalled(shard) {
+        if memory.is_none() && !stall::is_stalled(shard) {
             connection.wait_for(shard, Wait::Memory, async move |shard, this| {
                 let memory = this.reserve_publish(&shard, bytes).await;
                 memory.map_or(Obtained::Nothing, Obtained::Memory)

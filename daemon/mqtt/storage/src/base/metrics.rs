@@ -355,7 +355,7 @@ static READS: Family = Family {
 };
 static DROPPED: Family = Family {
     name: "sluice_mqtt_publishes_dropped_total",
-    help: "QoS 0 messages dropped under memory backpressure.",
+    help: "QoS 0 messages that found no memory while the disk stalled.",
     kind: Kind::Counter,
 };
 static NOT_STORED: Family = Family {

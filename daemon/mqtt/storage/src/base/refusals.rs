@@ -68,7 +68,7 @@ limits! {
     WILL_LOST = "mqtt_will_lost", "failed to publish a last will",
         "check the disk, `sluice cluster health` and the transform on ingest of its topic";
     BACKPRESSURE = "mqtt_backpressure", "dropping a QoS 0 message under backpressure",
-        "publish with QoS 1, or raise memory";
+        "check the disk, or publish with QoS 1";
     RETAINED = "mqtt_retained", "too many retained topics: refusing a new one",
         "clear unused retained messages, or raise memory";
     RETAINED_UNSERVED = "mqtt_retained_unserved", "a stored retained message is not served",
