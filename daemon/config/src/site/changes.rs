@@ -202,6 +202,10 @@ fn of_transform(
     let ended = old.map(|TransformConfig { definition, .. }| {
         let (name, topic) = (&definition.name, &definition.input_topic);
         match definition.on {
+            Place::Mirror if definition.reads_all_topics() => String::from(
+                "The mirror's records are forwarded without passing through it, including those \
+                 that are waiting.",
+            ),
             Place::Ingest => format!("New records of {topic} no longer pass through it."),
             Place::Mirror => format!(
                 "Records of {topic} are forwarded without passing through it, including those \
