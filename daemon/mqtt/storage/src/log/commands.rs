@@ -29,16 +29,20 @@ pub struct Withheld {
     is_storing: Cell<bool>,
 }
 
+const fn log_key(name: PartitionName) -> LogKey {
+    LogKey {
+        topic_id: name.topic_id,
+        partition: name.partition,
+    }
+}
+
 /// Whether a command has to wait because its age is unknown. Otherwise [`admit`] judges it.
 pub fn awaits_time(
     shard: &Shard,
     (name, offset): (PartitionName, i64),
     stored: &StoredMessage,
 ) -> bool {
-    let key = LogKey {
-        topic_id: name.topic_id,
-        partition: name.partition,
-    };
+    let key = log_key(name);
     stored.awaits_time(shard.expiry_clock(), || {
         daemon_node::clock::stored_for_ms(shard, key, offset)
     })
@@ -73,10 +77,7 @@ fn has_expired_in_power_cut(
     (name, offset): (PartitionName, i64),
     stored: &StoredMessage,
 ) -> bool {
-    let key = LogKey {
-        topic_id: name.topic_id,
-        partition: name.partition,
-    };
+    let key = log_key(name);
     let is_local_command = stored.provenance == Provenance::Local && stored.client_id.is_none();
     let is_short = |seconds| seconds <= SHORT_EXPIRY_SECONDS;
     is_local_command
