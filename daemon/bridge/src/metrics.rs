@@ -67,7 +67,7 @@ static ACKNOWLEDGED: Family = Family {
 };
 static UNACKNOWLEDGED: Family = Family {
     name: "sluice_mqtt_bridge_unacknowledged",
-    help: "Messages of the bridged broker that are held until they are committed.",
+    help: "Messages of the bridged broker that wait for their commit.",
     kind: Kind::Gauge,
 };
 static CONNECTS: Family = Family {

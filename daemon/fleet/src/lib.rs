@@ -132,7 +132,7 @@ pub enum FleetCommand {
     Join(join::JoinArguments),
     /// Accept that a change keeps readings of a site from a destination
     Accept(requests::AcceptArguments),
-    /// Show, deliver or discard the commands that a restored site holds back
+    /// Show, deliver or discard the commands that a restored site keeps back
     Commands(requests::CommandsArguments),
     /// Pause a mirror of a site
     Pause(requests::TargetArguments),

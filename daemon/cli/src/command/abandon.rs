@@ -8,7 +8,7 @@ use super::client::CommandError;
 
 const HELP: &str = "\
 Use it when `sluice status` names it. Replicas that may have lost records stop waiting for these
-nodes. Records that only these nodes still hold are lost. Empty their data directories before they
+nodes. Records that only these nodes still have are lost. Empty their data directories before they
 run again.
 
 Examples:
@@ -24,7 +24,7 @@ pub struct AbandonArguments {
     nodes: Vec<u32>,
     #[command(flatten)]
     admin: AdminOptions,
-    /// Give up the records that only these nodes hold
+    /// Give up the records that only these nodes have
     #[arg(long)]
     force: bool,
 }

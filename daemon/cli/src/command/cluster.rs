@@ -85,7 +85,7 @@ pub enum ClusterCommand {
     /// The commands that move replicas and leaderships.
     #[command(flatten)]
     Move(MoveCommand),
-    /// Stop waiting for dead nodes that may hold records which this one has lost
+    /// Stop waiting for dead nodes that may have records which this one has lost
     Abandon(AbandonArguments),
     /// After the loss of a majority, make one node a cluster again; records may be lost
     Recover(RecoverArguments),

@@ -45,7 +45,7 @@ pub enum MirrorCommand {
     Replay(ReplayArguments),
     /// Send a past interval of a topic that the mirror does not forward
     Request(RequestArguments),
-    /// List, deliver or discard the commands that a new or restored gateway holds
+    /// List, deliver or discard the commands that a new or restored gateway keeps back
     Commands(CommandsArguments),
 }
 

@@ -33,10 +33,10 @@ pub struct CommandsRequest {
     /// Name of the mirror
     #[arg(value_parser = mirror_name)]
     name: String,
-    /// Publish the held commands now, unless they have expired
+    /// Publish the waiting commands now, unless they have expired
     #[arg(long, conflicts_with = "discard")]
     deliver: bool,
-    /// Never publish the held commands; their records stay in the topic
+    /// Never publish the waiting commands; their records stay in the topic
     #[arg(long)]
     discard: bool,
 }

@@ -24,7 +24,7 @@ const ALSO_LOST: &str =
 pub struct RecoverArguments {
     #[command(flatten)]
     admin: AdminOptions,
-    /// Give up what only the other nodes hold, and bar them
+    /// Give up what only the other nodes have, and bar them
     #[arg(long)]
     force: bool,
     /// Output format

@@ -103,7 +103,7 @@ pub(super) static KEYS: &[Key] = &[
     Key::new("mqtt.publish.rules", "off", "RULES|off",
         "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC topic=rule qos=1 \
          expiry=30s`, \
-         one rule per line; the MQTT topic may hold {topic} and {key}",
+         one rule per line; the MQTT topic may contain {topic} and {key}",
         |config, text| {
             let rules = rules("off", "a rule `KAFKA-TOPIC -> MQTT-TOPIC`", text)?;
             let parsed = Outgoing::parse(rules).map_err(|error| error.to_string());

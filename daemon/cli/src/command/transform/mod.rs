@@ -87,7 +87,7 @@ pub enum TransformCommand {
     /// Show what a module has printed, and its failures
     #[command(alias = "log")]
     Logs(LogsArguments),
-    /// Pause a transform; on ingest its topic then refuses writes, on a mirror it is held back
+    /// Pause a transform; on ingest its topic then refuses writes, on a mirror it is kept back
     Pause(NameArguments),
     /// Resume a paused transform
     Resume(NameArguments),
