@@ -26,8 +26,8 @@ pub const SILENT_CHECKS_MAX: u8 = 5;
 /// The same without receiving [`READ_AHEAD_BYTES`], which allows a link of 4.4 kbit/s.
 pub const SLOW_CHECKS_MAX: u8 = 15;
 
-/// Connections of the process up to which the kernel sizes all receive queues.
-pub const UNCAPPED_CONNECTIONS_MAX: u64 = 100;
+/// Connections of the process up to which every share allows the kernel's automatic sizing.
+pub const FEW_CONNECTIONS_MAX: u64 = 100;
 
 /// Bytes of a receive queue however little memory is unused: a few segments of TCP.
 pub const QUEUE_BYTES_MIN: u64 = 8 * 1024;

@@ -335,19 +335,22 @@ def test_tls_devices_send_their_backlogs_at_once(tmp_path, cgroup, shards):
 
 
 @pytest.mark.timeout(1800)
-def test_all_kafka_producers_send_at_once(tmp_path, cgroup):
+@pytest.mark.parametrize(
+    ("producer_count", "count", "size"), [(2_000, 5, 16_000), (60, 8, 900_000), (100, 8, 900_000)]
+)
+def test_all_kafka_producers_send_at_once(tmp_path, cgroup, producer_count, count, size):
     broker = Broker(tmp_path)
     broker.prefix = cgroup.prefix()
     with broker:
         broker.cli("topic", "create", "readings")
-        programs = pool.connect_programs(broker, 2_000)
-        assert len(programs) == 2_000
+        programs = pool.connect_programs(broker, producer_count)
+        assert len(programs) == producer_count
         with within_limit(cgroup, "backlogs"):
-            bursts.send_at_once(programs, bursts.produce_requests("readings", 5, 16_000), broker)
+            bursts.send_at_once(programs, bursts.produce_requests("readings", count, size), broker)
             for program in programs:
-                bursts.read_responses(program, 5)
+                bursts.read_responses(program, count)
         with Connection(broker.bootstrap) as reader:
-            assert reader.offset("readings", 0, LATEST) == 5 * len(programs)
+            assert reader.offset("readings", 0, LATEST) == count * len(programs)
         pool.close_all(programs)
 
 

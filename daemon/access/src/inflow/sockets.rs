@@ -6,7 +6,6 @@ use std::os::fd::RawFd;
 use std::rc::Rc;
 
 use backpressure::input::{Buffered, Input, Step, Tls};
-use backpressure::limits::UNCAPPED_CONNECTIONS_MAX;
 use backpressure::receive_queue::{Load, Queue, Queues, Size};
 use daemon_node::shard::Shard;
 use daemon_runtime::sys::{receive_queue, socket};
@@ -82,9 +81,6 @@ pub fn review(shard: &Shard) {
         sockets.review_queues(now_ms(shard));
     }
     let is_waited_for = budgets.is_waited_for();
-    if !is_waited_for && !sockets.queues.borrow().is_shared() {
-        return;
-    }
     for client in sockets.open.borrow().values() {
         if client.is_cap_pending.get() {
             let cap_bytes = client.queue.borrow().bytes();
@@ -101,13 +97,9 @@ pub fn review(shard: &Shard) {
 impl Sockets {
     /// Returns whether the share has changed.
     fn update_share(&self, shard: &Shard, may_rise: bool) -> bool {
-        let connection_count = shard.process().client_count();
         let mut queues = self.queues.borrow_mut();
-        if connection_count <= UNCAPPED_CONNECTIONS_MAX && !queues.is_shared() {
-            return false;
-        }
         let load = Load {
-            connection_count,
+            connection_count: shard.process().client_count(),
             unused_bytes: shard.pool().ledger().unused_bytes(),
             shard_count: shard.shard_count().into(),
         };
@@ -165,10 +157,9 @@ impl ClientSocket {
     }
 
     /// The reader is going to wait for something else than the socket. Its queue counts as full,
-    /// because the client goes on sending. The queues of few connections do not count.
+    /// because the client goes on sending.
     pub fn pause<'a>(&self, shard: &'a Shard) -> Paused<'a> {
-        let is_shared = sockets(shard).queues.borrow().is_shared();
-        let bytes = u64::from(is_shared) * self.queue.borrow().bytes();
+        let bytes = self.queue.borrow().bytes();
         let total_bytes = &shard.budgets().unread_bytes;
         total_bytes.update(|total| total + bytes);
         Paused { total_bytes, bytes }

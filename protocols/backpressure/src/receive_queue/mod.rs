@@ -1,9 +1,9 @@
 //! The sizes of the kernel's receive queues, which a cgroup charges to the broker.
 //!
-//! With few connections the kernel sizes them. With many, an eighth of the pool's unused memory is
-//! divided into equal *shares*, and a quarter is *spare*. A sender that is limited by its queue
-//! borrows from the spare: first Linux's default size, and then the kernel's automatic sizing. The
-//! rest is left to the budgets, which the same burst fills.
+//! An eighth of the pool's unused memory is divided into equal *shares*, and a quarter is *spare*.
+//! With few connections, the share is always enough to let the kernel size the queue. A sender that
+//! is limited by its queue borrows from the spare: first Linux's default size, and then the
+//! kernel's automatic sizing. The rest is left to the budgets, which the same burst fills.
 //!
 //! Invariants:
 //! 1. A queue counts as its share and its loan. A new loan never exceeds what is left of the spare.
@@ -16,8 +16,8 @@
 mod simulation;
 
 use crate::limits::{
-    CAPPED_SHARE_BYTES_MAX, FAST_SENDER_MS, QUEUE_BYTES_DEFAULT, QUEUE_BYTES_MIN,
-    QUEUE_GROWTH_FACTOR, SPARE_BYTES_MIN, UNCAPPED_CONNECTIONS_MAX,
+    CAPPED_SHARE_BYTES_MAX, FAST_SENDER_MS, FEW_CONNECTIONS_MAX, QUEUE_BYTES_DEFAULT,
+    QUEUE_BYTES_MIN, QUEUE_GROWTH_FACTOR, SPARE_BYTES_MIN,
 };
 
 /// A share that covers the growth of a queue of the default size.
@@ -67,10 +67,9 @@ pub struct Queue {
 
 /// The account of a shard. Its methods take `measure`, which asks the kernel about the socket's
 /// queue, and return the new size if that has changed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Queues {
-    /// `None` while there are few connections.
-    share_bytes: Option<u64>,
+    share_bytes: u64,
     spare_bytes: u64,
     lent_bytes: u64,
     /// The fast senders at the last review.
@@ -119,41 +118,49 @@ impl Queue {
     }
 }
 
+impl Default for Queues {
+    /// The account of a shard without connections.
+    fn default() -> Self {
+        Self {
+            share_bytes: AUTOMATIC_BYTES_MIN,
+            spare_bytes: 0,
+            lent_bytes: 0,
+            fast_count: 0,
+            has_refused: false,
+        }
+    }
+}
+
 impl Queues {
     /// Computes the share. Returns whether it has changed, so that all queues need a review. It
     /// changes in steps, and rises only with `may_rise`, so that reviews are rare.
     pub fn handle_load(&mut self, load: Load, may_rise: bool) -> bool {
         let spare_bytes = (load.unused_bytes >> 2).max(SPARE_BYTES_MIN);
         self.spare_bytes = spare_bytes.div_euclid(load.shard_count);
-        let fitting_bytes = (load.unused_bytes >> 3).div_euclid(load.connection_count.max(1));
+        let bytes_min = match load.connection_count <= FEW_CONNECTIONS_MAX {
+            true => AUTOMATIC_BYTES_MIN,
+            false => QUEUE_BYTES_MIN,
+        };
+        // The first connections do not take the shares of the next, so few need no review.
+        let share_count = load.connection_count.max(FEW_CONNECTIONS_MAX);
+        let fitting_bytes = (load.unused_bytes >> 3).div_euclid(share_count);
         let target_bytes = match fitting_bytes - (fitting_bytes >> 3) {
             bytes @ AUTOMATIC_BYTES_MIN.. => bytes,
-            bytes => bytes.clamp(QUEUE_BYTES_MIN, CAPPED_SHARE_BYTES_MAX),
+            bytes => bytes.min(CAPPED_SHARE_BYTES_MAX).max(bytes_min),
         };
-        let is_shared = load.connection_count > UNCAPPED_CONNECTIONS_MAX;
-        let target = is_shared.then_some(target_bytes);
-        let is_changed = match self.share_bytes {
-            None => is_shared,
-            Some(_) if !is_shared => may_rise,
-            Some(bytes) if bytes > fitting_bytes.max(QUEUE_BYTES_MIN) => true,
-            Some(bytes) => may_rise && target_bytes > bytes + (bytes >> 2),
-        };
+        let must_fall = self.share_bytes > fitting_bytes.max(bytes_min);
+        let is_outgrown = target_bytes > self.share_bytes + (self.share_bytes >> 2);
+        let is_changed = must_fall || (may_rise && is_outgrown);
         if is_changed {
-            self.share_bytes = target;
+            self.share_bytes = target_bytes;
         }
         is_changed
-    }
-
-    /// Whether queues are capped at all.
-    #[must_use]
-    pub const fn is_shared(&self) -> bool {
-        self.share_bytes.is_some()
     }
 
     /// Whether the share is too small for the kernel's automatic sizing.
     #[must_use]
     pub const fn is_capped(&self) -> bool {
-        matches!(self.share_bytes, Some(..AUTOMATIC_BYTES_MIN))
+        self.share_bytes < AUTOMATIC_BYTES_MIN
     }
 
     /// Whether the loans need a review.
@@ -214,22 +221,19 @@ impl Queues {
     ) -> Option<Size> {
         let had_loan = queue.loan_bytes > 0;
         self.handle_closed(queue);
-        let size = match self.share_bytes {
-            None => Size::Automatic,
-            Some(share_bytes) if !may_borrow && share_bytes < AUTOMATIC_BYTES_MIN => {
-                if had_loan {
-                    queue.loan_bytes = measure().held_bytes.saturating_sub(share_bytes);
-                }
-                Size::Capped(share_bytes)
+        let share_bytes = self.share_bytes;
+        let size = if !may_borrow && self.is_capped() {
+            if had_loan {
+                queue.loan_bytes = measure().held_bytes.saturating_sub(share_bytes);
             }
-            Some(share_bytes) => {
-                let measured = measure();
-                // The system's limit may have kept an earlier cap from taking effect.
-                queue.bytes = (measured.size_bytes).max(queue.bytes.min(QUEUE_BYTES_DEFAULT));
-                let (size, bytes) = self.grow(queue, share_bytes, may_borrow);
-                queue.loan_bytes = bytes.max(measured.held_bytes).saturating_sub(share_bytes);
-                size
-            }
+            Size::Capped(share_bytes)
+        } else {
+            let measured = measure();
+            // The system's limit may have kept an earlier cap from taking effect.
+            queue.bytes = (measured.size_bytes).max(queue.bytes.min(QUEUE_BYTES_DEFAULT));
+            let (size, bytes) = self.grow(queue, may_borrow);
+            queue.loan_bytes = bytes.max(measured.held_bytes).saturating_sub(share_bytes);
+            size
         };
         self.lent_bytes += queue.loan_bytes;
         queue.bytes = match size {
@@ -240,13 +244,14 @@ impl Queues {
     }
 
     /// The next larger size, or else what is available, and the bytes that it counts as.
-    fn grow(&mut self, queue: &Queue, share_bytes: u64, may_borrow: bool) -> (Size, u64) {
+    fn grow(&mut self, queue: &Queue, may_borrow: bool) -> (Size, u64) {
+        let share_bytes = self.share_bytes;
         let fair_bytes = self.spare_bytes.div_euclid(self.fast_count.max(1));
         let fair_bytes = fair_bytes.max(QUEUE_BYTES_DEFAULT - QUEUE_BYTES_MIN);
         let free_bytes = self.spare_bytes.saturating_sub(self.lent_bytes);
         let available_bytes = share_bytes + u64::from(may_borrow) * free_bytes.min(fair_bytes);
         let bytes = queue.bytes.max(QUEUE_BYTES_DEFAULT);
-        let is_small = queue.bytes < QUEUE_BYTES_DEFAULT && share_bytes < AUTOMATIC_BYTES_MIN;
+        let is_small = queue.bytes < QUEUE_BYTES_DEFAULT && self.is_capped();
         let wanted_bytes = bytes * if is_small { 1 } else { QUEUE_GROWTH_FACTOR };
         self.has_refused |= may_borrow && wanted_bytes > available_bytes;
         if !is_small && wanted_bytes <= available_bytes {

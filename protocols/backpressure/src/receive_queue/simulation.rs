@@ -5,7 +5,7 @@
 
 use mqtt_wire::testing::Random;
 
-use super::{Load, Measured, Queue, Queues, Size};
+use super::{AUTOMATIC_BYTES_MIN, Load, Measured, Queue, Queues, Size};
 use crate::limits::{QUEUE_BYTES_DEFAULT, QUEUE_BYTES_MIN, SPARE_BYTES_MIN};
 
 const TICK_MS: u64 = 100;
@@ -151,7 +151,11 @@ impl Shard {
 
     fn assert_bounded(&self) {
         let count = self.sockets.len() as u64;
-        let bytes_max = (self.unused_bytes >> 3).max(count * QUEUE_BYTES_MIN)
+        let share_bytes_min = match count {
+            ..=100 => AUTOMATIC_BYTES_MIN,
+            _ => QUEUE_BYTES_MIN,
+        };
+        let bytes_max = (self.unused_bytes >> 3).max(count * share_bytes_min)
             + (self.unused_bytes >> 2).max(SPARE_BYTES_MIN);
         let sizes = self
             .sockets
@@ -159,7 +163,7 @@ impl Shard {
             .map(|it| it.kernel_bytes.max(it.held_bytes));
         assert!(sizes.clone().all(|bytes| bytes >= QUEUE_BYTES_MIN));
         let total_bytes: u64 = sizes.sum();
-        assert!(count <= 100 || total_bytes <= bytes_max, "{total_bytes}");
+        assert!(total_bytes <= bytes_max, "{total_bytes}");
     }
 
     fn are_all_automatic(&self) -> bool {
@@ -170,7 +174,7 @@ impl Shard {
 #[test]
 fn the_kernel_sizes_the_queues_of_few_connections_and_those_of_a_server() {
     let mut shard = Shard::new(0);
-    shard.accept(100, 10 << 20);
+    shard.accept(100, 20_000);
     shard.run(30);
     assert!(shard.are_all_automatic());
     shard.accept(1, 0);
@@ -182,6 +186,21 @@ fn the_kernel_sizes_the_queues_of_few_connections_and_those_of_a_server() {
     server.accept(2000, 100_000);
     server.run(30);
     assert!(server.are_all_automatic());
+}
+
+#[test]
+fn few_fast_senders_grow_freely_until_their_queues_would_exceed_the_memory() {
+    let mut shard = Shard::new(103_000_000);
+    shard.accept(39, 0);
+    shard.accept(1, 10 << 20);
+    shard.run(30);
+    assert!(shard.are_all_automatic());
+    assert_eq!(shard.sockets[39].kernel_bytes, KERNEL_BYTES_MAX);
+    shard.accept(60, 10 << 20);
+    shard.run(100);
+    for socket in &shard.sockets[39..] {
+        assert!(socket.kernel_bytes >= AUTOMATIC_BYTES_MIN);
+    }
 }
 
 #[test]
