@@ -22,8 +22,8 @@ const SLAB_SHIFT: u32 = 16;
 const BLOCK_BYTES_MIN: usize = 16;
 const BLOCK_BYTES_MAX: usize = SLAB_BYTES >> 1;
 
-/// Eight sizes up to 128 bytes, then four for each doubling.
-const CLASSES: usize = 40;
+/// Sixteen sizes up to 256 bytes, then eight for each doubling.
+const CLASSES: usize = 72;
 
 const WORD_BITS: usize = 64;
 const NO_SLAB: usize = usize::MAX;
@@ -70,17 +70,17 @@ pub(crate) fn block_bytes(layout: Layout) -> Option<usize> {
     let bytes = layout.pad_to_align().size().max(1);
     let step = match bytes > BLOCK_BYTES_MAX {
         true => SLAB_BYTES,
-        false => (bytes.next_power_of_two() >> 3).max(BLOCK_BYTES_MIN),
+        false => (bytes.next_power_of_two() >> 4).max(BLOCK_BYTES_MIN),
     };
     (layout.align() <= SLAB_BYTES).then(|| (bytes + step - 1) & !(step - 1))
 }
 
 fn class_of(block_bytes: usize) -> usize {
-    if block_bytes <= 128 {
+    if block_bytes <= 256 {
         return (block_bytes >> 4) - 1;
     }
     let power = lowest_bit(block_bytes.next_power_of_two() as u64);
-    (power - 6) * 4 + (block_bytes >> (power - 3)) - 5
+    (power - 7) * 8 + (block_bytes >> (power - 4)) - 9
 }
 
 fn lowest_bit(word: u64) -> usize {
@@ -309,11 +309,11 @@ mod tests {
     }
 
     #[test]
-    fn every_size_has_its_own_class_and_wastes_at_most_a_quarter() {
+    fn every_size_has_its_own_class_and_wastes_at_most_an_eighth() {
         let mut classes = BTreeMap::new();
         for size in 1..=BLOCK_BYTES_MAX {
             let bytes = block_of(size, 1).unwrap();
-            assert!((size..=size + (size >> 2).max(15)).contains(&bytes));
+            assert!((size..=size + (size >> 3).max(15)).contains(&bytes));
             assert_eq!(*classes.entry(class_of(bytes)).or_insert(bytes), bytes);
         }
         assert!(classes.into_keys().eq(0..CLASSES));

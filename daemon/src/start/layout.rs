@@ -106,11 +106,11 @@ fn reserve_heaps(memory_bytes: usize, shard_count: usize) -> io::Result<()> {
     )
 }
 
-/// musl's allocator takes a lock and checks its metadata in every call. So the small blocks, of
-/// which each message needs several, come from heaps with a quarter of the memory.
+/// musl's allocator takes a lock and checks its metadata in every call, and it rounds sizes up by
+/// more than the prices of the pool allow. So the small blocks come from heaps.
 fn reserve_small_heaps(memory_bytes: usize, shard_count: usize) -> io::Result<()> {
     memory::check_address_space(memory_bytes.saturating_mul(2))?;
-    let part_bytes = memory_bytes.div_euclid(4 * shard_count);
+    let part_bytes = memory_bytes.div_euclid(shard_count);
     allocator::reserve_heaps(shard_count, part_bytes, SMALL_BLOCK_BYTES_MAX)
 }
 
