@@ -1,6 +1,6 @@
 """Later releases open a copy at the centre, its checkpoint and the key of hidden values (1.80).
 
-They also keep the layout of `sluice.access` (1.85), and obey the marker of a rollback (1.88).
+They also keep the layout of `sluice.access` (1.85), and obey the marker of a rollback (1.86).
 
 The functions `record*` made the archives. They are not run again: the point is that the bytes are
 old. The keys and passwords were made for them, and protect nothing.
