@@ -6,6 +6,7 @@ use std::os::fd::RawFd;
 use std::rc::Rc;
 
 use backpressure::input::{Buffered, Input, Step, Tls};
+use backpressure::limits::QUEUE_BYTES_DEFAULT;
 use backpressure::receive_queue::{Load, Queue, Queues, Size};
 use daemon_node::shard::Shard;
 use daemon_runtime::sys::{receive_queue, socket};
@@ -183,6 +184,13 @@ impl ClientSocket {
     /// The size of its receive queue.
     pub fn queue_bytes(&self) -> usize {
         usize::try_from(self.queue.borrow().bytes()).unwrap_or(usize::MAX)
+    }
+
+    /// The most that one read should take. The kernel enlarges a queue to a multiple of what is
+    /// read, and its size is only checked between reads.
+    pub fn read_bytes_max(&self) -> usize {
+        let queue_bytes = self.queue.borrow().bytes().max(QUEUE_BYTES_DEFAULT);
+        usize::try_from(queue_bytes >> 1).unwrap_or(usize::MAX)
     }
 
     pub(super) fn handle_read(&self, shard: &Shard, bytes: usize, tls: Tls) {

@@ -88,6 +88,8 @@ pub fn resize(descriptor: RawFd, size: Size) -> bool {
         Size::Capped(bytes) => {
             let present_bytes = size_bytes(descriptor);
             if bytes < present_bytes && !window_fits(descriptor, bytes) {
+                // The kernel would go on enlarging the queue, and raise this limit with it.
+                set_locks(descriptor, SOCK_RCVBUF_LOCK);
                 limit_window(descriptor, bytes);
                 return false;
             }

@@ -400,7 +400,8 @@ impl<'a> Reader<'a> {
         while frame.len() < frame_end {
             self.wait_for_input_memory().await?;
             let start = frame.len();
-            let (result, slice) = self.half.read(frame.slice_mut(start..frame_end)).await;
+            let end = frame_end.min(start + self.half.socket().read_bytes_max());
+            let (result, slice) = self.half.read(frame.slice_mut(start..end)).await;
             frame = slice.into_inner();
             self.handle_read(result)?;
         }
