@@ -1,6 +1,7 @@
 """A memory cgroup around one broker, as `tests/benchmark/src/cgroup.rs` has one: the kernel says whether
 it fits, page cache and anonymous memory included."""
 
+import os
 import pathlib
 import time
 
@@ -10,7 +11,7 @@ ROOT = pathlib.Path("/sys/fs/cgroup")
 def why_not():
     """Why there can be none here; None if it can."""
     try:
-        MemoryCgroup("sluice-probe", 1 << 30).remove()
+        MemoryCgroup(f"sluice-probe-{os.getpid()}", 1 << 30).remove()
     except OSError as error:
         return str(error)
     return None
