@@ -57,8 +57,8 @@ def test_messages_that_wait_are_not_sent_after_the_right_is_removed(site):
 def test_a_throttled_packet_is_not_stalled_and_goes_on_when_the_quota_is_removed(site):
     site.allow("ada", "write", "--mqtt", "#")
     ada = SecureMqtt(site, "ada")
-    # QoS 1, with the identifier 1 and no properties.
-    image = packet(0x32, string("image") + b"\0\1\0" + bytes(50_000))
+    # QoS 1, with the identifier 1 and no properties. The broker needs several reads for it.
+    image = packet(0x32, string("image") + b"\0\1\0" + bytes(300_000))
     ada.send(image[:1000])
     time.sleep(1)
     set_quota(site, "producer_byte_rate", 1, user="ada")
