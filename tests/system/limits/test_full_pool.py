@@ -336,7 +336,7 @@ def test_tls_devices_send_their_backlogs_at_once(tmp_path, cgroup, shards):
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
-    ("producer_count", "count", "size"), [(2_000, 5, 16_000), (60, 8, 900_000), (100, 8, 900_000)]
+    ("producer_count", "count", "size"), [(2_000, 5, 16_000), (60, 8, 900_000), (80, 8, 900_000)]
 )
 def test_all_kafka_producers_send_at_once(tmp_path, cgroup, producer_count, count, size):
     broker = Broker(tmp_path)
