@@ -35,11 +35,12 @@ def sign(key: Path, site: str, slot: str, serial: int, call: str, body: str = ""
 
 def rejected(gateway: Broker) -> dict[str, int]:
     """The reasons for which a gateway has rejected records, with their counts."""
+    name = "sluice_orders_rejected_total"
+    # The task that takes orders starts a moment after the gateway is ready.
+    wait_until(lambda: name in gateway.metrics().types, "the metrics of orders")
     metrics = gateway.metrics()
     reasons = ["oversized", "malformed", "signature", "foreign", "old", "retired", "forbidden"]
-    counts = {
-        one: int(metrics.total("sluice_orders_rejected_total", reason=one)) for one in reasons
-    }
+    counts = {reason: int(metrics.total(name, reason=reason)) for reason in reasons}
     return {reason: count for reason, count in counts.items() if count}
 
 
