@@ -4,6 +4,8 @@ Only a wrong ACL justifies a loss. No event justifies a decision of the owner, o
 outlasts it by a minute.
 """
 
+import time
+
 from life import destinations
 from life.books import Books, Command, Violation, describe
 from life.clients import Sensors
@@ -31,6 +33,8 @@ EXPIRY_SECONDS = {
 EXPIRED_WARNING = "a command that has expired"
 EXPIRED_WARNING_SECONDS = 10 * MINUTE
 CLOCK_WARNING_SECONDS = 7 * 24 * HOUR
+# The broker stores a session's cursors a second after they have changed.
+CURSOR_SAVE_SECONDS = 2
 
 
 class OrdinaryPlant(Plant):
@@ -188,5 +192,9 @@ class OrdinaryLife(Story):
             found = [warning for warning in found if not any(it in warning for it in excuses)]
             assert not found, found
 
+        if self.plant.layout != ONE:
+            # To a cluster, skipped time is a freeze. Its failover would forget the valve's last
+            # acknowledgements, and later warn that those commands have expired.
+            time.sleep(CURSOR_SAVE_SECONDS)
         self.plant.skip(MINUTE)
         self.retry(attempt, "a warning outlasts its cause", "verdict")
