@@ -22,7 +22,7 @@ class MemoryCgroup:
 
     def __init__(self, name, limit_bytes):
         one = ROOT / "memory"
-        self.is_version_1 = one.is_dir()
+        self.is_version_1, self.limit_bytes = one.is_dir(), limit_bytes
         if not self.is_version_1:
             (ROOT / "cgroup.subtree_control").write_text("+memory")
         self.path = (one if self.is_version_1 else ROOT) / name
@@ -62,9 +62,14 @@ class MemoryCgroup:
         rows = (line.split() for line in (self.path / "memory.stat").read_text().splitlines())
         figures = {name: int(value) for name, value in rows}
         if not self.is_version_1:
-            return figures["anon"] + figures["kernel"] + figures["sock"]
-        names = ("memory.kmem.usage_in_bytes", "memory.kmem.tcp.usage_in_bytes")
-        return figures["rss"] + sum(int((self.path / name).read_text()) for name in names)
+            kernel_bytes = figures["kernel"] - figures["slab_reclaimable"]
+            return figures["anon"] + kernel_bytes + figures["sock"]
+        own_bytes = figures["rss"] + int((self.path / "memory.kmem.tcp.usage_in_bytes").read_text())
+        kernel_usage = self.path / "memory.kmem.usage_in_bytes"
+        # Version 1 does not say which objects are caches, such as the inodes of closed files.
+        if own_bytes + int(kernel_usage.read_text()) >= self.limit_bytes:
+            (self.path / "memory.force_empty").write_text("1")
+        return own_bytes + int(kernel_usage.read_text())
 
     def processes(self):
         return [int(line) for line in (self.path / "cgroup.procs").read_text().split()]
