@@ -115,10 +115,9 @@ def connect_devices(
     """The MQTT clients that were accepted with all their filters, in which `{}` is their name."""
     accepted, filters = {}, list(filters)
     for first in range(0, len(names), at_once):
-        clients = {
-            name: Client(broker.mqtt_port, connect=False) for name in names[first:][:at_once]
-        }
-        for name, client in clients.items():
+        clients = {}
+        for name in names[first:][:at_once]:
+            client = clients[name] = Client(broker.mqtt_port, connect=False)
             requests = b"".join(string(text.format(name)) + b"\1" for text in filters)
             with contextlib.suppress(Closed):
                 client.send(connect_packet(name, keep_alive=0, **options))

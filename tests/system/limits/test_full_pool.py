@@ -124,10 +124,13 @@ class Site:
         wait_until(are_accepted, "memory for the test's own connections")
 
     def connect_server(self):
-        """A full pool refuses it until the broker has read the devices' acknowledgements."""
+        """A full pool refuses newcomers, so devices leave until it fits."""
 
         def connect():
-            return pool.connect_devices(self.broker, ["server"], [])
+            accepted = pool.connect_devices(self.broker, ["server"], [])
+            if not accepted and self.devices:
+                self.devices.popitem()[1].close()
+            return accepted
 
         return wait_until(connect, "memory for the server's connection")["server"]
 
