@@ -224,6 +224,9 @@ def test_a_backlog_fills_its_queue_without_exceeding_it(tmp_path):
     """What the kernel drops comes again only after TCP's backoff, of up to two minutes."""
     with Broker(tmp_path, SMALL) as broker:
         devices = pool.connect_devices(broker, [f"device-{n}" for n in range(1_000)], [])
+        # The first ones had no cap, and keep their size while they have been offered more.
+        pool.close_all([devices.pop(name) for name in list(devices)[:100]])
+        wait_until(lambda: len(queue_sizes(broker.mqtt_port)) == len(devices), "their ends")
         with bursts.frozen(broker):
             for device in list(devices.values())[::50]:
                 device.socket.setblocking(False)
