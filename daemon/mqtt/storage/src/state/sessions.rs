@@ -462,8 +462,11 @@ pub fn write_with(
     match built.and_then(|()| builder.finish()) {
         Ok(batch) => forward::append_sessions(shard, place, (batch, urgency), move |result| {
             let result = result.map(drop).map_err(|fault| fault.error);
-            // A node that is no longer the home has said so.
-            if let Some(code) = result.err().filter(|_| is_home) {
+            // A node that is no longer the home logs that instead, and needs no repair.
+            if let Err(code) = result
+                && is_home
+                && code != ErrorCode::NotLeaderOrFollower
+            {
                 let detail = format!("topic {MQTT_SESSIONS_TOPIC}: {}", code.name());
                 refusals::APPEND.reached(detail);
             }
