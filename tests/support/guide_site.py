@@ -47,6 +47,7 @@ def give_analyst_tools(centre: Machine) -> None:
 
 def move_to_a_card(gateway: Machine) -> None:
     """Device-mapper has no namespaces: `open` only tests the key, and both devices are files."""
+    require("cryptsetup")
     gateway.run("truncate -s 32M partition; truncate -s 1G opened")
     words = {
         "/dev/sdX1": "partition",
