@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support import Broker, live, wait_until
+from support import Broker, bursts, live, wait_until
 from support.cluster import Cluster
 from support.cluster_mqtt import connect, home
 from support.kafka import LATEST, Connection
@@ -12,6 +12,7 @@ from support.mqtt_client import Client, publish_packet
 
 
 def send_and_leave(client, topic, payloads):
+    client.socket.settimeout(bursts.SECONDS)
     client.send(b"".join(publish_packet(topic, payload) for payload in payloads))
     client.disconnect()
 
