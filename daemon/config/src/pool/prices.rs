@@ -26,7 +26,7 @@ pub const MIRRORED_PARTITION_BYTES: u64 = 5_800;
 pub const LANE_BYTES: u64 = 3_000;
 
 /// A partition in a bridge.
-pub const BRIDGED_PARTITION_BYTES: u64 = 1_000;
+pub const BRIDGED_PARTITION_BYTES: u64 = 1_400;
 
 /// A partition of the input of a transform between topics.
 pub const TRANSFORMED_PARTITION_BYTES: u64 = 20_000;
