@@ -52,7 +52,7 @@ def test_current_values_arrive_before_a_tenth_of_the_backlog(make_cluster, nodes
         node.tables = table.replace('topics = ["events"]\n', "") + settings
         node.seeds = node.seeds if nodes > 1 else []
     site.start()
-    site.cli(*blocks(GUIDE, "sh")[0].text.replace("\\", "").split()[1:])
+    site.cli(*blocks(GUIDE, "sh")[0].text.replace("\\", "").split()[2:])
     site.create_topic("mqtt", 1)
     wait_until(lambda: site.nodes[0].admin("POST", "/mirrors/hq/pause")[0] == 200, "the pause")
     fill_backlog(site)
