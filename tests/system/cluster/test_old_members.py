@@ -20,6 +20,8 @@ def start_with(make_cluster, programs):
     cluster.create_topic("t")
     produce(cluster, b"first")
     cluster.wait_until_in_sync("t")
+    # Until the other nodes are voters, the cluster needs its founder.
+    wait_for_health(cluster.nodes[0], failures_tolerated=1)
     return cluster
 
 
