@@ -48,7 +48,7 @@ def tables_with_files(address):
     bearer = mirror | {"sasl.mechanism": "OAUTHBEARER"}
     yield "mirror", bearer, [TLS[0], f"{OAUTH}.token.file"]
     client = {f"{OAUTH}.token.endpoint.url": f"https://{address}/t", f"{OAUTH}.client.id": "u"}
-    files = [TLS[0], f"{OAUTH}.client.secret.file", f"{OAUTH}.ca.location"]
+    files = [TLS[0], f"{OAUTH}.client.secret.file", f"{OAUTH}.ssl.ca.location"]
     yield "mirror", bearer | client, files
     bridge = {"address": f"mqtts://{address}", "forward": ["plant/#"], "username": "u"}
     yield "mqtt.bridge", bridge, [*TLS, "password.file"]
