@@ -29,6 +29,8 @@ from support.producers import publish
 
 MEMORY_BYTES = 130_000_000
 DEVICES = int(os.environ.get("SLOW_SUBSCRIBERS", "5000"))
+# What a subscriber gets without an acknowledgement while memory is short.
+RATIONED_WINDOW = 4
 
 
 class Device(Client):
@@ -169,8 +171,10 @@ def test_persistent_subscribers_with_full_windows_stay_within_the_memory(
         clients = [live.subscriber(broker, "news", 1, f"c{n}", **options) for n in range(DEVICES)]
         publish(broker.mqtt_port, [("news", chunk("news", index, 200)) for index in range(3000)])
         for client in clients:
-            assert [client.message(acknowledge=False) for _ in range(32)]
+            assert [client.message(acknowledge=False) for _ in range(RATIONED_WINDOW)]
         time.sleep(10)
+        # The shared window has 136,000 places, and the subscribers have filled it.
+        assert broker.metrics().total("sluice_mqtt_deliveries_total") > 136_000 * DEVICES / 5000
         peak_bytes = resident_bytes(broker, "VmHWM")
         print(f"{DEVICES} subscribers: {resident_bytes(broker, 'RssAnon')} bytes anonymous")
         print(f"at most {peak_bytes} resident")
