@@ -91,6 +91,13 @@ def receive(client):
     return [topic, payload.decode()]
 
 
+def with_offset(origin, offset):
+    """An `_o` header with another offset. Mirrors from before 0.9.0 keep the binary form."""
+    if origin.startswith(b"\x01"):
+        return origin[:-8] + offset.to_bytes(8, "big")
+    return b"%s/%d" % (origin.rpartition(b"/")[0], offset)
+
+
 def without_origin(records):
     """The records without the header that the mirror adds; a `_gap` header would remain."""
     return [
@@ -124,7 +131,7 @@ def assert_mirror_continues(cluster, central):
             arrived = remote.read(f"plant-7.{name}", index)
             assert without_origin(arrived) == read(cluster, name, index)
         origins = [dict(one.headers)["_o"] for one in remote.read("plant-7.sensors.heat")]
-        assert origins == [origins[0][:-8] + n.to_bytes(8, "big") for n in range(len(origins))]
+        assert origins == [with_offset(origins[0], offset) for offset in range(len(origins))]
 
         remote.produce("commands", 0, batch([NEW]))
         wait_until(lambda: read(cluster, "central.commands")[-1].value == NEW.value, "the command")
