@@ -17,14 +17,14 @@ DAY = 86_400
 def test_a_clock_at_1970_that_is_set_and_runs_ahead_loses_nothing(mirrored, kind, tmp_path):
     clock = WallClock(tmp_path)
     clock.set(600 - time.time())
-    # The centre's first retention check would delete the records that are dated 1970.
+    # The centre's retention would hide records that arrive dated 1970.
     keep = ["log.retention.ms=-1"] if kind == "kafka" else ["--log-retention-ms", "-1"]
     pair = mirrored(kind, relay=True, environment=clock.environment, centre_settings=keep)
     gateway, relay = pair.gateway, pair.relay
     workload = Workload(gateway.bootstrap, "events", sizes=(120, 900), clock=clock.now_ms)
     workload.create_topic()
     workload.start()
-    # What is sent before the clock is set goes as it is; what waits is corrected.
+    # The centre's clock corrects the first records, and the gateway's own those that wait.
     workload.wait_for_acknowledged(50)
     wait_for(lambda: any(one["cursor"] > 0 for one in partitions(gateway)))
     relay.cut()
@@ -51,7 +51,7 @@ def test_a_clock_at_1970_that_is_set_and_runs_ahead_loses_nothing(mirrored, kind
     counts = judge_mirror(gateway, pair.centre, workload)
     assert counts["missing"] == counts["dead-letters"] == mirrored_to["dead_letters"] == 0
     stamps = read_timestamps(pair.centre.bootstrap, "events")
-    assert any(0 < stamp < DAY * 1000 for stamp in stamps), "nothing was sent at 1970"
+    assert min(stamps) > (time.time() - DAY) * 1000, "a record of 1970 was not corrected"
     if kind == "kafka":
         assert max(stamps) < (time.time() + 3600) * 1000, "Kafka took a future that it refuses"
         assert "INVALID_TIMESTAMP" in gateway.log(), "the clock ahead was not tried"
