@@ -38,6 +38,8 @@ def test_the_backlog_of_an_evicted_session_is_listed(tmp_path):
         # Long filters fill the session state sooner than 10,000 clients do.
         for number in range(1000):
             client = Client5(broker.mqtt_port, f"filler-{number}", session_expiry=2**32 - 1)
+            if client.code:
+                break
             codes = client.subscribe(1, *((f"{one:0500}", 0) for one in range(100)))
             client.disconnect()
             if any(codes):
