@@ -67,18 +67,19 @@ def test_the_go_example_runs_in_the_broker(broker, tmp_path):
     assert broker.metrics().total("sluice_transform_failures_total") == 0
 
 
-def new_project(directory, language):
-    command = [binary(), "transform", "init", "my-filter", "--lang", language]
+def new_project(directory, language, name):
+    """Rust projects share their build directory, so each test has its own name."""
+    command = [binary(), "transform", "init", name, "--lang", language]
     subprocess.run(command, cwd=directory, check=True)
     assert subprocess.run(command, cwd=directory, check=False).returncode == 2
-    return directory / "my-filter"
+    return directory / name
 
 
 def build(project):
     """The module of a project, and the flags that it needs."""
     if (project / "Cargo.toml").exists():
         cargo(project, "build", "--release", "--target", TARGET)
-        return BUILDS / TARGET / "release/my-filter.wasm", ["--memory", "512Ki"]
+        return BUILDS / TARGET / f"release/{project.name}.wasm", ["--memory", "512Ki"]
     go(project, "mod", "tidy")
     go(project, "build", "-o", "my-filter.wasm", GOOS="wasip1", GOARCH="wasm")
     return project / "my-filter.wasm", ["--memory", "16Mi"]
@@ -86,7 +87,7 @@ def build(project):
 
 @pytest.mark.parametrize("language", ["rust", "go"])
 def test_a_new_project_passes_its_test_builds_and_runs(broker, tmp_path, language):
-    project = new_project(tmp_path, language)
+    project = new_project(tmp_path, language, "my-filter")
     file, flags = build(project)
     {"rust": cargo, "go": go}[language](project, "test")
     samples = (project / "samples.jsonl").read_text().splitlines()
@@ -109,7 +110,7 @@ def test_a_new_project_passes_its_test_builds_and_runs(broker, tmp_path, languag
 
 @pytest.mark.parametrize("language", ["rust", "go"])
 def test_a_new_project_copies_all_else_and_rejects_what_is_not_json(tmp_path, language):
-    file, flags = build(new_project(tmp_path, language))
+    file, flags = build(new_project(tmp_path, language, "my-copy"))
     # An unoptimised broker interprets a hundred times more slowly.
     flags += ["--timeout-ms", "30000"]
     exact = r'{"z":1.50,"ssn":1,"a":123456789012345678901234567890,"é\"":"{\"ssn\":\u0031}"}'
@@ -137,7 +138,7 @@ def test_a_new_project_copies_all_else_and_rejects_what_is_not_json(tmp_path, la
     [("rust", "src/main.rs", "Ok(None)"), ("go", "main.go", "nil, nil")],
 )
 def test_a_new_project_masks_members_as_its_comment_says(tmp_path, language, source, removal):
-    project = new_project(tmp_path, language)
+    project = new_project(tmp_path, language, "my-mask")
     text = (project / source).read_text()
     [advice] = re.findall(r"To mask it, return `?(.*?\))`?\. ", text)
     masking = advice if language == "rust" else f"{advice}, nil"
